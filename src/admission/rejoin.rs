@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use super::{Admission, AdmissionError};
 use crate::{
     storage::{
+        aside::AsideNumber,
         data_dir::DataDir,
         disk::{Disk, DiskError},
         mvcc::Member,
@@ -202,6 +203,7 @@ impl Rejoin {
             successor,
             peers: self.peers.iter().cloned().collect(),
             corrupt_at: self.corrupt_at,
+            aside: AsideNumber::default(),
         };
         record.save(disk, dir)?;
         (self.request.successor, self.record) = (Some(successor), Some(record));

@@ -16,7 +16,7 @@ pub(super) fn command() -> Command {
         .after_help(
             "etcd continues from the moment of the adoption, without any later writes. Stop all members \
              and revert each adopted directory before you start etcd on any, or there will be two \
-             clusters. Callboard's files are kept in subdirectories named `reverted`.",
+             clusters. Callboard's files are kept in subdirectories named `reverted`, `reverted-2` and so on.",
         )
         .disable_version_flag(true)
         .arg(
@@ -46,13 +46,19 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     };
     let path = |name| matches.get_one::<PathBuf>(name).map(PathBuf::as_path);
     let Some(dir) = path("DIR") else { return ExitStatus::Usage.code() };
-    if let Err(error) = adoption::revert(Arc::new(RealDisk), dir, path("wal-dir")) {
-        streams.print_error(error);
-        return ExitStatus::Failure.code();
-    }
+    let reverted = match adoption::revert(Arc::new(RealDisk), dir, path("wal-dir")) {
+        Ok(reverted) => reverted,
+        Err(error) => {
+            streams.print_error(error);
+            return ExitStatus::Failure.code();
+        }
+    };
     streams.print(&format!(
-        "{} belongs to etcd again. Revert all other adopted members before you start it.\n",
-        dir.display()
+        "{} belongs to etcd again. Revert all other adopted members before you start it.\n\
+         Any writes made since the adoption are kept in {} and {}.\n",
+        dir.display(),
+        reverted.snap.display(),
+        reverted.wal.display(),
     ));
     0
 }

@@ -231,10 +231,13 @@ pub fn open(
         };
         member_init::init_member(disk, data_dir, meta, &state, options)?;
     }
-    // Repeated at every startup, because release 0.1.0 did not do it and an earlier startup may
+    // Repeated at every startup, because earlier releases did not do it and an earlier startup may
     // have been interrupted. The disk may be full, so a failure is left to the next startup.
     if let Err(error) = data_dir.create_log_marker(&**disk) {
         tracing::warn!(%error, "cannot mark the data directory as initialized; will retry at the next startup");
+    }
+    if let Err(error) = data_dir.lock_out_etcd(&**disk) {
+        tracing::warn!(%error, "cannot protect the data directory from etcd; will retry at the next startup");
     }
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
     let mut progress = ProgressLog::default();

@@ -10,10 +10,12 @@ use std::{
 };
 
 use super::{
-    adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE, ETCD_DIR, REVERTED_DIR},
+    adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE, NO_PLEDGE},
+    aside::{AsideKind, AsideNumber, move_files},
     data_dir::{DataDir, DataDirError, LOG_MARKER_FILE, PEERS_DIR, REJOIN_FILE},
     disk::{Disk, DiskError, DiskFile},
     etcd_dir::{EtcdLog, EtcdPaths},
+    known_peers,
     member_init::{self, MemberInitError},
     mvcc::State,
     record_file::{RecordError, RecordFile as _},
@@ -43,9 +45,6 @@ pub enum EtcdFilesError {
     /// etcd's files are not where an adoption keeps them.
     #[error("etcd's files are missing from {}; check wal-dir", .0.display())]
     Missing(PathBuf),
-    /// The place for etcd's files is taken.
-    #[error("{} has files from an earlier adoption; move them away or delete them", .0.display())]
-    Occupied(PathBuf),
 }
 
 /// The files of an etcd member, locked against etcd until this is dropped.
@@ -61,8 +60,28 @@ pub struct EtcdFiles {
 }
 
 impl EtcdFiles {
-    /// Locks a directory that belongs to etcd or has done so. Changes nothing.
+    /// Locks a directory that belongs to etcd or is being adopted. Changes nothing.
     pub fn lock(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<EtcdFiles, EtcdFilesError> {
+        let files = EtcdFiles::lock_at_any_stage(disk, root, wal_dir)?;
+        let is_reverting = match files.record.map(|record| record.stage) {
+            Some(AdoptionStage::Reverting(_) | AdoptionStage::Returning(_)) => true,
+            // Release 0.3.0 returns to this stage for a revert, before it moves the member's files.
+            Some(AdoptionStage::Moved) => {
+                !files.data_files()?.is_empty() && !known_peers::is_unused(&*files.disk, root)?
+            }
+            _ => false,
+        };
+        if is_reverting {
+            return Err(DataDirError::Reverting(root.to_owned()).into());
+        }
+        Ok(files)
+    }
+
+    fn lock_at_any_stage(
         disk: Arc<dyn Disk>,
         root: &Path,
         wal_dir: Option<&Path>,
@@ -71,18 +90,10 @@ impl EtcdFiles {
         let path = original.snap.join(DATABASE_FILE);
         let record = AdoptionRecord::find(&*disk, &path)?;
         // Both names lead to the same file, so its lock outlasts the move.
-        let dir = if record.is_some() { aside(&original).snap } else { original.snap.clone() };
-        let database = disk.open_read_only(&dir.join(DATABASE_FILE))?;
+        let paths = record.map_or_else(|| original.clone(), |it| etcd_dirs(&original, it.aside));
+        let database = disk.open_read_only(&paths.snap.join(DATABASE_FILE))?;
         if !database.try_lock()? || AdoptionRecord::find(&*disk, &path)? != record {
             return Err(EtcdFilesError::Locked(path));
-        }
-        let EtcdPaths { snap, wal } = aside(&original);
-        for dir in [snap, wal] {
-            let is_used =
-                |dir| Ok::<_, DiskError>(disk.list(dir)?.iter().any(|it| it != DATABASE_FILE));
-            if record.is_none() && disk.exists(&dir)? && is_used(&dir)? {
-                return Err(EtcdFilesError::Occupied(dir));
-            }
         }
         let (root, wal_dir) = (root.to_owned(), wal_dir.map(Path::to_owned));
         Ok(EtcdFiles { disk, root, wal_dir, original, record, _database: database })
@@ -102,23 +113,21 @@ impl EtcdFiles {
     /// Returns where etcd's files are, after finishing a move that was interrupted.
     pub fn locate(&mut self) -> Result<EtcdPaths, DiskError> {
         let Some(record) = self.record else { return Ok(self.original.clone()) };
+        let kept = etcd_dirs(&self.original, record.aside);
         if record.stage == AdoptionStage::Moving {
-            for (dir, name) in self.data_files()? {
-                self.disk.rename(&dir.join(&name), &dir.join(ETCD_DIR).join(&name))?;
-            }
-            self.sync_directories()?;
+            self.move_data_files(&self.original, &kept)?;
             self.save(AdoptionRecord { stage: AdoptionStage::Moved, ..record })?;
         }
-        Ok(aside(&self.original))
+        Ok(kept)
     }
 
     /// Durably agrees to continue from the log of `member`. etcd can no longer start.
     pub fn pledge(&mut self, member: MemberId) -> Result<(), DiskError> {
-        if self.record.is_none() {
-            self.prepare_move()?;
-        }
-        let stage = self.record.map_or(AdoptionStage::Moving, |record| record.stage);
-        self.save(AdoptionRecord { stage, pledge: member })?;
+        let (stage, aside) = match self.record {
+            Some(record) => (record.stage, record.aside),
+            None => (AdoptionStage::Moving, self.prepare_move()?),
+        };
+        self.save(AdoptionRecord { stage, pledge: member, aside })?;
         self.locate().map(drop)
     }
 
@@ -133,11 +142,12 @@ impl EtcdFiles {
         self.locate()?;
         let record = self.record.expect("a member pledges before it finishes");
         let data_dir = DataDir::open_unchecked(&*self.disk, &self.root, self.wal_dir.as_deref())?;
-        // An interrupted attempt has left these. No member has run on them.
-        for (dir, name) in self.data_files()? {
-            self.disk.remove(&dir.join(name))?;
+        // These are from an earlier attempt: `lock` has checked that no member has run on them.
+        for path in self.data_files()? {
+            self.disk.remove(&path)?;
         }
-        self.sync_directories()?;
+        self.disk.sync_dir(&self.original.wal)?;
+        self.disk.sync_dir(&self.original.snap)?;
         let roster = state.map_or_else(Roster::default, |it| Roster::adopted(it.applied_index));
         let empty = State::new(Vec::new());
         let state = state.unwrap_or(&empty);
@@ -151,41 +161,48 @@ impl EtcdFiles {
         Ok(self.save(AdoptionRecord { stage: AdoptionStage::Finished, ..record })?)
     }
 
-    /// Does everything that must precede the first record and does not disturb etcd.
-    fn prepare_move(&self) -> Result<(), DiskError> {
-        let database = self.original.snap.join(DATABASE_FILE);
+    /// Does everything that must precede the first record and does not disturb etcd. Returns the
+    /// number of the subdirectories for etcd's files.
+    fn prepare_move(&self) -> Result<AsideNumber, DiskError> {
+        let (disk, EtcdPaths { snap, wal }) = (&*self.disk, &self.original);
+        let database = snap.join(DATABASE_FILE);
         // A killed etcd may have left unsynced entries. The peers will rely on them.
-        let files = self.data_files()?.into_iter().map(|(dir, name)| dir.join(name));
-        for path in files.chain([database.clone()]) {
-            self.disk.open(&path)?.sync_data()?;
+        for path in self.data_files()?.iter().chain([&database]) {
+            disk.open(path)?.sync_data()?;
         }
-        let aside = aside(&self.original);
-        self.disk.create_dir(&aside.snap)?;
-        self.disk.create_dir(&aside.wal)?;
-        let link = aside.snap.join(DATABASE_FILE);
-        if self.disk.exists(&link)? {
-            self.disk.remove(&link)?; // from an interrupted attempt
+        let mut number = AsideKind::Etcd.next_number(disk, [snap, wal])?;
+        for earlier in AsideKind::Etcd.numbers(disk, snap)? {
+            let dir = AsideKind::Etcd.path(snap, earlier);
+            // An interrupted attempt has linked the database, and moved nothing.
+            if disk.list(&dir).is_ok_and(|names| names == [DATABASE_FILE])
+                && disk.is_same(&database, &dir.join(DATABASE_FILE))?
+            {
+                number = earlier;
+            }
         }
-        self.disk.link(&database, &link)?;
-        self.sync_directories()
+        let kept = etcd_dirs(&self.original, number);
+        disk.create_dir(&kept.snap)?;
+        disk.create_dir(&kept.wal)?;
+        if !disk.exists(&kept.snap.join(DATABASE_FILE))? {
+            disk.link(&database, &kept.snap.join(DATABASE_FILE))?;
+        }
+        [&kept.wal, &kept.snap, wal, snap].into_iter().try_for_each(|dir| disk.sync_dir(dir))?;
+        Ok(number)
     }
 
-    /// Returns the directory and name of each log segment and snapshot that has not been moved.
-    fn data_files(&self) -> Result<Vec<(&Path, String)>, DiskError> {
-        const SUFFIXES: [&str; 6] = [".wal", ".spare", ".snap", ".snap.db", ".tmp", ".broken"];
+    /// Returns the log segments and snapshots that have not been set aside.
+    fn data_files(&self) -> Result<Vec<PathBuf>, DiskError> {
         let mut files = Vec::new();
         for dir in [&self.original.wal, &self.original.snap] {
-            let names = self.disk.list(dir)?.into_iter();
-            let names = names.filter(|name| SUFFIXES.iter().any(|suffix| name.ends_with(suffix)));
-            files.extend(names.map(|name| (dir.as_path(), name)));
+            let names = self.disk.list(dir)?.into_iter().filter(|name| is_data_file(name));
+            files.extend(names.map(|name| dir.join(name)));
         }
         Ok(files)
     }
 
-    fn sync_directories(&self) -> Result<(), DiskError> {
-        let (aside, original) = (aside(&self.original), &self.original);
-        let dirs = [&aside.wal, &aside.snap, &original.wal, &original.snap];
-        dirs.into_iter().try_for_each(|dir| self.disk.sync_dir(dir))
+    fn move_data_files(&self, from: &EtcdPaths, to: &EtcdPaths) -> Result<(), DiskError> {
+        move_files(&*self.disk, &from.wal, &to.wal, is_data_file)?;
+        move_files(&*self.disk, &from.snap, &to.snap, is_data_file).map(drop)
     }
 
     fn save(&mut self, record: AdoptionRecord) -> Result<(), DiskError> {
@@ -195,46 +212,59 @@ impl EtcdFiles {
     }
 }
 
-/// Puts etcd's files back, at any stage of an adoption or after it. The member's own files are moved
-/// aside. etcd stays locked out until the last step, so this can be repeated after a crash.
+/// Returns whether a file is a log segment or a snapshot of either program, complete or not.
+fn is_data_file(name: &str) -> bool {
+    const SUFFIXES: [&str; 6] = [".wal", ".spare", ".snap", ".snap.db", ".tmp", ".broken"];
+    const TEMPORARY_RECORD: &str = "db.tmp";
+    name != TEMPORARY_RECORD && SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+/// Puts etcd's files back, at any stage of an adoption or after it. Returns the directories to which
+/// the member's own files were moved. Neither program can start between the first step and the last,
+/// and this can be repeated after a failure.
 pub fn revert(
     disk: Arc<dyn Disk>,
     root: &Path,
     wal_dir: Option<&Path>,
-) -> Result<(), EtcdFilesError> {
+) -> Result<EtcdPaths, EtcdFilesError> {
     let original = EtcdPaths::new(root, wal_dir);
-    let (aside, database) = (aside(&original), original.snap.join(DATABASE_FILE));
-    let record = AdoptionRecord::find(&*disk, &database)?;
+    let database = original.snap.join(DATABASE_FILE);
+    let record = AdoptionRecord::find(&*disk, &database)?.filter(|it| it.pledge != NO_PLEDGE);
     let record = record.ok_or_else(|| EtcdFilesError::NotAdopted(root.to_owned()))?;
-    for (dir, suffix) in [(&aside.snap, DATABASE_FILE), (&aside.wal, ".wal")] {
-        let is_moving = record.stage == AdoptionStage::Moving;
+    let kept = etcd_dirs(&original, record.aside);
+    let is_split = matches!(record.stage, AdoptionStage::Moving | AdoptionStage::Returning(_));
+    for (dir, suffix) in [(&kept.snap, DATABASE_FILE), (&kept.wal, ".wal")] {
         if !disk.exists(dir)?
-            || !(is_moving || disk.list(dir)?.iter().any(|it| it.ends_with(suffix)))
+            || !(is_split || disk.list(dir)?.iter().any(|it| it.ends_with(suffix)))
         {
             return Err(EtcdFilesError::Missing(dir.clone()));
         }
     }
     let is_finished = record.stage == AdoptionStage::Finished;
     let _lock = is_finished.then(|| DataDir::inspect(&*disk, root, wal_dir)).transpose()?;
-    let mut files = EtcdFiles::lock(Arc::clone(&disk), root, wal_dir)?;
-    if record.stage != AdoptionStage::Moving {
-        files.save(AdoptionRecord { stage: AdoptionStage::Moved, ..record })?;
-        for (dir, name) in files.data_files()? {
-            disk.create_dir(&dir.join(REVERTED_DIR))?;
-            disk.rename(&dir.join(&name), &dir.join(REVERTED_DIR).join(&name))?;
-        }
+    let mut files = EtcdFiles::lock_at_any_stage(Arc::clone(&disk), root, wal_dir)?;
+    if files.record != Some(record) {
+        return Err(EtcdFilesError::Locked(database));
+    }
+    let number = match record.stage {
+        AdoptionStage::Reverting(number) | AdoptionStage::Returning(number) => number,
+        _ => AsideKind::Reverted.next_number(&*disk, [&original.snap, &original.wal])?,
+    };
+    let reverted = subdirectories(&original, AsideKind::Reverted, number);
+    if !is_split {
+        // Until the record changes, a failure leaves a member that can start.
+        disk.create_dir(&reverted.wal)?;
+        disk.create_dir(&reverted.snap)?;
+        files.save(AdoptionRecord { stage: AdoptionStage::Reverting(number), ..record })?;
+        files.move_data_files(&original, &reverted)?;
         forget_member(&*disk, root)?;
-        files.sync_directories()?;
-        files.save(AdoptionRecord { stage: AdoptionStage::Moving, ..record })?;
     }
-    for (from, to) in [(&aside.wal, &original.wal), (&aside.snap, &original.snap)] {
-        for name in disk.list(from)?.iter().filter(|name| *name != DATABASE_FILE) {
-            disk.rename(&from.join(name), &to.join(name))?;
-        }
-    }
-    files.sync_directories()?;
-    disk.rename(&aside.snap.join(DATABASE_FILE), &database)?;
-    Ok(files.sync_directories()?)
+    files.save(AdoptionRecord { stage: AdoptionStage::Returning(number), ..record })?;
+    files.move_data_files(&kept, &original)?;
+    disk.rename(&kept.snap.join(DATABASE_FILE), &database)?;
+    disk.sync_dir(&original.snap)?;
+    disk.sync_dir(&kept.snap)?;
+    Ok(reverted)
 }
 
 /// Removes the records of a member that a later adoption would take for its own.
@@ -253,17 +283,24 @@ fn forget_member(disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
     disk.sync_dir(&member)
 }
 
-/// Returns the directories to which the files in `paths` are moved.
-pub fn aside(paths: &EtcdPaths) -> EtcdPaths {
-    EtcdPaths { snap: paths.snap.join(ETCD_DIR), wal: paths.wal.join(ETCD_DIR) }
+fn subdirectories(paths: &EtcdPaths, kind: AsideKind, number: AsideNumber) -> EtcdPaths {
+    EtcdPaths { snap: kind.path(&paths.snap, number), wal: kind.path(&paths.wal, number) }
 }
 
-/// Returns the size in bytes of etcd's files that an adoption has kept.
+/// Returns the directories to which an adoption moves etcd's files from `original`.
+pub fn etcd_dirs(original: &EtcdPaths, number: AsideNumber) -> EtcdPaths {
+    subdirectories(original, AsideKind::Etcd, number)
+}
+
+/// Returns the size in bytes of etcd's files that adoptions have kept.
 pub fn kept_bytes(disk: &dyn Disk, original: &EtcdPaths) -> Result<u64, DiskError> {
-    let (EtcdPaths { snap, wal }, mut bytes) = (aside(original), 0);
-    for dir in [snap, wal] {
-        for name in if disk.exists(&dir)? { disk.list(&dir)? } else { Vec::new() } {
-            bytes += disk.open_read_only(&dir.join(name))?.len()?;
+    let mut bytes = 0;
+    for parent in [&original.snap, &original.wal] {
+        for number in AsideKind::Etcd.numbers(disk, parent)? {
+            let dir = AsideKind::Etcd.path(parent, number);
+            for name in disk.list(&dir)? {
+                bytes += disk.open_read_only(&dir.join(name))?.len()?;
+            }
         }
     }
     Ok(bytes)

@@ -1,11 +1,15 @@
 //! The record of an adoption of etcd's data. It takes the place of etcd's database, which etcd
 //! opens before its other files, so etcd can start neither with the old data nor with none.
+//!
+//! Directories that were never etcd's have a record too. Otherwise, an etcd that is started by
+//! mistake would rename the snapshots that it cannot read.
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
+    aside::{AsideKind, AsideNumber, move_files},
     disk::Disk,
     record_file::{RecordError, RecordFile},
 };
@@ -13,10 +17,8 @@ use crate::types::MemberId;
 
 /// The name of etcd's database, and of the record, in the snapshot directory.
 pub(super) const DATABASE_FILE: &str = "db";
-/// The subdirectory of the WAL and snapshot directories to which etcd's files are moved.
-pub(super) const ETCD_DIR: &str = "etcd";
-/// The subdirectory of the same two to which a member's files are moved if the adoption is reverted.
-pub(super) const REVERTED_DIR: &str = "reverted";
+/// The pledge in a directory that was not adopted.
+pub(super) const NO_PLEDGE: MemberId = MemberId(0);
 
 /// How far an adoption has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +26,14 @@ pub(super) const REVERTED_DIR: &str = "reverted";
 pub(super) enum AdoptionStage {
     /// Some of etcd's files may still be in their old place.
     Moving,
-    /// All of etcd's files are in [`ETCD_DIR`]. Any others are from an interrupted attempt.
+    /// All of etcd's files are set aside. Any others are from an interrupted attempt.
     Moved,
     /// The directory is a member's.
     Finished,
+    /// The adoption is being reverted, and the member's files are moving to this subdirectory.
+    Reverting(AsideNumber),
+    /// The member's files are in this subdirectory, and etcd's are moving back.
+    Returning(AsideNumber),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +41,9 @@ pub(super) struct AdoptionRecord {
     pub stage: AdoptionStage,
     /// The member whose log this one has agreed to continue from.
     pub pledge: MemberId,
+    /// The number of the subdirectories for etcd's files.
+    #[serde(default, skip_serializing_if = "AsideNumber::is_first")]
+    pub aside: AsideNumber,
 }
 
 impl RecordFile for AdoptionRecord {
@@ -52,6 +61,22 @@ impl AdoptionRecord {
         }
         if start == START { AdoptionRecord::read(disk, path) } else { Ok(None) }
     }
+
+    /// Writes the record of a member that was not adopted, unless the snapshot directory `snap` has
+    /// one. Sets aside any database that etcd has created there.
+    pub fn ensure(disk: &dyn Disk, snap: &Path, wal: &Path) -> Result<(), RecordError> {
+        let path = snap.join(DATABASE_FILE);
+        if AdoptionRecord::find(disk, &path)?.is_some() {
+            return Ok(());
+        }
+        if disk.exists(&path)? {
+            let number = AsideKind::Etcd.next_number(disk, [snap, wal])?;
+            let target = AsideKind::Etcd.path(snap, number);
+            move_files(disk, snap, &target, |name| name == DATABASE_FILE)?;
+        }
+        let (stage, aside) = (AdoptionStage::Finished, AsideNumber::default());
+        Ok(AdoptionRecord { stage, pledge: NO_PLEDGE, aside }.write(disk, &path)?)
+    }
 }
 
 #[cfg(test)]
@@ -62,10 +87,18 @@ mod tests {
     fn file_version_1_is_stable() {
         const GOLDEN: &str = "callboard adoption record, version 1, 0e61f8d6\n\
             {\"stage\":\"finished\",\"pledge\":7}\n";
-        let record = AdoptionRecord { stage: AdoptionStage::Finished, pledge: MemberId(7) };
+        let (stage, aside) = (AdoptionStage::Finished, AsideNumber::default());
+        let record = AdoptionRecord { stage, pledge: MemberId(7), aside };
         assert_eq!(record.encode(), GOLDEN);
         assert_eq!(AdoptionRecord::decode(GOLDEN.as_bytes()), Some(record));
         let stages = serde_json::to_string(&[AdoptionStage::Moving, AdoptionStage::Moved]);
         assert_eq!(stages.unwrap(), r#"["moving","moved"]"#);
+        for json in [
+            r#"{"stage":{"reverting":2},"pledge":7,"aside":3}"#,
+            r#"{"stage":{"returning":1},"pledge":7}"#,
+        ] {
+            let record: AdoptionRecord = serde_json::from_str(json).unwrap();
+            assert_eq!(serde_json::to_string(&record).unwrap(), json);
+        }
     }
 }

@@ -9,7 +9,7 @@
 //! <data-dir>/member/peers    a file for each peer that has connected, and the roster
 //! <data-dir>/member/founded  empty; created together with the first log
 //! <data-dir>/member/rejoin   the record of the last automatic rejoin
-//! <data-dir>/member/snap/db  the record of an adoption of etcd's data
+//! <data-dir>/member/snap/db  the record of an adoption, which keeps etcd from starting
 //! ```
 //!
 //! Other files, such as certificates, are ignored. A directory is rejected, before anything in it
@@ -21,14 +21,15 @@
 //! `member/format`, or 2 if that file does not exist. Format 2 never writes the file, so releases
 //! that do not know it can still use the directory.
 
+mod error;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::adoption_record::{
-    AdoptionRecord, AdoptionStage, DATABASE_FILE, ETCD_DIR, REVERTED_DIR,
-};
+pub use self::error::{DataDirError, DataDirWarning};
+use super::adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE};
+use super::aside::AsideKind;
 use super::disk::{Disk, DiskError, DiskLock, LockError};
-use super::record_file::RecordError;
 use super::snapshot::{SnapshotError, SnapshotName, SnapshotReader};
 
 /// The layout version that this release reads and writes. Any later version must also be written to
@@ -42,8 +43,6 @@ pub(super) const PEERS_DIR: &str = "peers";
 pub(super) const LOG_MARKER_FILE: &str = "founded";
 pub(super) const REJOIN_FILE: &str = "rejoin";
 const REJOIN_TEMPORARY: &str = "rejoin.tmp";
-/// The subdirectory of the WAL and snapshot directories that holds the files of a replaced member.
-pub(super) const CORRUPT_DIR: &str = "corrupt";
 /// The directory for `BackupWriter`'s temporary files.
 const BACKUP_DIR: &str = "backup";
 /// The file in that directory that records the mount point of the backup destination.
@@ -53,113 +52,6 @@ const FORMAT_BYTES_MAX: usize = 256;
 /// The mode bits that give access to other users. Setgid is not one of them: directories inherit it
 /// on a Kubernetes volume with `fsGroup`.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
-
-/// The reason that a data directory cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
-    /// A disk operation failed.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The record of an adoption cannot be read.
-    #[error(transparent)]
-    Record(#[from] RecordError),
-    /// Another process holds the lock.
-    #[error("the data directory is in use: {0}; stop that process or use a different data-dir")]
-    Locked(LockError),
-    /// The directory contains etcd's data.
-    #[error(
-        "{} is an etcd data directory: stop etcd and start with --adopt-etcd-data to take it over in \
-         place, or copy its data with `callboard restore {} NEW-DIR`",
-        .0.display(), .0.join("member/snap/db").display()
-    )]
-    Etcd(PathBuf),
-    /// The directory contains etcd's data, and etcd can no longer use it.
-    #[error(
-        "the adoption of etcd's data in {} has begun but not finished; start with \
-         --adopt-etcd-data to continue it",
-        .0.display()
-    )]
-    Adopting(PathBuf),
-    /// Another process holds the lock on the WAL directory.
-    #[error("wal-dir is in use: {0}; stop that process or use a different wal-dir")]
-    WalLocked(LockError),
-    /// The directory has neither a format file nor a member's data.
-    #[error(
-        "{} is not a Callboard data directory: it has no `format` file and no member data",
-        .0.display()
-    )]
-    Foreign(PathBuf),
-    /// The directory has no format file, and has unrecognized files where a member writes its data.
-    #[error(
-        "{} exists, but {} does not: the directory is incomplete or belongs to another program, \
-         and was not modified. Restore the missing files or use a different data-dir",
-        .found.display(), .root.join(FORMAT_FILE).display()
-    )]
-    Occupied {
-        /// The data directory.
-        root: PathBuf,
-        /// The file that would be overwritten.
-        found: PathBuf,
-    },
-    /// The WAL directory belongs to an etcd member.
-    #[error(
-        "wal-dir {} contains an etcd log, which Callboard does not modify: set wal-dir to this \
-         member's own log, or to an empty directory for a new member",
-        .0.display()
-    )]
-    EtcdWal(PathBuf),
-    /// The WAL directory contains a log, but the data directory never had one.
-    #[error(
-        "wal-dir {} contains the log of a member whose data is not in {}: use an empty wal-dir, \
-         or the data-dir that belongs to this log",
-        .wal.display(), .root.display()
-    )]
-    ForeignWal {
-        /// The data directory.
-        root: PathBuf,
-        /// The WAL directory.
-        wal: PathBuf,
-    },
-    /// A different version of Callboard wrote the directory.
-    #[error("{} has format {found}; this version reads only format {FORMAT}", .path.display())]
-    OtherFormat {
-        /// The data directory, or its `member` directory.
-        path: PathBuf,
-        /// The directory's format.
-        found: u32,
-    },
-    /// The format file cannot be parsed.
-    #[error(
-        "{} is corrupt or belongs to another program: expected `{FORMAT_TEXT}{FORMAT}`",
-        .0.display()
-    )]
-    BadFormat(PathBuf),
-    /// The path changed its meaning while the directory was being opened.
-    #[error("{} was moved or mounted over during startup", .0.display())]
-    Detached(PathBuf),
-    /// The directory does not exist.
-    #[error("{} does not exist", .0.display())]
-    Missing(PathBuf),
-}
-
-/// A problem that does not prevent the use of a data directory, but is reported to the operator.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DataDirWarning {
-    /// Other users have access to the directory.
-    #[error(
-        "{} has mode {mode:04o}; 0700 is recommended so that other users cannot access the data",
-        .path.display()
-    )]
-    Permissions {
-        /// The directory.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// The directory contains a file that is not part of a data directory.
-    #[error("ignoring unknown file {} in the data directory", .0.display())]
-    Unknown(PathBuf),
-}
 
 /// A data directory, locked until this value is dropped.
 pub struct DataDir {
@@ -313,6 +205,11 @@ impl DataDir {
         disk.sync_dir(&member)
     }
 
+    /// Ensures that etcd fails to start on this directory before it changes anything.
+    pub fn lock_out_etcd(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+        Ok(AdoptionRecord::ensure(disk, &self.snap, &self.wal)?)
+    }
+
     /// Records durably that a new log may be created.
     pub(super) fn remove_log_marker(&self, disk: &dyn Disk) -> Result<(), DiskError> {
         if self.has_log_marker(disk)? {
@@ -339,11 +236,12 @@ impl DataDir {
             }),
             (self.wal.clone(), |name| {
                 has_extension(name, &["wal", "spare", "tmp"])
-                    || [LOCK_FILE, CORRUPT_DIR, ETCD_DIR, REVERTED_DIR].contains(&name)
+                    || AsideKind::is_known(name)
+                    || name == LOCK_FILE
             }),
             (self.snap.clone(), |name| {
                 has_extension(name, &["snap", "tmp", "broken"])
-                    || [CORRUPT_DIR, ETCD_DIR, REVERTED_DIR].contains(&name)
+                    || AsideKind::is_known(name)
                     || name == DATABASE_FILE
             }),
         ];
@@ -405,8 +303,15 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     check_format(disk, &root.join("member"))?;
     let database = root.join("member/snap").join(DATABASE_FILE);
     match AdoptionRecord::find(disk, &database)? {
-        Some(record) if record.stage == AdoptionStage::Finished => {}
-        Some(_) => return Err(DataDirError::Adopting(root.to_owned())),
+        Some(record) => match record.stage {
+            AdoptionStage::Finished => {}
+            AdoptionStage::Moving | AdoptionStage::Moved => {
+                return Err(DataDirError::Adopting(root.to_owned()));
+            }
+            AdoptionStage::Reverting(_) | AdoptionStage::Returning(_) => {
+                return Err(DataDirError::Reverting(root.to_owned()));
+            }
+        },
         None if disk.exists(&database)? && !(has_format && has_callboard_member(disk, root)?) => {
             return Err(DataDirError::Etcd(root.to_owned()));
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::data_dir::DataDir;
+use super::data_dir::{DataDir, PEERS_DIR};
 use super::disk::{Disk, DiskError};
 use super::record_file::{RecordError, RecordFile as _};
 use super::roster::{HistoryStage, Roster, RosterRecord};
@@ -36,6 +36,12 @@ pub struct KnownPeers {
 pub fn init_roster(disk: &dyn Disk, dir: &DataDir, roster: Roster) -> Result<(), DiskError> {
     create_dir(disk, &dir.peers())?;
     RosterRecord { stage: HistoryStage::New, roster }.write(disk, &dir.peers().join(ROSTER_FILE))
+}
+
+/// Returns whether the data directory `root` was initialized, and no member has started on it since.
+pub(super) fn is_unused(disk: &dyn Disk, root: &Path) -> Result<bool, RecordError> {
+    let path = root.join("member").join(PEERS_DIR).join(ROSTER_FILE);
+    Ok(RosterRecord::read(disk, &path)?.is_some_and(|it| it.stage == HistoryStage::New))
 }
 
 fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {

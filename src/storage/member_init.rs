@@ -122,6 +122,7 @@ pub(super) fn write_first_files(
     state_file::save(disk, data_dir.snap(), &snapshot_meta, state)?;
     Wal::create(Arc::clone(disk), data_dir.wal(), meta, options)?;
     data_dir.create_log_marker(&**disk)?;
+    data_dir.lock_out_etcd(&**disk)?;
     Ok(())
 }
 

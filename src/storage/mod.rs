@@ -15,6 +15,7 @@
 pub mod adoption;
 mod adoption_record;
 pub mod apply;
+pub mod aside;
 pub mod backup;
 pub mod bolt;
 pub mod catalog;

@@ -4,14 +4,12 @@
 //! removed. After a crash on either side, the record is what distinguishes that removal from one by
 //! an operator.
 //!
-//! The old files are moved into a `corrupt` subdirectory of the WAL and snapshot directories, so
-//! that they stay on their file systems.
-
-use std::path::Path;
+//! The old files are moved into a new `corrupt` subdirectory of the WAL and snapshot directories.
 
 use serde::{Deserialize, Serialize};
 
-use super::data_dir::{CORRUPT_DIR, DataDir};
+use super::aside::{AsideKind, AsideNumber, move_files};
+use super::data_dir::DataDir;
 use super::disk::{Disk, DiskError};
 use super::record_file::{RecordError, RecordFile};
 use crate::types::{ClusterId, MemberId, UnixNanos};
@@ -41,6 +39,9 @@ pub struct RejoinRecord {
     pub peers: Vec<String>,
     /// When the corruption was found. `None` if the data directory was empty.
     pub corrupt_at: Option<UnixNanos>,
+    /// The number of the subdirectories for the old files. It is chosen when they start to move.
+    #[serde(default, skip_serializing_if = "AsideNumber::is_first")]
+    pub aside: AsideNumber,
 }
 
 impl RecordFile for RejoinRecord {
@@ -67,21 +68,21 @@ impl RejoinRecord {
         Ok(())
     }
 
-    /// Moves the old member's files aside, in place of any earlier copy, or finishes doing so.
+    /// Moves the old member's files aside, or finishes doing so.
     /// Returns the number of files that this call has moved.
     pub fn move_files_aside(&mut self, disk: &dyn Disk, dir: &DataDir) -> Result<usize, DiskError> {
         let places = [(dir.wal(), &[".wal"][..]), (dir.snap(), &[".snap", ".snap.broken"])];
         if self.stage == RejoinStage::Agreed {
-            for (place, _) in places {
-                clear(disk, &place.join(CORRUPT_DIR))?;
-            }
+            self.aside = AsideKind::Corrupt.next_number(disk, [dir.wal(), dir.snap()])?;
             self.advance(disk, dir, RejoinStage::Moving)?;
         }
         let mut moved = 0;
         if self.stage == RejoinStage::Moving {
             // The log goes first: a log without its snapshots is taken for another member's.
             for (place, suffixes) in places {
-                moved += move_aside(disk, place, suffixes)?;
+                let is_data = |name: &str| suffixes.iter().any(|suffix| name.ends_with(suffix));
+                let target = AsideKind::Corrupt.path(place, self.aside);
+                moved += move_files(disk, place, &target, is_data)?;
             }
             dir.remove_log_marker(disk)?;
             self.advance(disk, dir, RejoinStage::Moved)?;
@@ -101,36 +102,10 @@ impl RejoinRecord {
     }
 }
 
-/// Removes the files in `dir`, if it exists.
-fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
-    if !disk.exists(dir)? {
-        return Ok(());
-    }
-    disk.list(dir)?.iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
-    disk.sync_dir(dir)
-}
-
-/// Moves the files with these suffixes into the subdirectory. Returns their number.
-fn move_aside(disk: &dyn Disk, dir: &Path, suffixes: &[&str]) -> Result<usize, DiskError> {
-    let aside = dir.join(CORRUPT_DIR);
-    let mut names = disk.list(dir)?;
-    names.retain(|name| suffixes.iter().any(|suffix| name.ends_with(suffix)));
-    if !names.is_empty() {
-        disk.create_dir(&aside)?;
-        disk.sync_dir(dir)?;
-    }
-    for name in &names {
-        disk.rename(&dir.join(name), &aside.join(name))?;
-    }
-    if disk.exists(&aside)? {
-        disk.sync_dir(&aside)?;
-    }
-    disk.sync_dir(dir)?;
-    Ok(names.len())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::storage::sim_disk::{Crash, SimDisk};
 
@@ -146,6 +121,7 @@ mod tests {
             successor: MemberId(7),
             peers: vec!["http://b:2380".to_owned()],
             corrupt_at: Some(UnixNanos(5)),
+            aside: AsideNumber::default(),
         }
     }
 
@@ -168,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_complete_copy_is_kept_after_a_crash_at_any_step() {
+    fn every_copy_is_complete_after_a_crash_at_any_step() {
         let crashes = [Crash::Process, Crash::LoseAll, Crash::KeepAll];
         let crashes = crashes.into_iter().chain((0..4).map(|seed| Crash::Random { seed }));
         for (crash, step) in crashes.flat_map(|crash| (0..32).map(move |step| (crash, step))) {
@@ -191,8 +167,9 @@ mod tests {
             record.move_files_aside(&sim, &dir).unwrap();
             sim.crash(Crash::LoseAll);
             let list = |path: &str| sim.list(Path::new(path)).unwrap();
-            assert_eq!(list("/wal/corrupt"), ["1.wal", "2.wal"], "{crash:?} at step {step}");
-            assert_eq!(list("/data/member/snap/corrupt"), ["1.snap"]);
+            assert_eq!(list("/wal/corrupt"), ["earlier.wal"], "{crash:?} at step {step}");
+            assert_eq!(list("/wal/corrupt-2"), ["1.wal", "2.wal"], "{crash:?} at step {step}");
+            assert_eq!(list("/data/member/snap/corrupt-2"), ["1.snap"]);
             assert!(files.iter().all(|path| !sim.exists(path).unwrap()));
             assert!(!dir.has_log_marker(&sim).unwrap());
             assert_eq!(open().warnings(), []);

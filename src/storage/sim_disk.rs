@@ -264,7 +264,10 @@ impl Disk for SimDisk {
 
     fn list(&self, path: &Path) -> Result<Vec<String>, DiskError> {
         let state = self.state();
-        state.node(path).map_err(|e| DiskError::new(Operation::List, path, e))?;
+        let failed = |e| DiskError::new(Operation::List, path, e);
+        if state.node(path).map_err(failed)? != Node::Dir {
+            return Err(failed(io::ErrorKind::NotADirectory.into()));
+        }
         let names = state.entries.keys().filter(|entry| entry.parent() == Some(path));
         let names = names.filter_map(|entry| entry.file_name());
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
@@ -272,6 +275,13 @@ impl Disk for SimDisk {
 
     fn exists(&self, path: &Path) -> Result<bool, DiskError> {
         Ok(self.state().entries.contains_key(path))
+    }
+
+    fn is_same(&self, one: &Path, other: &Path) -> Result<bool, DiskError> {
+        let state = self.state();
+        let file = |path| state.entries.get(path).and_then(|node| node.file());
+        let is_linked = file(one).is_some() && file(one) == file(other);
+        Ok(is_linked || (one == other && state.entries.contains_key(one)))
     }
 
     fn mode(&self, path: &Path) -> Result<u32, DiskError> {

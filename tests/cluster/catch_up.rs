@@ -66,7 +66,8 @@ fn leader_replaces_a_corrupt_snapshot_file() {
     let is_saved = || (logged(&mut cluster, leader, "saved snapshot") > before).then_some(());
     poll(SETTLE, is_saved).expect("a new snapshot");
     let files = fs::read_dir(cluster.member(leader).data_dir().join("member/snap")).unwrap();
-    let newest = files.map(|file| file.unwrap().path()).max().unwrap();
+    let paths = files.map(|file| file.unwrap().path());
+    let newest = paths.filter(|path| path.extension() == Some("snap".as_ref())).max().unwrap();
     let mut bytes = fs::read(&newest).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;

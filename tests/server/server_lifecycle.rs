@@ -44,10 +44,11 @@ fn check_data_dir(dir: &Path) -> (bool, String) {
     (output.status.success(), text(&output.stdout) + &text(&output.stderr))
 }
 
-/// Returns the files in a subdirectory of `member`, oldest first.
+/// Returns the files in a subdirectory of `member` except the adoption record, oldest first.
 fn member_files(server: &Server, dir: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(server.data_dir().join("member").join(dir)).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.retain(|path| !path.ends_with("db"));
     paths.sort();
     paths
 }

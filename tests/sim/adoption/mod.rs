@@ -13,7 +13,8 @@ use std::{
 use callboard::{
     admission::adoption::{self, Peer, Step},
     storage::{
-        adoption::{EtcdFiles, aside, revert},
+        adoption::{EtcdFiles, etcd_dirs, revert},
+        aside::AsideNumber,
         data_dir::{DataDir, DataDirError},
         disk::Disk,
         etcd_dir::EtcdPaths,
@@ -180,7 +181,7 @@ impl World<'_> {
 
     /// Opens an adopted directory as a member does, and returns the member's report.
     fn recover(&mut self, id: u64, disk: &Arc<dyn Disk>) -> Result<ClusterView, String> {
-        self.check_files(id, &aside(&self.paths()))?;
+        self.check_files(id, &etcd_dirs(&self.paths(), AsideNumber::default()))?;
         let dir = DataDir::open(&**disk, Path::new(ROOT), self.wal_dir).unwrap();
         let snapshots = SnapshotDir::new(Arc::clone(disk), dir.snap());
         let recovered = recovery::read(
@@ -295,6 +296,12 @@ impl World<'_> {
     fn revert(&mut self, id: u64) -> Result<(), String> {
         let (disk, database) = (self.disks[&id].clone(), self.paths().snap.join("db"));
         self.crash(id);
+        let segments = |dir: &Path| {
+            let paths = disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name));
+            let paths = paths.filter(|path| path.extension().is_some_and(|it| it == "wal"));
+            paths.map(|path| disk.contents(&path)).collect::<Vec<_>>()
+        };
+        let own_segments = segments(&self.paths().wal);
         while disk.contents(&database).as_deref() != Some(b"database") {
             let stop = disk.steps() + self.random.below(DISK_STEPS_MAX);
             disk.stop_at(stop);
@@ -303,6 +310,13 @@ impl World<'_> {
                 return Err(format!("member {id} cannot be reverted: {error}"));
             }
             self.crash(id);
+            let checked = DataDir::check(&disk, Path::new(ROOT), self.wal_dir);
+            if let Err(DataDirError::Adopting(_)) = checked {
+                return Err(format!("member {id} would be adopted again after a failed revert"));
+            }
+        }
+        if segments(&self.paths().wal.join("reverted")) != own_segments {
+            return Err(format!("the revert has not kept the log of member {id}"));
         }
         self.check_files(id, &self.paths())
     }
