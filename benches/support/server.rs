@@ -182,12 +182,9 @@ impl Server {
         self.pid = child.id();
     }
 
-    /// Stops etcd gracefully if it is running, and starts Callboard on its data.
+    /// Kills etcd if it is running, and starts Callboard on its data.
     pub fn replace_etcd(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            self.signal(Signal::TERM);
-            child.wait().expect("the status of our child");
-        }
+        self.kill();
         self.program = Program::callboard();
         self.flags.push("--adopt-etcd-data".to_owned());
         self.spawn();

@@ -18,21 +18,38 @@ use crate::{
 
 const VALUE_BYTES: usize = 3000;
 
-/// Measures the time from sending SIGTERM to the second of three members until a put succeeds. That
-/// member is etcd's leader, and the third still runs etcd.
+/// Follows "In place" in docs/migration.md, with open watches on every member. One follower is
+/// switched and falls behind; then the other two are killed and switched together. Measures the time
+/// from the kill until a put has succeeded through each member.
 pub async fn cluster(bench: &mut Bench, etcd: &Program) {
+    const WATCHES: usize = 100;
+    const LATER_WRITES: usize = 1000;
     let (program, mut leader) =
         (Program::callboard(), Server::start_cluster(etcd, &bench.parent, 3, &[]));
     fill(&leader, 100_000_000).await;
+    let addresses: Vec<_> =
+        leader.followers().iter().chain([&leader]).map(Server::address).collect();
+    let mut watches = Vec::new();
+    for &address in &addresses {
+        let keys = (LATER_WRITES..LATER_WRITES + WATCHES).map(v3::key);
+        watches.push(v3::watch(&Channel::open(address).await, keys).await);
+    }
     let first = &mut leader.followers_mut()[0];
     first.replace_etcd();
     first.wait_for_log("waiting for a quorum");
-    v3::put(&Channel::open(leader.address()).await, v3::key(0), 0).await;
+    let channel = Channel::open(leader.address()).await;
+    for number in 0..LATER_WRITES {
+        v3::put(&channel, v3::key(number), 0).await;
+    }
 
     let stopped = now();
     leader.replace_etcd();
+    leader.followers_mut()[1].replace_etcd();
     leader.wait_until_serving();
-    v3::put(&Channel::open(leader.address()).await, v3::key(0), 0).await;
+    leader.followers_mut().iter_mut().for_each(Server::wait_until_serving);
+    for address in addresses {
+        v3::put(&Channel::open(address).await, v3::key(0), 0).await;
+    }
     let name = "Gap in writes when three members with 100 MB are adopted (s)";
     bench.results.add_figure(name, &program, stopped.elapsed().as_secs_f64());
 }

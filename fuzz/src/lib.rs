@@ -7,6 +7,7 @@
 
 mod backup;
 mod config;
+mod delta;
 mod discovery;
 mod dns;
 mod etcd_member;
@@ -37,6 +38,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "snapshot", run: storage::snapshot, seeds: storage::snapshot_seeds },
     Target { name: "etcd_db", run: storage::etcd_db, seeds: storage::etcd_db_seeds },
     Target { name: "etcd_member", run: etcd_member::run, seeds: etcd_member::seeds },
+    Target { name: "delta", run: delta::run, seeds: delta::seeds },
     Target { name: "etcd_v2", run: etcd_v2::run, seeds: etcd_v2::seeds },
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "entry", run: storage::entry, seeds: storage::entry_seeds },

@@ -3,17 +3,21 @@
 //! The choice is an election by Raft's rules, with a single round:
 //!
 //! 1. A member whose log is at least as up to date as those of a quorum of waiting members *claims*
-//!    the cluster by pledging to itself. Until then nothing changes, so etcd can start again.
+//!    the cluster by pledging to itself, once these have caught up with it and found that their data
+//!    agrees. Until then nothing changes, so etcd can start again.
 //! 2. A member pledges to a claimant whose log is at least as up to date as its own. A pledge is
 //!    durable and locks etcd out, so etcd can commit nothing once a quorum has pledged.
 //! 3. With the pledges of a quorum, the claimant starts as a member with the state of its log, which
-//!    has every committed entry. The others start without data and receive its snapshot.
+//!    has every committed entry. The others start with the same state if they have arrived at it.
+//!    Otherwise, they start without data and receive a snapshot.
 //!
 //! A claimant that has not won gives way to a better one, and never claims again. A pledge is
 //! released only by that, so each member counts toward at most one winner.
 //!
 //! An uncommitted membership change may or may not have been committed elsewhere, so a claimant
 //! needs a quorum of the voters both before and after it.
+
+pub mod agreement;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,12 +41,14 @@ pub enum Peer {
 pub enum Step {
     /// Query the peers again.
     Wait(Awaited),
+    /// Fetch the changes that this member has, and report an [`agreement::compare`] of the result.
+    CatchUp(MemberId),
     /// Durably pledge to this member, and report the pledge.
     Pledge(MemberId),
     /// Start with the state of this member's log.
     Lead,
-    /// Start without data, and receive a snapshot from the leader.
-    Join,
+    /// Start with the state that has this digest. Without such a state, receive a snapshot.
+    Join(Option<u32>),
 }
 
 /// What a member is waiting for.
@@ -52,6 +58,8 @@ pub enum Awaited {
     Quorum(BTreeSet<MemberId>),
     /// This member must start the cluster, or give way.
     Claimant(MemberId),
+    /// A quorum has switched, but the data of these members differs, and no quorum agrees.
+    Agreement(BTreeSet<MemberId>),
 }
 
 /// Why a member cannot join the cluster that its peers have adopted.
@@ -103,41 +111,74 @@ pub fn decide<'a>(
             _ => {}
         }
     }
-    if let Some(member) = check_running(&own.log, &running)? {
+    if let Some((member, digest)) = check_running(&own.log, &running)? {
         // A claim must not outlast a crash during the join.
         let must_pledge = own.pledge.is_none_or(|pledge| pledge == id);
-        return Ok(if must_pledge { Step::Pledge(member) } else { Step::Join });
+        return Ok(if must_pledge { Step::Pledge(member) } else { Step::Join(digest) });
     }
-    let rank = |report: &AdoptionReport| (report.log.end, report.log.member);
+    let electable = reports.iter().copied().filter(|candidate| {
+        let may_vouch = |it: &_| agreement::vouches_for(it, candidate, &reports) != Some(false);
+        candidate.pledge.is_none_or(|pledge| pledge == candidate.log.member)
+            && has_quorum(&candidate.log, &reports, may_vouch)
+    });
+    let favorite = electable.max_by_key(|it| rank(it));
+    let step = elect(own, &reports, favorite);
+    // A member serves its changes only until it starts, which a pledge may allow it to.
+    let favorite = favorite.map(|it| it.log.member);
+    let sources = match step {
+        Step::Pledge(member) => [Some(member), None],
+        Step::Wait(Awaited::Claimant(member)) => [Some(member), favorite],
+        _ => [None, None],
+    };
+    let source = reports[1..].iter().find(|other| {
+        sources.contains(&Some(other.log.member)) && agreement::should_catch_up(own, other)
+    });
+    Ok(source.map_or(step, |source| Step::CatchUp(source.log.member)))
+}
+
+fn rank(report: &AdoptionReport) -> impl Ord + use<> {
+    (report.log.end, report.log.member)
+}
+
+/// Takes the next step in the election. `favorite` is the best member that could claim the cluster.
+fn elect(
+    own: &AdoptionReport,
+    reports: &[&AdoptionReport],
+    favorite: Option<&AdoptionReport>,
+) -> Step {
+    let id = own.log.member;
     let claimants = reports.iter().copied().filter(|it| it.pledge == Some(it.log.member));
-    let claimant = claimants.max_by_key(|it| rank(it));
-    Ok(match (own.pledge, claimant) {
-        (Some(pledge), _) if pledge != id => {
+    let vouches = |it: &_| agreement::vouches_for(it, own, reports) == Some(true);
+    match (own.pledge, claimants.max_by_key(|it| rank(it)), favorite.map(|it| it.log.member)) {
+        (Some(pledge), ..) if pledge != id => {
             let report = reports.iter().find(|it| it.log.member == pledge);
             match report.and_then(|it| it.pledge) {
                 Some(next) if next != pledge && next != id => Step::Pledge(next),
                 _ => Step::Wait(Awaited::Claimant(pledge)),
             }
         }
-        (Some(_), _) if has_quorum(&own.log, &reports, |it| it.pledge == Some(id)) => Step::Lead,
-        (Some(_), Some(best)) if best.log.member != id => Step::Pledge(best.log.member),
-        (None, Some(best)) if best.log.end >= own.log.end => Step::Pledge(best.log.member),
-        _ => {
-            let electable = reports.iter().filter(|it| {
-                it.pledge.is_none_or(|pledge| pledge == it.log.member)
-                    && has_quorum(&it.log, &reports, |_| true)
-            });
-            match electable.max_by_key(|it| rank(it)).map(|it| it.log.member) {
-                Some(best) if best == id && own.pledge.is_none() => Step::Pledge(id),
-                Some(best) => Step::Wait(Awaited::Claimant(best)),
-                None => {
-                    let voters = own.log.voter_sets.iter().flatten().copied();
-                    let is_missing = |id: &MemberId| reports.iter().all(|it| it.log.member != *id);
-                    Step::Wait(Awaited::Quorum(voters.filter(is_missing).collect()))
-                }
-            }
+        (Some(_), ..) if has_quorum(&own.log, reports, |it| it.pledge == Some(id)) => Step::Lead,
+        (Some(_), Some(best), _) if best.log.member != id => Step::Pledge(best.log.member),
+        (None, Some(best), _) if best.log.end >= own.log.end => Step::Pledge(best.log.member),
+        (None, _, Some(best)) if best == id && has_quorum(&own.log, reports, vouches) => {
+            Step::Pledge(id)
         }
-    })
+        (.., Some(best)) => Step::Wait(Awaited::Claimant(best)),
+        (.., None) => {
+            let with_quorum = reports.iter().filter(|it| has_quorum(&it.log, reports, |_| true));
+            let disputes = with_quorum.flat_map(|it| {
+                let dissenters = agreement::dissenters(it, reports).into_iter();
+                dissenters.flat_map(|other| [it.log.member, other])
+            });
+            let disputed: BTreeSet<MemberId> = disputes.collect();
+            if !disputed.is_empty() {
+                return Step::Wait(Awaited::Agreement(disputed));
+            }
+            let voters = own.log.voter_sets.iter().flatten().copied();
+            let is_missing = |id: &MemberId| reports.iter().all(|it| it.log.member != *id);
+            Step::Wait(Awaited::Quorum(voters.filter(is_missing).collect()))
+        }
+    }
 }
 
 /// Publishes the members that have pledged to the winner `own` but never did so under etcd. They know
@@ -161,8 +202,12 @@ pub fn publish_supporters<'a>(
     }
 }
 
-/// Returns a running member of the adopted cluster, if there is one and this member may join it.
-fn check_running(own: &EtcdLog, views: &[&ClusterView]) -> Result<Option<MemberId>, JoinError> {
+/// Returns a running member of the adopted cluster and the digest of its first state, if there is
+/// one and this member may join it.
+fn check_running(
+    own: &EtcdLog,
+    views: &[&ClusterView],
+) -> Result<Option<(MemberId, Option<u32>)>, JoinError> {
     // Another cluster that was founded or restored with the same configuration has the same ID.
     let adopted = || views.iter().filter_map(|it| Some((*it, it.roster.adopted_at()?)));
     if adopted().any(|(view, _)| view.connected.contains(&own.member)) {
@@ -176,7 +221,7 @@ fn check_running(own: &EtcdLog, views: &[&ClusterView]) -> Result<Option<MemberI
     if !view.members.iter().any(|member| member.id == own.member) {
         return Err(JoinError::NotAMember(own.member));
     }
-    Ok(view.reporter)
+    Ok(view.reporter.map(|reporter| (reporter, view.roster.adopted_digest())))
 }
 
 /// Returns whether `candidate` is a voter, and its log is at least as up to date as those of a

@@ -81,7 +81,7 @@ fn check_etcd_dir(matches: &ArgMatches, dir: &Path, streams: &mut StdStreams<'_>
             return ExitStatus::Usage.code();
         }
     };
-    let EtcdMember { state, log, cluster_version, replayed, notices } =
+    let EtcdMember { state, log, cluster_version, replayed, notices, .. } =
         match node::check_adoption(&config) {
             Ok(member) => member,
             Err(error) => {

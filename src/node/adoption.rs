@@ -1,17 +1,19 @@
 //! Adopts etcd's data directory at startup: reads it, waits for the peers as
 //! [`crate::admission::adoption`] decides, and writes the member's first files.
 
+mod late;
 mod preflight;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 
+use self::late::Scout;
 pub use self::preflight::AdoptionError;
 use super::{RunError, boot, http_setup, ports::Ports};
 use crate::{
-    admission::adoption::{self, Awaited, Peer, Step},
+    admission::adoption::{self, Awaited, Peer, Step, agreement},
     bootstrap::AdoptionProbe,
     config::Config,
     metrics::Metrics,
@@ -19,11 +21,12 @@ use crate::{
         adoption::{EtcdFiles, EtcdFilesError, kept_bytes},
         data_dir::{DataDir, DataDirError},
         disk::RealDisk,
-        etcd_dir::{EtcdMember, EtcdPaths},
-        mvcc::Member,
+        etcd_dir::{EtcdLog, EtcdMember, EtcdPaths},
+        mvcc::{State, codec},
     },
     tls::Dialer,
-    wire::adoption::AdoptionReport,
+    types::MemberId,
+    wire::adoption::{AdoptionReport, DataSummary, Verdict},
 };
 
 /// How often an unchanged reason for waiting is logged.
@@ -68,12 +71,12 @@ pub(super) async fn adopt(
     ports.open_peer_port(config)?;
     let mut adoption = Adoption { config, ports, is_fenced: files.pledged().is_some() };
     let result = tokio::select! {
-        result = adoption.run(files, AdoptionProbe::new(Arc::clone(dialer))) => result,
+        result = Box::pin(adoption.run(files, dialer)) => result,
         never = extend_startup_timeout() => match never {},
     };
     // Once the cluster is adopted, starting etcd again is no remedy.
-    let is_fenced =
-        Some(adoption.is_fenced).filter(|_| !matches!(result, Err(AdoptionError::Join(_))));
+    let is_late = matches!(result, Err(AdoptionError::Join(_) | AdoptionError::Late(_)));
+    let is_fenced = Some(adoption.is_fenced).filter(|_| !is_late);
     ports.status.borrow_mut().adoption = None;
     result.map_err(|error| RunError::Adoption { error, is_fenced })
 }
@@ -88,30 +91,82 @@ struct Adoption<'a> {
 impl Adoption<'_> {
     async fn run(
         &mut self,
-        files: EtcdFiles,
-        mut probe: AdoptionProbe,
+        mut files: EtcdFiles,
+        dialer: &Arc<Dialer>,
     ) -> Result<(), AdoptionError> {
-        let (mut files, EtcdMember { mut state, log, .. }) = self.read(files).await?;
+        let (paths, files) = blocking(move || files.locate().map(|paths| (paths, files))).await?;
+        let mut scout = Scout::start(self.config, dialer, paths.clone()).await;
+        let log = match scout.outdated_log() {
+            Some(log) => log,
+            None => match self.read(paths).await {
+                Ok(member) => return self.elect(files, member, dialer).await,
+                Err(error) => scout.excuse(error).await?,
+            },
+        };
+        self.join_without_data(files, log, scout).await
+    }
+
+    /// Takes part in the election, or joins its winner.
+    async fn elect(
+        &mut self,
+        mut files: EtcdFiles,
+        member: EtcdMember,
+        dialer: &Arc<Dialer>,
+    ) -> Result<(), AdoptionError> {
+        let EtcdMember { state, log, has_v2_data, .. } = member;
+        let (data, mut state) = summarize(state, has_v2_data).await;
         let client_urls = self.config.urls.advertise_client.iter();
-        let client_urls = client_urls.map(|url| url.as_str().to_owned()).collect();
-        let mut own = AdoptionReport { log, pledge: files.pledged(), client_urls };
+        let mut own = AdoptionReport {
+            log,
+            pledge: files.pledged(),
+            client_urls: client_urls.map(|url| url.as_str().to_owned()).collect(),
+            data: Some(data),
+            comparisons: Vec::new(),
+        };
+        // This member's state and those that it has caught up to, by digest. They share their memory.
+        let mut states = BTreeMap::from([(data.digest, state.clone())]);
+        let mut probe = AdoptionProbe::new(Arc::clone(dialer));
         let (is_forced, mut logged) = (self.config.bootstrap.force_new_cluster, None);
-        let state = loop {
-            self.ports.status.borrow_mut().adoption = Some(own.clone());
+        let (digest, is_source) = loop {
+            self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
             match adoption::decide(&own, probe.peers(), is_forced)? {
                 Step::Lead => {
+                    log_comparisons(&own, &own, &probe);
+                    let (members, mut digest) = (state.members().to_vec(), data.digest);
                     adoption::publish_supporters(&mut state, &own, probe.peers());
-                    break Some(state);
+                    if state.members() != members {
+                        (digest, state) = blocking(move || (codec::digest(&state), state)).await;
+                        states.insert(digest, state);
+                    }
+                    break (Some(digest), true);
                 }
-                Step::Join => break None,
+                Step::Join(digest) => break (digest, false),
+                Step::CatchUp(member) => {
+                    let (url, other) = probe.waiting(member).expect("the engine has its report");
+                    let theirs = other.data.expect("the engine has compared the summaries");
+                    let mut result = None;
+                    if let Some(state) = probe.catch_up(url, theirs.digest, state.clone()).await {
+                        let (summary, state) = summarize(state, theirs.has_v2_data).await;
+                        states.insert(summary.digest, state);
+                        result = Some(summary);
+                    }
+                    own.comparisons.extend(agreement::compare(&own, other, result.as_ref()));
+                }
                 Step::Pledge(member) => {
-                    self.is_fenced = true;
-                    files = blocking(move || files.pledge(member).map(|()| files)).await?;
+                    files = self.pledge(files, member).await?;
                     own.pledge = Some(member);
-                    tracing::info!(
-                        source = format!("{member:x}"),
-                        "agreed to continue from a member's etcd log; etcd can no longer start here"
-                    );
+                    self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
+                    let claimant = probe.waiting(member).map(|(_, report)| report);
+                    if let Some(claimant) = claimant {
+                        log_comparisons(&own, claimant, &probe);
+                    }
+                    // All members write their files concurrently, before the winner is known.
+                    let expected = if member == own.log.member { Some(&own) } else { claimant };
+                    let digest = expected.and_then(|it| it.data).map(|data| data.digest);
+                    if let Some(origin) = digest.and_then(|it| Some((states.get(&it)?.clone(), it)))
+                    {
+                        files = self.prepare(files, &own.log, Some(origin)).await?;
+                    }
                 }
                 Step::Wait(awaited) => {
                     self.add_peers(&own, &mut probe);
@@ -120,19 +175,84 @@ impl Adoption<'_> {
                 }
             }
         };
-        let (is_source, options) = (state.is_some(), boot::wal_options(self.config));
-        blocking(move || files.finish(&own.log, state.as_ref(), options)).await?;
-        tracing::info!(is_source, "adopted etcd's data directory");
+        let origin = digest.and_then(|digest| Some((states.remove(&digest)?, digest)));
+        self.finish(files, &own.log, origin, is_source).await
+    }
+
+    /// Joins a cluster that has been adopted. Publishes no report, because a log that has not been
+    /// read must not count in an election.
+    async fn join_without_data(
+        &mut self,
+        mut files: EtcdFiles,
+        log: EtcdLog,
+        mut scout: Scout,
+    ) -> Result<(), AdoptionError> {
+        let mut own = AdoptionReport { log, pledge: files.pledged(), ..AdoptionReport::default() };
+        loop {
+            match adoption::decide(&own, scout.running(), false)? {
+                Step::Join(_) => return self.finish(files, &own.log, None, false).await,
+                Step::Pledge(member) => {
+                    files = self.pledge(files, member).await?;
+                    own.pledge = Some(member);
+                }
+                _ => scout.next().await,
+            }
+        }
+    }
+
+    async fn pledge(
+        &mut self,
+        mut files: EtcdFiles,
+        member: MemberId,
+    ) -> Result<EtcdFiles, AdoptionError> {
+        self.is_fenced = true;
+        let files = blocking(move || files.pledge(member).map(|()| files)).await?;
+        tracing::info!(
+            source = format!("{member:x}"),
+            "agreed to continue from a member's etcd log; etcd can no longer start here"
+        );
+        Ok(files)
+    }
+
+    async fn prepare(
+        &self,
+        mut files: EtcdFiles,
+        log: &EtcdLog,
+        origin: Option<(State, u32)>,
+    ) -> Result<EtcdFiles, AdoptionError> {
+        let (log, options) = (log.clone(), boot::wal_options(self.config));
+        blocking(move || {
+            files.prepare(
+                &log,
+                origin.as_ref().map(|(state, digest)| (state, *digest)),
+                options,
+            )?;
+            Ok(files)
+        })
+        .await
+    }
+
+    async fn finish(
+        &self,
+        files: EtcdFiles,
+        log: &EtcdLog,
+        origin: Option<(State, u32)>,
+        is_source: bool,
+    ) -> Result<(), AdoptionError> {
+        let needs_snapshot = origin.is_none();
+        let files = self.prepare(files, log, origin).await?;
+        blocking(move || files.finish()).await?;
+        tracing::info!(is_source, needs_snapshot, "adopted etcd's data directory");
         Ok(())
     }
 
-    async fn read(&self, mut files: EtcdFiles) -> Result<(EtcdFiles, EtcdMember), AdoptionError> {
+    async fn read(&self, paths: EtcdPaths) -> Result<EtcdMember, AdoptionError> {
         let config = self.config.clone();
         tracing::info!(data_dir = %config.data_dir.display(), "reading etcd's data");
-        let (files, member) = blocking(move || {
-            let (paths, mut progress) = (files.locate()?, boot::ProgressLog::default());
+        let member = blocking(move || {
+            let mut progress = boot::ProgressLog::default();
             let mut on_progress = |done, total| progress.update("etcd database", done, total);
-            preflight::read(&config, &paths, &mut on_progress).map(|member| (files, member))
+            preflight::read(&config, &paths, &mut on_progress)
         })
         .await?;
         for notice in &member.notices {
@@ -148,7 +268,7 @@ impl Adoption<'_> {
             keys = member.state.key_count(),
             "etcd's data can be adopted"
         );
-        Ok((files, member))
+        Ok(member)
     }
 
     /// Queries every member that this one, its configuration or a peer knows of.
@@ -173,6 +293,47 @@ impl Adoption<'_> {
     }
 }
 
+async fn summarize(state: State, has_v2_data: bool) -> (DataSummary, State) {
+    blocking(move || (DataSummary::of(&state, has_v2_data), state)).await
+}
+
+/// Lists members by their names, as far as `own` knows them.
+fn names(own: &AdoptionReport, ids: impl IntoIterator<Item = MemberId>) -> String {
+    let name = |id| {
+        let member = own.log.members.iter().find(|it| it.id == id && !it.name.is_empty());
+        member.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
+    };
+    ids.into_iter().map(name).collect::<Vec<_>>().join(",")
+}
+
+/// Logs the members whose data is not known to agree with that of `chosen`.
+fn log_comparisons(own: &AdoptionReport, chosen: &AdoptionReport, probe: &AdoptionProbe) {
+    let peers = probe.peers().filter_map(|peer| match peer {
+        Peer::Waiting(report) if report.log.cluster == own.log.cluster => Some(report),
+        _ => None,
+    });
+    let reports: Vec<&AdoptionReport> = peers.chain([own]).collect();
+    let (source, dissenters) =
+        (names(own, [chosen.log.member]), agreement::dissenters(chosen, &reports));
+    if !dissenters.is_empty() {
+        tracing::error!(
+            source,
+            members = names(own, dissenters),
+            "the etcd data of these members differs from that of a quorum, which replaces it; it \
+             remains in their subdirectories `etcd`"
+        );
+    }
+    let is_unknown = |it: &&&_| agreement::verdict(it, chosen) == Some(Verdict::Unknown);
+    let unknown = names(own, reports.iter().filter(is_unknown).map(|it| it.log.member));
+    if !unknown.is_empty() {
+        tracing::warn!(
+            source,
+            members = unknown,
+            "the etcd data of these members cannot be compared with the chosen member's"
+        );
+    }
+}
+
 /// Logs what the member is waiting for, if that has changed or was logged long ago.
 fn log_wait(
     own: &AdoptionReport,
@@ -180,28 +341,31 @@ fn log_wait(
     probe: &AdoptionProbe,
     logged: &mut Option<(Awaited, Instant)>,
 ) {
+    const IF_LOST: &str = "If these members are lost, use force-new-cluster";
     if logged.as_ref().is_some_and(|(last, at)| *last == awaited && at.elapsed() < LOG_INTERVAL) {
         return;
     }
-    let name = |id| {
-        let member = own.log.members.iter().find(|it: &&Member| it.id == id && !it.name.is_empty());
-        member.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
-    };
-    let (what, members) = match &awaited {
+    let (what, members, advice) = match &awaited {
         Awaited::Quorum(missing) => {
-            let names: Vec<String> = missing.iter().copied().map(name).collect();
-            ("waiting for a quorum of the members to switch from etcd", names.join(","))
+            ("waiting for a quorum of the members to switch from etcd", missing.clone(), IF_LOST)
         }
-        Awaited::Claimant(id) => ("waiting for a member to start the adopted cluster", name(*id)),
+        Awaited::Claimant(id) => {
+            ("waiting for a member to start the adopted cluster", [*id].into(), IF_LOST)
+        }
+        Awaited::Agreement(disputed) => (
+            "the etcd data of these members differs; waiting for a quorum that agrees",
+            disputed.clone(),
+            "Switch the remaining members, or choose one member's data with force-new-cluster",
+        ),
     };
     let rollback = match own.pledge {
         None => "nothing has changed, so etcd can be started again",
         Some(_) => "etcd can no longer start here",
     };
     tracing::warn!(
-        members,
+        members = names(own, members),
         peers = probe.problems(),
-        "{what}; {rollback}. If these members are lost, use force-new-cluster"
+        "{what}; {rollback}. {advice}"
     );
     *logged = Some((awaited, Instant::now()));
 }

@@ -55,6 +55,8 @@ pub struct EtcdFiles {
     /// Where etcd has kept its files.
     original: EtcdPaths,
     record: Option<AdoptionRecord>,
+    /// The roster of the member's files, once this process has written them.
+    prepared: Option<Roster>,
     /// Holds the lock.
     _database: Box<dyn DiskFile>,
 }
@@ -96,7 +98,7 @@ impl EtcdFiles {
             return Err(EtcdFilesError::Locked(path));
         }
         let (root, wal_dir) = (root.to_owned(), wal_dir.map(Path::to_owned));
-        Ok(EtcdFiles { disk, root, wal_dir, original, record, _database: database })
+        Ok(EtcdFiles { disk, root, wal_dir, original, record, prepared: None, _database: database })
     }
 
     /// Returns the member whose log this one has agreed to continue from. `None` means that etcd can
@@ -131,16 +133,23 @@ impl EtcdFiles {
         self.locate().map(drop)
     }
 
-    /// Writes the member's first files, after a pledge. The cluster continues from `state`; without
-    /// one, the member will receive the leader's snapshot.
-    pub fn finish(
-        mut self,
+    /// Writes the member's first files after a pledge, unless they are written already. `origin` is
+    /// the state from which the cluster is expected to continue, with its digest. Without one, the
+    /// member will receive the leader's snapshot. The files are not used before [`Self::finish`].
+    pub fn prepare(
+        &mut self,
         log: &EtcdLog,
-        state: Option<&State>,
+        origin: Option<(&State, u32)>,
         options: WalOptions,
     ) -> Result<(), MemberInitError> {
+        assert!(self.record.is_some(), "a member pledges before it writes its files");
+        let roster = origin.map(|(state, digest)| Roster::adopted(state.applied_index, digest));
+        let roster = roster.unwrap_or_default();
+        self.prepared.take_if(|prepared| *prepared != roster);
+        if self.prepared.is_some() {
+            return Ok(());
+        }
         self.locate()?;
-        let record = self.record.expect("a member pledges before it finishes");
         let data_dir = DataDir::open_unchecked(&*self.disk, &self.root, self.wal_dir.as_deref())?;
         // These are from an earlier attempt: `lock` has checked that no member has run on them.
         for path in self.data_files()? {
@@ -148,17 +157,31 @@ impl EtcdFiles {
         }
         self.disk.sync_dir(&self.original.wal)?;
         self.disk.sync_dir(&self.original.snap)?;
-        let roster = state.map_or_else(Roster::default, |it| Roster::adopted(it.applied_index));
         let empty = State::new(Vec::new());
-        let state = state.unwrap_or(&empty);
+        let state = origin.map_or(&empty, |(state, _)| state);
         let meta = WalMeta {
             cluster_id: log.cluster,
             member_id: log.member,
             voters: state.membership().voters().collect(),
             learners: Vec::new(),
         };
-        member_init::write_first_files(&self.disk, &data_dir, meta, state, roster, options)?;
-        Ok(self.save(AdoptionRecord { stage: AdoptionStage::Finished, ..record })?)
+        member_init::write_first_files(
+            &self.disk,
+            &data_dir,
+            meta,
+            state,
+            roster.clone(),
+            options,
+        )?;
+        self.prepared = Some(roster);
+        Ok(())
+    }
+
+    /// Makes the directory a member's, with the files of the last [`Self::prepare`].
+    pub fn finish(mut self) -> Result<(), DiskError> {
+        let record = self.record.filter(|_| self.prepared.is_some());
+        let record = record.expect("a member writes its files before it finishes");
+        self.save(AdoptionRecord { stage: AdoptionStage::Finished, ..record })
     }
 
     /// Does everything that must precede the first record and does not disturb etcd. Returns the
@@ -299,7 +322,7 @@ pub fn kept_bytes(disk: &dyn Disk, original: &EtcdPaths) -> Result<u64, DiskErro
         for number in AsideKind::Etcd.numbers(disk, parent)? {
             let dir = AsideKind::Etcd.path(parent, number);
             for name in disk.list(&dir)? {
-                bytes += disk.open_read_only(&dir.join(name))?.len()?;
+                bytes += disk.size(&dir.join(name))?;
             }
         }
     }

@@ -22,6 +22,8 @@ const ORIGIN: MemberId = MemberId(0);
 const EMPTY_ORIGIN: DirectoryId = DirectoryId(0);
 /// The bit that marks the origin of a cluster that was adopted from etcd.
 const ADOPTED_ORIGIN: u64 = 1 << 63;
+/// The entry that holds the digest of an adopted state. No member has this ID either.
+const ADOPTED_DIGEST: MemberId = MemberId(u64::MAX);
 /// The ID of every directory from before release 0.3.0. It is not random, so that a copy made before
 /// the upgrade gets the same one.
 const UPGRADED_DIRECTORY: DirectoryId = DirectoryId(1);
@@ -56,9 +58,16 @@ impl Roster {
         Roster([(ORIGIN, DirectoryId(1 << 32 | u64::from(checksum)))].into())
     }
 
-    /// Returns the roster of the member whose etcd log, which ends at `index`, begins the history.
-    pub fn adopted(index: Index) -> Roster {
-        Roster([(ORIGIN, DirectoryId(ADOPTED_ORIGIN | index.0))].into())
+    /// Returns the roster of a member that starts with the state after etcd's log, which ends at
+    /// `index`.
+    pub fn adopted(index: Index, digest: u32) -> Roster {
+        let origin = (ORIGIN, DirectoryId(ADOPTED_ORIGIN | index.0));
+        Roster([origin, (ADOPTED_DIGEST, DirectoryId(digest.into()))].into())
+    }
+
+    /// Returns the digest of the state that was adopted, unless release 0.3.0 has adopted it.
+    pub fn adopted_digest(&self) -> Option<u32> {
+        self.0.get(&ADOPTED_DIGEST)?.0.try_into().ok()
     }
 
     /// Returns the last index of etcd's log, if the history is known to have begun with one.
@@ -78,7 +87,7 @@ impl Roster {
 
     /// Returns the listed members.
     pub fn members(&self) -> impl Iterator<Item = MemberId> {
-        self.0.keys().copied().filter(|&id| id != ORIGIN)
+        self.0.keys().copied().filter(|&id| id != ORIGIN && id != ADOPTED_DIGEST)
     }
 
     /// Lists a member's directory, unless the member is already listed.
@@ -297,6 +306,14 @@ mod tests {
             assert_eq!(record.encode(), text);
             assert_eq!(RosterRecord::decode(text.as_bytes()), Some(record));
         }
+    }
+
+    #[test]
+    fn an_adopted_origin_is_stable_and_lists_no_member() {
+        let adopted = Roster::adopted(Index(7), 0xab);
+        assert_eq!(adopted, roster("0=8000000000000007,ffffffffffffffff=ab"));
+        assert_eq!((adopted.adopted_digest(), adopted.members().count()), (Some(0xab), 0));
+        assert!(adopted.conflicts_with(&Roster::adopted(Index(7), 0xac)));
     }
 
     /// Members of different releases must derive the same origin from the same snapshot.

@@ -91,6 +91,7 @@ fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
         let mut points = 0..stats.disk_steps.unwrap();
         assert!(points.all(|point| stats.crash_points.contains(&point)), "{stats:?}");
         assert!(stats.rollbacks.min(stats.yielded).min(stats.pending_changes) > 5, "{stats:?}");
+        assert!(stats.caught_up.min(stats.outvoted) > 5, "{stats:?}");
     }
     let is_found = (0..SEEDS).any(|seed| adoption::run(seed, true, &mut stats).is_err());
     assert!(is_found, "ignoring the logs breaks no invariant");

@@ -38,10 +38,13 @@ use super::{
 };
 use crate::{
     metrics::{Metrics, REJOIN_STEPS},
-    storage::roster::Caller,
+    storage::{
+        mvcc::{State, codec},
+        roster::Caller,
+    },
     tls::MaybeTlsStream,
     wire::{
-        adoption::{ADOPTION_PATH, AdoptionReport},
+        adoption::{ADOPTION_PATH, AdoptionReport, DeltaRequest},
         hello::{HelloError, STREAM_PATH},
         introduction::Introduction,
         report::{Busy, PeerReport, REPORT_PATH},
@@ -63,8 +66,8 @@ pub struct StartupStatus {
     /// The report for other members without data. Without one, this member does not help to form a
     /// new cluster.
     pub report: Option<PeerReport>,
-    /// The report for other members with etcd's data, while this one has it too.
-    pub adoption: Option<AdoptionReport>,
+    /// The report for other members with etcd's data, while this one has it too, and that data.
+    pub adoption: Option<(AdoptionReport, State)>,
     /// If this member's history is superseded: its introduction, and the member that has called it.
     pub conflict: Option<(Introduction, Caller)>,
     /// Why the member does not serve, for clients.
@@ -235,8 +238,17 @@ impl Responder {
 }
 
 fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
-    if let (ADOPTION_PATH, Some(report)) = (path, &status.adoption) {
-        return json(report);
+    if let Some((report, state)) = &status.adoption {
+        if path == ADOPTION_PATH {
+            return json(report);
+        }
+        if let Some(DeltaRequest { digest, after }) = DeltaRequest::parse(path) {
+            let is_current = report.data.is_some_and(|data| data.digest == digest);
+            return match is_current.then(|| codec::encode_delta(state, after)).flatten() {
+                Some(page) => whole(StatusCode::OK, "application/msgpack", page),
+                None => text(StatusCode::NOT_FOUND, "these changes are not available\n"),
+            };
+        }
     }
     // etcd takes the statuses 403 and 410 as its own removal, so no response may have them.
     match (path, &status.report, &status.conflict) {

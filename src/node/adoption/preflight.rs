@@ -44,6 +44,12 @@ pub enum AdoptionError {
     /// The other members have adopted the cluster, and this one cannot join it.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// This member's files cannot be used, and its peers no longer run etcd.
+    #[error(
+        "{0}. Other members have already left etcd for good; once they are ready, start this one \
+         again, or replace it with `callboard member replace`"
+    )]
+    Late(Box<AdoptionError>),
     /// A file or directory cannot be changed.
     #[error("no write access to {}: {error}; it needs the user that runs etcd, and a writable volume", .path.display())]
     Access {
@@ -84,6 +90,22 @@ pub enum AdoptionError {
     },
 }
 
+/// Warns if the data takes a larger share of the quota than in etcd, and more than half of it. Small
+/// keys count about twice as much here.
+fn describe_lost_room(size: u64, size_in_etcd: u64, quota: u64) -> Option<String> {
+    let percent = |bytes: u64| u128::from(bytes) * 100 / u128::from(quota.max(1));
+    let suggested = u128::from(quota) * u128::from(size) / u128::from(size_in_etcd.max(1));
+    (size > quota / 2 && size > size_in_etcd).then(|| {
+        format!(
+            "the data counts {}% of the quota of {}, but only {}% in etcd; to keep the same room, \
+             set quota-backend-bytes={suggested} on all members",
+            percent(size),
+            format_size(quota),
+            percent(size_in_etcd)
+        )
+    })
+}
+
 /// Reads the member whose files are at `paths`, and checks permissions, memory, the quota and disk
 /// space. `on_progress` receives the bytes of the database that are read, and its size.
 pub(super) fn read(
@@ -112,6 +134,9 @@ pub(super) fn read(
     let size = member.state.size_bytes();
     if let Some(quota) = config.keyspace.quota_backend_bytes.filter(|&quota| size > quota) {
         return Err(AdoptionError::Quota { size, quota });
+    }
+    if let Some(quota) = config.keyspace.quota_backend_bytes {
+        member.notices.extend(describe_lost_room(size, member.database_bytes, quota));
     }
     let (root, database) = (&config.data_dir, paths.snap.join("db"));
     for path in [root, &root.join("member"), &target.snap, &target.wal, &database] {

@@ -77,7 +77,13 @@ fn fill(
     writer.bucket(bucket::CLUSTER, |bucket| bucket.put(name::CLUSTER_VERSION, CLUSTER_VERSION))?;
     writer.bucket(bucket::KEY, |bucket| {
         let (mut key, mut value) = (Vec::new(), Vec::new());
-        let mut rows = compacted.iter().map(RevisionRow::of).chain(v3::later_rows(state));
+        // Like etcd 3.6, keep the deletions of the compacted revision for watches that start there.
+        let (earlier, last) =
+            compacted.split_at(compacted.partition_point(|it| it.mod_revision < state.compacted));
+        let mut last: Vec<_> = last.iter().map(RevisionRow::of).collect();
+        last.extend(v3::compacted_deletions(state));
+        last.sort_by_key(|row| row.sub);
+        let mut rows = earlier.iter().map(RevisionRow::of).chain(last).chain(v3::later_rows(state));
         rows.try_for_each(|row| {
             key.clear();
             value.clear();

@@ -65,20 +65,34 @@ pub fn load(
     if is_untouched && let Some(loaded) = load_exported(&database, time)? {
         return Ok(loaded);
     }
-    let state = load_state(&database, time, &mut |_, _| ControlFlow::Continue(()))?;
+    let mut state = load_state(&database, time, leases(&database, time)?, &mut |_, _| {
+        ControlFlow::Continue(())
+    })?;
+    let mut notices = Vec::new();
+    state.auth = Arc::new(state.auth.converted_from_v3(&mut notices));
+    if state.size_bytes() > database.size() {
+        notices.push(format!(
+            "the data counts {} bytes toward quota-backend-bytes, but only {} in etcd; raise the \
+             quota to keep the same room",
+            state.size_bytes(),
+            database.size()
+        ));
+    }
     let meta = meta_of(&state, ClusterId(0), MemberId(0));
-    Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices: Vec::new() })
+    Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices })
 }
 
-/// Loads the buckets that etcd has written. `on_row` receives the state so far and the bytes read.
+/// Loads the keys, users and roles that etcd has written. `on_row` receives the state so far and the
+/// bytes read.
 pub(super) fn load_state(
     database: &Database,
     time: UnixNanos,
+    leases: Tree<Arc<LeaseRecord>>,
     on_row: &mut dyn FnMut(&State, u64) -> ControlFlow<()>,
 ) -> Result<State, EtcdDbError> {
     let state = State {
         compacted: compacted(database)?,
-        leases: leases(database, time)?,
+        leases,
         auth: Arc::new(auth(database)?),
         ..State::bootstrap(Vec::new())
     };
@@ -193,15 +207,21 @@ pub(super) fn consistent_index_of(database: &Database) -> Result<Index, EtcdDbEr
 fn leases(database: &Database, time: UnixNanos) -> Result<Tree<Arc<LeaseRecord>>, EtcdDbError> {
     let mut leases = Tree::new();
     each(database, bucket::LEASE, |_, value| {
-        let lease = Lease::decode(value).map_err(ItemError::Message)?;
-        let ttl = u64::try_from(lease.ttl).map_err(|_| ItemError::Number("TTL"))?;
-        if lease.id == 0 {
-            return Err(ItemError::Number("ID"));
-        }
+        let (lease, ttl) = decode_lease(value)?;
         leases.insert(Arc::new(new_lease(LeaseId(lease.id), ttl, time)));
         Ok(())
     })?;
     Ok(leases)
+}
+
+/// Returns a lease and its TTL.
+pub(super) fn decode_lease(value: &[u8]) -> Result<(Lease, u64), ItemError> {
+    let lease = Lease::decode(value).map_err(ItemError::Message)?;
+    let ttl = u64::try_from(lease.ttl).map_err(|_| ItemError::Number("TTL"))?;
+    if lease.id == 0 {
+        return Err(ItemError::Number("ID"));
+    }
+    Ok((lease, ttl))
 }
 
 fn auth(database: &Database) -> Result<AuthState, EtcdDbError> {

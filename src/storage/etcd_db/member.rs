@@ -10,7 +10,7 @@ use super::{
     bucket,
     error::{EtcdDbError, ItemError},
     import::{self, each},
-    messages::{Alarm, Lease},
+    messages::Alarm,
     name,
 };
 use crate::{
@@ -18,8 +18,11 @@ use crate::{
     storage::{
         bolt::Database,
         disk::Disk,
-        mvcc::{Member, Membership, State, record::LeaseRecord},
-        v3::new_lease,
+        mvcc::{
+            Member, Membership, State,
+            record::{LeaseHolder, LeaseRecord},
+        },
+        tree::Tree,
     },
     types::{Index, LeaseId, MemberId, UnixNanos, Version},
 };
@@ -113,25 +116,26 @@ impl MemberDatabase {
 
     /// Loads everything but the members. As in etcd, no lease is shorter than `ttl_min` seconds.
     /// `on_row` receives the state so far and the bytes read; if it breaks, the result is `None`.
+    ///
+    /// etcd records no times, and none are assigned, so that all members load the same state.
     pub fn load(
         &self,
-        time: UnixNanos,
         ttl_min: u64,
         on_row: &mut dyn FnMut(&State, u64) -> ControlFlow<()>,
     ) -> Result<Option<State>, EtcdDbError> {
-        let mut state = match import::load_state(&self.database, time, on_row) {
+        let (mut leases, time) = (Tree::new(), UnixNanos(0));
+        each(&self.database, bucket::LEASE, |_, value| {
+            let (lease, ttl) = import::decode_lease(value)?;
+            let (id, ttl, holder) = (LeaseId(lease.id), ttl.max(ttl_min), LeaseHolder::Keys);
+            let remaining = u64::try_from(lease.remaining_ttl).ok();
+            let remaining = remaining.filter(|remaining| (1..ttl).contains(remaining));
+            leases.insert(Arc::new(LeaseRecord { id, ttl, expires: time, holder, remaining }));
+            Ok(())
+        })?;
+        let mut state = match import::load_state(&self.database, time, leases, on_row) {
             Err(EtcdDbError::Item { reason: ItemError::Canceled, .. }) => return Ok(None),
             loaded => loaded?,
         };
-        each(&self.database, bucket::LEASE, |_, value| {
-            let lease = Lease::decode(value).map_err(ItemError::Message)?;
-            let ttl = (lease.ttl as u64).max(ttl_min);
-            let remaining = u64::try_from(lease.remaining_ttl).ok();
-            let remaining = remaining.filter(|remaining| (1..ttl).contains(remaining));
-            let record = LeaseRecord { remaining, ..new_lease(LeaseId(lease.id), ttl, time) };
-            state.leases.insert(Arc::new(record));
-            Ok(())
-        })?;
         each(&self.database, bucket::ALARM, |key, _| {
             let alarm = Alarm::decode(key).map_err(ItemError::Message)?;
             if let Some(kind) = alarm_kind(alarm.kind).ok_or(ItemError::Number("alarm"))? {

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
 use prost::Message as _;
 use smallvec::SmallVec;
 
@@ -11,13 +10,10 @@ use super::{
     messages::{KeyValue, parse_row_key},
 };
 use crate::{
-    storage::{
-        mvcc::{
-            State,
-            codec::RevisionExtras,
-            record::{Action, Attached, Change, KeyHead, KeyRecord, RevisionRecord},
-        },
-        tree::Tree,
+    storage::mvcc::{
+        State,
+        codec::RevisionExtras,
+        record::{Action, Change, KeyHead, KeyRecord, RevisionRecord},
     },
     types::{LeaseId, Revision, UnixNanos},
 };
@@ -31,6 +27,8 @@ pub(super) struct Replay {
     /// The revision of the last row, and its changes so far.
     open: Option<Revision>,
     changes: SmallVec<[Change; 1]>,
+    /// The changes of the compacted revision. etcd 3.6 and later keep its deletions too.
+    compacted: SmallVec<[Change; 1]>,
 }
 
 impl Replay {
@@ -41,7 +39,14 @@ impl Replay {
         extras: BTreeMap<Revision, RevisionExtras>,
     ) -> Replay {
         let state = State { revision: state.compacted.max(Revision(1)), ..state };
-        Replay { state, time, extras, open: None, changes: SmallVec::new() }
+        Replay {
+            state,
+            time,
+            extras,
+            open: None,
+            changes: SmallVec::new(),
+            compacted: SmallVec::new(),
+        }
     }
 
     /// Applies the next row. An interrupted compaction may have left several rows for a key at or
@@ -57,6 +62,14 @@ impl Replay {
         }
         let row = KeyValue::decode(value).map_err(ItemError::Message)?;
         let after = if deleted { None } else { Some(self.version(&row, revision, sub)?) };
+        if revision == self.state.compacted && !row.key.is_empty() {
+            // The deleted version is gone, and a watch from this revision gets only its key.
+            let (create_revision, mod_revision) = (revision, revision);
+            let (lease, expires) = (LeaseId(0), UnixNanos(0));
+            let head = KeyHead { create_revision, mod_revision, version: 1, lease, expires };
+            let before = deleted.then(|| KeyRecord::new(&row.key, &[], head));
+            self.compacted.push(Change { before, after: after.clone() });
+        }
         if revision <= self.state.compacted {
             self.put(&row.key, after);
             return Ok(());
@@ -130,17 +143,15 @@ impl Replay {
     /// Returns the state after the last row.
     pub fn finish(mut self) -> State {
         self.commit();
-        let state = &mut self.state;
-        let has_v3_lease =
-            |key: &&KeyRecord| state.lease(key.lease).is_some_and(|lease| lease.is_v3());
-        let attached = state
-            .keys
-            .iter()
-            .filter(has_v3_lease)
-            .map(|key| Attached { lease: key.lease, key: Bytes::copy_from_slice(key.key()) });
-        let mut attached: Vec<Attached> = attached.collect();
-        attached.sort_unstable();
-        state.attached = Tree::from_sorted(attached);
+        // Without a record, a watch gets the puts of the compacted revision from the keys.
+        if self.compacted.iter().any(|change| change.after.is_none()) {
+            let (revision, time, changes) = (self.state.compacted, self.time, self.compacted);
+            let action = Action::of(&changes);
+            let record =
+                RevisionRecord { revision, time, action, refresh: false, changes, dir: None };
+            self.state.compacted_record = Some(Arc::new(record).kept_after_compaction());
+        }
+        self.state.attach_keys();
         self.state
     }
 }

@@ -214,6 +214,21 @@ fn full_store() -> TestStore {
 }
 
 #[test]
+fn deletions_of_the_compacted_revision_are_kept() {
+    let mut store = new_store();
+    for key in ["a", "b", "c"] {
+        store.put(key, "1");
+    }
+    store.delete("b");
+    store.put("d", "1");
+    store.compact(5).unwrap();
+    let state = read(&file(&store.state)).unwrap().state;
+    let changes = &state.compacted_record().unwrap().changes;
+    let changes: Vec<_> = changes.iter().map(|it| (it.key(), it.after.is_some())).collect();
+    assert_eq!(changes, [(&b"b"[..], false)]);
+}
+
+#[test]
 fn users_alarms_and_directories_are_imported_unchanged() {
     let store = full_store();
     let loaded = read(&file(&store.state)).unwrap();

@@ -135,8 +135,22 @@ pub enum EtcdDirError {
         first: String,
     },
     /// The users of the two stores cannot be combined.
-    #[error("the v2 and v3 APIs will share their users and authentication, but {0}")]
-    AuthConflict(&'static str),
+    #[error(
+        "the v2 and v3 APIs will share their users, but both have users or roles; delete those of \
+         one API in etcd first"
+    )]
+    UserConflict,
+    /// Only one API requires authentication, and the other has keys.
+    #[error(
+        "the v2 and v3 APIs will share their authentication, which would lock out the {api} clients \
+         of {first}; disable it or delete the {api} keys in etcd first, which for v2 needs enable-v2"
+    )]
+    AuthConflict {
+        /// The API that does not require authentication.
+        api: &'static str,
+        /// Its first keys, quoted.
+        first: String,
+    },
     /// A path cannot be represented in the v2 API.
     #[error("{0:?} has more than {DEPTH_MAX} segments or an invalid one; delete it in etcd first")]
     Path(String),

@@ -41,6 +41,7 @@ pub fn load(
     let (v2, v3_entries) = replay(snapshot, &log, time, &mut notices)?;
     let database = member.join("snap/db");
     let state = merge::add_v3_store(disk, &database, v2, &v3_entries, time, &mut notices)?;
+    notices.extend(merge::describe_guest(&state));
     let meta = meta_of(&state, ClusterId(0), MemberId(0));
     Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices })
 }

@@ -118,6 +118,20 @@ pub(super) fn read(
     Ok(log)
 }
 
+/// Reads the newest segment that names its member, up to any corruption. Keeps no entries.
+pub(super) fn read_tail(disk: &dyn Disk, dir: &Path) -> Option<Log> {
+    let names = disk.list(dir).ok()?;
+    names.iter().rev().filter(|name| parse_name(name).is_some()).find_map(|name| {
+        let bytes = read_file(disk, &dir.join(name), SEGMENT_BYTES_MAX).ok()?.ok()?;
+        let mut segment = Segment { bytes, offset: 0, crc: 0, is_newest: false };
+        let mut log = Log::default();
+        while let Ok(Some(record)) = segment.next()
+            && log.add(&record, Index(u64::MAX), &|_| false).is_ok()
+        {}
+        log.member.is_some().then_some(log)
+    })
+}
+
 fn parse_name(name: &str) -> Option<SegmentName> {
     let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
     let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);

@@ -49,7 +49,7 @@ pub struct EtcdPaths {
 
 /// What is needed to apply entries as etcd does with the same configuration.
 pub struct ReadOptions<'a> {
-    /// The current time.
+    /// The current time, from which the TTLs of v2 keys are counted.
     pub time: UnixNanos,
     /// The minimum lease TTL in seconds.
     pub ttl_min: u64,
@@ -89,6 +89,10 @@ pub struct EtcdMember {
     pub cluster_version: Version,
     /// The number of entries that the database lacked.
     pub replayed: usize,
+    /// The size of the database, which is what etcd compares with its quota.
+    pub database_bytes: u64,
+    /// Whether the v2 store is in use, so that the state's history is not that of the v3 store.
+    pub has_v2_data: bool,
     /// Notices for the operator, one sentence each.
     pub notices: Vec<String>,
 }
@@ -140,21 +144,23 @@ pub fn read_member(
 
     let too_large = EtcdDirError::TooLarge(options.state_bytes_max);
     let fits = |state: &State| state.size_bytes() <= options.state_bytes_max;
-    let loaded = database.load(options.time, options.ttl_min, &mut |state, bytes| {
+    let loaded = database.load(options.ttl_min, &mut |state, bytes| {
         on_progress(bytes, database.size());
         if fits(state) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     let Some(state) = loaded.map_err(in_database)? else { return Err(too_large) };
-    let ReadOptions { time, ttl_min, hash_password, .. } = *options;
-    let mut v3 = V3Replay { state, cluster_version, time, ttl_min, hash_password };
+    let ReadOptions { ttl_min, hash_password, .. } = *options;
+    let mut v3 = V3Replay { state, cluster_version, ttl_min, hash_password };
     let replayed = v3_entries.len();
     drop(log);
     for Entry { index, data, .. } in v3_entries {
         v3.apply(&data).map_err(|reason| EtcdDirError::Entry { index: Index(index), reason })?;
     }
 
-    let mut notices = Vec::new();
-    let mut state = merge::adopt_both(v2.finish()?, v3.state, &mut notices)?;
+    let (v2, mut notices) = (v2.finish()?, Vec::new());
+    let has_v2_data = merge::is_v2_in_use(&v2, &v3.state);
+    let mut state = merge::adopt_both(v2, v3.state, &mut notices)?;
+    notices.extend(merge::describe_guest(&state));
     if !fits(&state) {
         return Err(too_large);
     }
@@ -167,7 +173,8 @@ pub fn read_member(
     state.membership = Arc::new(membership);
     (state.applied_index, state.applied_term) = (index, term);
     let log = EtcdLog { cluster, member, end, committed, voter_sets, members };
-    Ok(EtcdMember { state, log, cluster_version, replayed, notices })
+    let database_bytes = database.size();
+    Ok(EtcdMember { state, log, cluster_version, replayed, database_bytes, has_v2_data, notices })
 }
 
 /// The files from which etcd would start.

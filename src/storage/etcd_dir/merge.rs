@@ -1,14 +1,18 @@
 //! Merges a member's v3 store with its v2 store. They are separate in etcd, but share one keyspace
 //! in Callboard.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use super::error::EtcdDirError;
 use crate::{
     storage::{
         disk::Disk,
         etcd_db::{self, EtcdDbError},
-        mvcc::{State, record::KeyRecord},
+        mvcc::{
+            State,
+            auth::{GUEST, patterns},
+            record::{DirRecord, KeyRecord, RevisionRecord},
+        },
         tree::Tree,
     },
     types::{Index, Revision, UnixNanos},
@@ -29,24 +33,23 @@ pub(super) fn add_v3_store(
     time: UnixNanos,
     notices: &mut Vec<String>,
 ) -> Result<State, EtcdDirError> {
-    let is_v2_empty = v2.keys.is_empty() && v2.dirs.is_empty() && v2.auth.users().is_empty();
-    let loaded =
-        if disk.exists(database)? {
-            // In a backup without the v3 store, the database has no `key` bucket.
-            match etcd_db::load(disk, database, time) {
-                Err(EtcdDbError::NoBucket(_)) => None,
-                loaded => Some(loaded.and_then(|loaded| {
-                    Ok((loaded.state, etcd_db::consistent_index(disk, database)?))
-                })),
-            }
-        } else {
-            None
-        };
+    let is_v2_empty = v2.keys.is_empty() && v2.auth.users().is_empty();
+    let loaded = if disk.exists(database)? {
+        // In a backup without the v3 store, the database has no `key` bucket.
+        match etcd_db::load(disk, database, time) {
+            Err(EtcdDbError::NoBucket(_)) => None,
+            loaded => Some(loaded.and_then(|loaded| {
+                Ok((loaded.state, loaded.notices, etcd_db::consistent_index(disk, database)?))
+            })),
+        }
+    } else {
+        None
+    };
     let path = database.display();
-    let (v3, applied) = match loaded {
+    let (v3, v3_notices, applied) = match loaded {
         Some(Ok(loaded)) => loaded,
         None if v3_entries.is_empty() => return Ok(v2),
-        None => (State::new(Vec::new()), Index(0)),
+        None => (State::new(Vec::new()), Vec::new(), Index(0)),
         Some(Err(error)) if is_v2_empty => {
             return Err(EtcdDirError::V3Store { path: database.to_owned(), error });
         }
@@ -70,22 +73,37 @@ pub(super) fn add_v3_store(
         ));
         return Ok(v2);
     }
-    if is_v2_empty {
-        notices.push("the v2 store is empty; only the v3 store is restored".to_owned());
-        return Ok(v3);
+    // The users of the v2 API take precedence, and must not give access to protected v3 keys.
+    let has_v2_users = !v2.auth.users().is_empty();
+    if v2.keys.is_empty() && (!has_v2_users || v3.auth.enabled()) {
+        notices.extend(v3_notices);
+        if has_v2_users {
+            notices.push("the users and roles of the v2 API are not restored".to_owned());
+        }
+        if v2.dirs.is_empty() {
+            notices.push("the v2 store is empty; only the v3 store is restored".to_owned());
+        }
+        return Ok(add_empty_directories(&v2, v3, notices));
     }
-    let conflict = conflicts(&v2, &v3).next();
-    if let Some(key) = conflict {
+    let obstacle = match conflicts(&v2, &v3).next() {
+        Some(key) => Some(format!("{:?} exists in both stores", String::from_utf8_lossy(key))),
+        None if has_v2_users && v3.auth.enabled() => {
+            Some("it requires authentication, and the v2 API has other users".to_owned())
+        }
+        None => None,
+    };
+    if let Some(obstacle) = obstacle {
         notices.push(format!(
-            "the v3 store is not restored: {:?} exists in both stores; restore {path} separately \
-             into another directory",
-            String::from_utf8_lossy(key),
+            "the v3 store is not restored: {obstacle}; restore {path} separately into another \
+             directory"
         ));
         return Ok(v2);
     }
     let (v2_keys, v3_keys) = (v2.keys.len(), v3.keys.len());
     notices.push(format!("{v2_keys} keys are from the v2 store, {v3_keys} from the v3 store"));
-    if !v2.auth.users().is_empty() && !v3.auth.users().is_empty() {
+    if !has_v2_users {
+        notices.extend(v3_notices);
+    } else if !v3.auth.users().is_empty() {
         notices.push(
             "users and roles are taken from the v2 API; those of the v3 API are not restored"
                 .to_owned(),
@@ -94,39 +112,61 @@ pub(super) fn add_v3_store(
     Ok(merge(v2, v3))
 }
 
-/// Combines the stores of a member that is adopted. Unlike a restore, this never leaves data out.
+/// Describes what the v2 API allows clients without credentials, although authentication is enabled.
+pub(super) fn describe_guest(state: &State) -> Option<String> {
+    let role = state.auth.roles().get(GUEST).filter(|_| state.auth.enabled())?;
+    let [read, write] = patterns(role);
+    (!role.permissions.is_empty()).then(|| {
+        format!(
+            "as in etcd with enable-v2, v2 clients without credentials may read {read:?} and write \
+             {write:?}, which will include keys that are written through the v3 API"
+        )
+    })
+}
+
+/// Returns whether the v2 store has keys, or directories whose indexes are all there is to keep.
+pub(super) fn is_v2_in_use(v2: &State, v3: &State) -> bool {
+    !v2.keys.is_empty() || (!v2.dirs.is_empty() && v3.revision == Revision(1) && !v3.auth.enabled())
+}
+
+/// Combines the stores of a member that is adopted. Unlike a restore, this never leaves keys or
+/// users out.
 pub(super) fn adopt_both(
     v2: State,
     v3: State,
     notices: &mut Vec<String>,
 ) -> Result<State, EtcdDirError> {
-    /// The number of conflicting keys that an error names.
-    const NAMED_MAX: usize = 20;
-    let has_keys = |state: &State| !state.keys.is_empty() || !state.dirs.is_empty();
     let has_auth = |state: &State| !state.auth.users().is_empty() || !state.auth.roles().is_empty();
     if has_auth(&v2) && has_auth(&v3) {
-        return Err(EtcdDirError::AuthConflict(
-            "both have users or roles; delete those of one API in etcd first",
-        ));
+        return Err(EtcdDirError::UserConflict);
     }
-    if (v2.auth.enabled() && has_keys(&v3)) || (v3.auth.enabled() && has_keys(&v2)) {
-        return Err(EtcdDirError::AuthConflict(
-            "only one requires it, and the other's clients would be locked out; disable it or \
-             delete the other's keys in etcd first",
-        ));
+    for (protected, open, api) in [(&v2, &v3, "v3"), (&v3, &v2, "v2")] {
+        if protected.auth.enabled() && !open.keys.is_empty() {
+            let first = quote_first(open.keys.iter().map(KeyRecord::key));
+            return Err(EtcdDirError::AuthConflict { api, first });
+        }
     }
-    let count = if has_keys(&v2) { conflicts(&v2, &v3).count() } else { 0 };
+    let auth = if has_auth(&v2) {
+        Arc::clone(&v2.auth)
+    } else {
+        Arc::new(v3.auth.converted_from_v3(notices))
+    };
+    if !is_v2_in_use(&v2, &v3) {
+        return Ok(add_empty_directories(&v2, State { auth, ..v3 }, notices));
+    }
+    let count = conflicts(&v2, &v3).count();
     if count > 0 {
-        let first = conflicts(&v2, &v3).take(NAMED_MAX);
-        let first: Vec<_> =
-            first.map(|key| format!("{:?}", String::from_utf8_lossy(key))).collect();
-        return Err(EtcdDirError::KeyConflict { count, first: first.join(", ") });
+        return Err(EtcdDirError::KeyConflict { count, first: quote_first(conflicts(&v2, &v3)) });
     }
-    let auth = if has_auth(&v2) { v2.auth.clone() } else { v3.auth.clone() };
-    if !has_keys(&v2) {
-        return Ok(State { auth, ..v3 });
+    if !v2.keys.is_empty() {
+        notices.push(format!(
+            "the v2 store has {} keys, which are served through all APIs, even if etcd ran without \
+             enable-v2: {}",
+            v2.keys.len(),
+            quote_first(v2.keys.iter().map(KeyRecord::key))
+        ));
     }
-    if !has_keys(&v3) && v3.leases.is_empty() && v3.revision == Revision(1) {
+    if v3.keys.is_empty() && v3.leases.is_empty() && v3.revision == Revision(1) {
         return Ok(State { auth, alarms: v3.alarms, ..v2 });
     }
     let state = State { auth, ..merge(v2, v3) };
@@ -138,11 +178,55 @@ pub(super) fn adopt_both(
     Ok(state)
 }
 
-/// Returns the v3 keys that would replace or hide a v2 key or directory, or be hidden by one.
+/// Lists the first few keys for a message.
+fn quote_first<'a>(keys: impl Iterator<Item = &'a [u8]>) -> String {
+    const NAMED_MAX: usize = 20;
+    let quoted = keys.take(NAMED_MAX).map(|key| format!("{:?}", String::from_utf8_lossy(key)));
+    quoted.collect::<Vec<_>>().join(", ")
+}
+
+fn parents(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (1..key.len()).filter(|&at| key[at] == b'/').map(|at| &key[..at])
+}
+
+/// Adds the directories of a v2 store without keys to `v3`, which keeps its revision and history.
+/// Omits those that a v3 key is in the way of, or would expire with.
+fn add_empty_directories(v2: &State, mut v3: State, notices: &mut Vec<String>) -> State {
+    let is_free = |dir: &&Arc<DirRecord>| {
+        let expiring = v2.lease(dir.lease).map(|lease| v3.keys_deleted_with(lease));
+        parents(&dir.path).chain([&dir.path[..]]).all(|path| v3.key(path).is_none())
+            && expiring.is_none_or(|keys| keys.is_empty())
+    };
+    let (kept, omitted): (Vec<_>, Vec<_>) = v2.dirs.iter().partition(is_free);
+    for (dirs, fate) in [
+        (&kept, "are kept, but the v2 index now follows the v3 revision"),
+        (&omitted, "are omitted, because v3 keys have their paths"),
+    ] {
+        if !dirs.is_empty() {
+            let first = quote_first(dirs.iter().map(|dir| &dir.path[..]));
+            notices
+                .push(format!("the v2 store has no keys; these empty directories {fate}: {first}"));
+        }
+    }
+    for dir in kept {
+        if let Some(lease) = v2.lease(dir.lease) {
+            v3.leases.insert(Arc::clone(lease));
+        }
+        let create_revision = dir.create_revision.min(v3.revision);
+        let mod_revision = create_revision;
+        v3.dirs.insert(Arc::new(DirRecord { create_revision, mod_revision, ..(**dir).clone() }));
+    }
+    v3
+}
+
+/// Returns the v3 keys that would replace or hide a v2 key or directory, be hidden by one, or
+/// expire with one.
 fn conflicts<'a>(v2: &'a State, v3: &'a State) -> impl Iterator<Item = &'a [u8]> {
     let is_taken = |key: &[u8]| {
-        let mut parents = (1..key.len()).filter(|&at| key[at] == b'/').map(|at| &key[..at]);
-        v2.key(key).is_some() || v2.dirs.contains(key) || parents.any(|path| v2.key(path).is_some())
+        let has_ttl = |path| v2.dirs.get(path).is_some_and(|dir| dir.lease.0 != 0);
+        v2.dirs.contains(key)
+            || v2.key(key).is_some()
+            || parents(key).any(|path| v2.key(path).is_some() || has_ttl(path))
     };
     v3.keys.iter().map(KeyRecord::key).filter(move |key| is_taken(key))
 }
@@ -155,7 +239,7 @@ fn merge(v2: State, v3: State) -> State {
     let mut state = State {
         revision,
         compacted: revision,
-        compacted_record: None,
+        compacted_record: Some(Arc::new(RevisionRecord::placeholder(revision))),
         history: Tree::new(),
         history_bytes: 0,
         dirs: v2.dirs,
@@ -176,6 +260,31 @@ fn merge(v2: State, v3: State) -> State {
 mod tests {
     use super::*;
     use crate::storage::test_store::TestStore;
+
+    #[test]
+    fn empty_v2_directories_cost_no_history() {
+        let (mut v2, mut v3) = (State::new(Vec::new()), TestStore::new());
+        for path in ["/old", "/taken", "/taken/below"] {
+            let (create_revision, mod_revision) = (Revision(50), Revision(50));
+            let (path, lease, expires) = (path.into(), <_>::default(), UnixNanos(0));
+            v2.dirs.insert(Arc::new(DirRecord {
+                path,
+                create_revision,
+                mod_revision,
+                lease,
+                expires,
+            }));
+        }
+        v3.put("/taken", "1");
+        v3.put("/taken", "2");
+        let mut notices = Vec::new();
+        let mut both = TestStore { state: adopt_both(v2, v3.state, &mut notices).unwrap() };
+        assert_eq!(both.read("/taken", 2), "/taken=1");
+        let dirs = both.state.dirs.iter().map(|dir| (&dir.path[..], dir.create_revision.0));
+        assert_eq!(dirs.collect::<Vec<_>>(), [(&b"/old"[..], 3)]);
+        assert!(notices[1].ends_with(r#"their paths: "/taken", "/taken/below""#), "{notices:?}");
+        assert_eq!(both.put("/next", "3").0, 4);
+    }
 
     #[test]
     fn stores_are_merged_unless_a_key_conflicts() {
@@ -200,6 +309,7 @@ mod tests {
             assert_eq!((both.state.revision.0, both.state.compacted.0), (3, 3));
             assert_eq!((both.state.key_count(), both.state.leases().count()), (3, 2));
             assert_eq!(both.attached(7), [key]);
+            assert_eq!(both.state.oldest_watchable().0, 4, "revision 3 may have had deletions");
             assert_eq!(both.put("last", "4").0, 4);
         }
     }

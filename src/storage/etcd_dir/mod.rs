@@ -60,6 +60,7 @@ mod replay;
 mod requests;
 mod snapshot;
 mod store_json;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod v3_replay;
@@ -67,6 +68,7 @@ mod v3_replay;
 pub use error::EtcdDirError;
 pub use load::{is_directory, load};
 pub use member::{EtcdLog, EtcdMember, EtcdPaths, ReadOptions, read_member};
+pub use survey::{known_members, survey};
 
 /// The amount by which the index of a backup is raised. Exceeds the number of membership changes
 /// and restarts that a cluster sees between two snapshots.

@@ -2,16 +2,18 @@
 //! covering every kind of change, with a snapshot every 40 entries. `expected.txt` is what each
 //! etcd returned at the end.
 
-use std::{fmt::Write as _, io::Read as _, path::Path};
+use std::{fmt::Write as _, io::Read as _, ops::ControlFlow, path::Path};
 
 use super::*;
 use crate::{
     storage::{
-        etcd_db::ImportedDatabase,
+        etcd_db::{self, ImportedDatabase},
         mvcc::{State, codec},
         sim_disk::SimDisk,
+        state_file::meta_of,
+        test_store::TestStore,
     },
-    types::{Revision, UnixNanos},
+    types::{ClusterId, Index, MemberId, Revision, UnixNanos},
 };
 
 const NOW: UnixNanos = UnixNanos(1_798_100_000_000_000_000);
@@ -105,7 +107,8 @@ fn any_snapshot_yields_the_same_data() {
         ] {
             let loaded = load_files(&files).unwrap();
             assert_eq!(describe(&loaded.state), golden.expected, "etcd {version}: {name}");
-            assert!(loaded.notices.is_empty(), "{:?}", loaded.notices);
+            let [guest] = &loaded.notices[..] else { panic!("{:?}", loaded.notices) };
+            assert!(guest.contains(r#"without credentials may read ["/*"] and write []"#));
             let found = loaded.state.compacted.0;
             assert!(found <= compacted && (found > 0) == (compacted > 0), "{version}: {found}");
             assert_eq!(loaded.state.leases().count(), 12, "a lease for each TTL");
@@ -179,16 +182,31 @@ fn the_index_of_a_backup_is_raised() {
 
 #[test]
 fn both_stores_of_a_member_are_restored() {
-    let golden = &GOLDEN[2];
-    let database = unzip(include_bytes!("../../../tests/golden/formats/etcd-3.5/snapshot.db.gz"));
-    let files = [(LOG, &unzip(golden.log)[..]), ("snap/db", &database[..])];
+    let mut v3 = TestStore::new();
+    v3.put("v3", "1");
+    v3.state.applied_index = Index(1000);
+    let (meta, mut database) = (meta_of(&v3.state, ClusterId(1), MemberId(1)), Vec::new());
+    etcd_db::export(&meta, &v3.state, |bytes| {
+        database.extend_from_slice(bytes);
+        ControlFlow::Continue(())
+    });
+    let files = [(LOG, &unzip(GOLDEN[2].log)[..]), ("snap/db", &database[..])];
     let loaded = load_files(&files).unwrap();
     assert_eq!((loaded.state.revision, loaded.state.compacted), (Revision(101), Revision(101)));
-    assert!(loaded.state.key(b"/last").is_some() && loaded.state.key(b"leased").is_some());
+    assert!(loaded.state.key(b"/last").is_some() && loaded.state.key(b"v3").is_some());
     assert_eq!(loaded.state.auth().users().len(), 2);
     let notices = loaded.notices.join("\n");
-    assert!(notices.contains(" keys are from the v2 store, 6 from the v3 store\n"), "{notices}");
-    assert!(notices.contains("those of the v3 API are not restored"), "{notices}");
+    assert!(notices.contains(" keys are from the v2 store, 1 from the v3 store\n"), "{notices}");
+}
+
+/// The v2 store has a `guest` role that may read `/*`, and the v3 store requires authentication.
+#[test]
+fn v2_users_get_no_access_to_protected_v3_keys() {
+    let database = unzip(include_bytes!("../../../tests/golden/formats/etcd-3.5/snapshot.db.gz"));
+    let files = [(LOG, &unzip(GOLDEN[2].log)[..]), ("snap/db", &database[..])];
+    let loaded = load_files(&files).unwrap();
+    assert!(loaded.state.key(b"/last").is_some() && loaded.state.key(b"leased").is_none());
+    assert!(loaded.notices[0].starts_with("the v3 store is not restored: it requires auth"));
 }
 
 /// A copy taken from a running member may end anywhere, and a corrupt file must not cause a panic.

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     command::{AlarmKind, AuthChange, PasswordHash, V3Op, V3Put, V3RequestOp, V3Txn},
     storage::{
-        mvcc::{State, auth::EffectivePermissions},
+        mvcc::{State, auth::EffectivePermissions, record::LeaseRecord},
         v3,
     },
     types::{LeaseId, UnixNanos, Version},
@@ -26,11 +26,10 @@ use crate::{
 /// etcd's maximum lease TTL in seconds.
 const TTL_MAX: i64 = 9_000_000_000;
 
-/// Applies requests to a state.
+/// Applies requests to a state. Like the database, they get no times.
 pub(super) struct V3Replay<'a> {
     pub state: State,
     pub cluster_version: Version,
-    pub time: UnixNanos,
     /// The minimum lease TTL in seconds.
     pub ttl_min: u64,
     pub hash_password: &'a dyn Fn(&[u8]) -> PasswordHash,
@@ -49,7 +48,13 @@ impl V3Replay<'_> {
         }
         if is_accepted {
             self.check_grant(&op)?;
-            v3::apply_unchecked(&mut self.state, self.time, &op);
+            v3::apply_unchecked(&mut self.state, UnixNanos(0), &op);
+            if let V3Op::LeaseGrant { id, .. } = op
+                && let Some(lease) = self.state.lease(id)
+            {
+                let lease = LeaseRecord { expires: UnixNanos(0), ..LeaseRecord::clone(lease) };
+                self.state.leases.insert(Arc::new(lease));
+            }
             self.state.free_compacted(usize::MAX);
         }
         Ok(())

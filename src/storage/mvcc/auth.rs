@@ -168,6 +168,38 @@ impl AuthState {
         AuthState { enabled, revision, users, roles, ..AuthState::default() }.restored()
     }
 
+    /// Converts the users and roles of etcd's v3 API, to which `guest` is an ordinary name. Such a
+    /// role is renamed, because it would give its permissions to v2 clients without credentials;
+    /// `notices` then says so. As in [`AuthState::imported`], earlier tokens become invalid.
+    pub(crate) fn converted_from_v3(&self, notices: &mut Vec<String>) -> AuthState {
+        let is_taken = |name: &String| {
+            self.roles.contains_key(name) || self.users.values().any(|it| it.roles.contains(name))
+        };
+        let mut new_name = format!("{GUEST}-v3");
+        for number in 2.. {
+            if !is_taken(&new_name) {
+                break;
+            }
+            new_name = format!("{GUEST}-v3-{number}");
+        }
+        let has_guest = self.roles.contains_key(GUEST);
+        if has_guest {
+            notices.push(format!(
+                "the role {GUEST} is renamed to {new_name}, and its users keep their permissions; \
+                 under its old name, it would apply to v2 clients without credentials"
+            ));
+        }
+        let rename =
+            |name: &String| if has_guest && name == GUEST { &new_name } else { name }.clone();
+        let users = self.users.iter().map(|(name, user)| {
+            let (password_hash, roles) = (user.password_hash.clone(), user.roles.iter());
+            let roles = roles.map(rename).collect();
+            (name.clone(), User { password_hash, roles, since: self.revision })
+        });
+        let roles = self.roles.iter().map(|(name, role)| (rename(name), Role::clone(role)));
+        AuthState::imported(self.enabled, self.revision, users.collect(), roles.collect())
+    }
+
     /// Recomputes the effective permissions of all users after decoding.
     pub(crate) fn restored(mut self) -> AuthState {
         self.refresh(|_| true);

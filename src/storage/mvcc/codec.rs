@@ -6,6 +6,7 @@
 //! only there; other records refer to it by its revision and its position among that revision's
 //! changes. See docs/on-disk-format.md for the layout.
 
+mod delta;
 mod extras;
 mod fast_path;
 mod loader;
@@ -13,6 +14,7 @@ mod parts;
 #[cfg(test)]
 mod tests;
 
+pub use delta::{apply_delta, encode_delta, keys_hash};
 pub use extras::{ExtrasLoader, RevisionExtras, encode_extras};
 pub use loader::Loader;
 
@@ -243,7 +245,15 @@ fn encode_front<E>(
     state: &State,
     put: &mut impl FnMut(&dyn ErasedSerialize) -> Result<(), E>,
 ) -> Result<(), E> {
-    put(&Head {
+    put(&head_of(state))?;
+    for lease in &state.leases {
+        put(&(LEASE, &**lease))?;
+    }
+    state.dirs.iter().try_for_each(|dir| put(&(DIR, &**dir)))
+}
+
+fn head_of(state: &State) -> Head {
+    Head {
         kind: HEAD,
         applied_index: state.applied_index,
         applied_term: state.applied_term,
@@ -253,11 +263,7 @@ fn encode_front<E>(
         removed: state.membership.removed().clone(),
         alarms: (*state.alarms).clone(),
         auth: (*state.auth != AuthState::default()).then(|| (*state.auth).clone()),
-    })?;
-    for lease in &state.leases {
-        put(&(LEASE, &**lease))?;
     }
-    state.dirs.iter().try_for_each(|dir| put(&(DIR, &**dir)))
 }
 
 /// An object-safe `Serialize`, so that one closure can encode records of different types.

@@ -369,7 +369,7 @@ impl RevisionRecord {
     /// Returns what remains of this revision once it is the compacted one. That memory does not
     /// count toward the quota, so a large revision loses its previous values, which no watch can get
     /// any more. If even its keys are too large, only a placeholder without changes remains.
-    pub(super) fn kept_after_compaction(self: &Arc<Self>) -> Arc<RevisionRecord> {
+    pub(crate) fn kept_after_compaction(self: &Arc<Self>) -> Arc<RevisionRecord> {
         const KEPT_BYTES_MAX: usize = 16 << 20;
         if self.superseded_bytes() <= KEPT_BYTES_MAX {
             return Arc::clone(self);
@@ -384,6 +384,13 @@ impl RevisionRecord {
                 after: after.clone(),
             });
         Arc::new(RevisionRecord { changes: changes.collect(), dir: None, ..**self })
+    }
+
+    /// Returns the record of a compacted revision whose changes are unknown, so that no watch can
+    /// start there.
+    pub(crate) fn placeholder(revision: Revision) -> RevisionRecord {
+        let (time, changes) = (UnixNanos(0), SmallVec::new());
+        RevisionRecord { revision, time, action: Action::Set, refresh: false, changes, dir: None }
     }
 
     /// Returns whether the changes were dropped by [`Self::kept_after_compaction`].

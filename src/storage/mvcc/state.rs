@@ -28,8 +28,8 @@ pub struct State {
     /// readable; earlier ones are not.
     pub compacted: Revision,
     /// The record of the compacted revision, for watches that have read the history exactly up to
-    /// that point. `None` if the data came from etcd or from a snapshot written by an early
-    /// version.
+    /// that point. `None` if the data came from a snapshot written by an early version, or from
+    /// a database without deletions at that revision.
     pub(crate) compacted_record: Option<Arc<RevisionRecord>>,
     /// No key has been deleted after this revision. It is neither stored nor replicated, so it is
     /// `None` from loading the state until the next write.
@@ -262,6 +262,17 @@ impl State {
     /// Returns whether [`State::free_compacted`] has work to do.
     pub fn has_revisions_to_free(&self) -> bool {
         self.history.first().is_some_and(|record| record.revision < self.oldest_revision())
+    }
+
+    /// Rebuilds the index of the keys that are attached to v3 leases.
+    pub(crate) fn attach_keys(&mut self) {
+        let has_v3_lease = |key: &&KeyRecord| self.lease(key.lease).is_some_and(|it| it.is_v3());
+        let attached = self.keys.iter().filter(has_v3_lease);
+        let mut attached: Vec<Attached> = attached
+            .map(|key| Attached { lease: key.lease, key: Bytes::copy_from_slice(key.key()) })
+            .collect();
+        attached.sort_unstable();
+        self.attached = Tree::from_sorted(attached);
     }
 
     pub(crate) fn put_key(&mut self, record: KeyRecord) {

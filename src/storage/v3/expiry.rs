@@ -4,9 +4,10 @@ use crate::{storage::mvcc::record::LeaseRecord, types::UnixNanos};
 
 /// Returns the lease expiry that the v2 API shows for a key written at `time`. If the recorded
 /// expiry has passed, the lease has been renewed, but only the leader knows the new expiry, so the
-/// full TTL is shown.
+/// full TTL is shown. If neither time is known, as for the entries in etcd's log, there is no expiry.
 pub(super) fn v2_expiry(lease: &LeaseRecord, time: UnixNanos) -> UnixNanos {
-    if lease.expires > time { lease.expires } else { expiry(time, lease.ttl) }
+    let is_unknown = lease.expires == UnixNanos(0) && time == UnixNanos(0);
+    if lease.expires > time || is_unknown { lease.expires } else { expiry(time, lease.ttl) }
 }
 
 pub(super) fn expiry(time: UnixNanos, ttl: u64) -> UnixNanos {

@@ -25,6 +25,6 @@ pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;
 pub use outcome::{V3Applied, V3ApplyOutcome, V3Outcome};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
-pub use revisions::{RevisionRow, compacted, later_rows, revisions};
+pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
 pub(super) use txn::has_put;
 pub use txn::{OpOutcome, TxnOutcome, read_txn, read_txn_cost, writes};

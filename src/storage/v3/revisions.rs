@@ -54,6 +54,17 @@ pub fn compacted(state: &State) -> Vec<KeyRecord> {
     if state.compacted.0 == 0 { Vec::new() } else { compacted_rows(state, state.compacted) }
 }
 
+/// Returns the rows of the keys that the compacted revision has deleted, if they are known.
+pub fn compacted_deletions(state: &State) -> impl Iterator<Item = RevisionRow<'_>> {
+    let changes = state.compacted_record().into_iter().flat_map(|it| it.changes.iter().enumerate());
+    changes.filter(|(_, change)| change.after.is_none()).map(|(sub, change)| RevisionRow {
+        revision: state.compacted,
+        sub: sub as u32,
+        key: change.key(),
+        written: None,
+    })
+}
+
 /// Returns the rows of all revisions after the compacted one, in order. Every revision has a row,
 /// because etcd's tools count revisions by their rows. A revision that changed only v2 directories
 /// is represented by a deletion of the empty key, which never exists.

@@ -23,14 +23,14 @@ use crate::support::{
     server::free_addrs,
 };
 
-const WAITING: &str = "waiting for a quorum of the members to switch from etcd";
+pub const WAITING: &str = "waiting for a quorum of the members to switch from etcd";
 
 fn initial_cluster(addrs: &[[SocketAddr; 2]]) -> String {
     let members = addrs.iter().enumerate().map(|(at, [_, peer])| format!("n{at}=http://{peer}"));
     format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","))
 }
 
-fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
+pub fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
     let addrs: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
     let cluster = initial_cluster(&addrs);
     let flags = [&[&cluster[..]], flags].concat();
@@ -44,13 +44,13 @@ fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
 }
 
 /// Repeats a request until it succeeds.
-fn retry(member: &Member, path: &str, body: Value) -> Value {
+pub fn retry(member: &Member, path: &str, body: Value) -> Value {
     let attempt = || Gateway::new(member.addr()).try_call(path, &body).ok();
     let response = poll(WAIT, || attempt().filter(|response| response.get("code").is_none()));
     response.unwrap_or_else(|| panic!("{path} {body}: {:?}", attempt()))
 }
 
-fn keys(member: &Member) -> Value {
+pub fn keys(member: &Member) -> Value {
     retry(member, "kv/range", json!({"key": b64("\0"), "range_end": b64("\0")}))["kvs"].take()
 }
 
@@ -292,6 +292,10 @@ fn five_members_are_adopted_and_reverted_twice() {
         }
         members.iter_mut().for_each(Member::wait_serving);
         assert_eq!(keys(&members[1]), expected);
+    }
+    for name in ["reverted", "reverted-2"] {
+        let kept = format!("{}-wal/{name}", members[0].server.data_dir().display());
+        assert!(fs::read_dir(kept).unwrap().count() > 0, "{name}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Adopts the data directories of real etcd in place.
 
+mod agreement;
 mod cluster;
 mod oracle;
 mod refusals;

@@ -4,8 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard::{
-    storage::{etcd_dir::EtcdLog, mvcc::Member},
-    types::{ClusterId, Index, MemberId, Term},
+    command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
+    storage::{
+        etcd_dir::EtcdLog,
+        mvcc::{Member, State},
+    },
+    types::{ClusterId, Index, MemberId, Term, UnixNanos},
 };
 
 use crate::random::Random;
@@ -46,6 +50,25 @@ impl Node {
 
     pub fn has_pending_change(&self) -> bool {
         self.log[self.commit..].iter().any(|entry| entry.voters.is_some())
+    }
+
+    /// Returns the state after the log, in which each entry has written a key. With `is_corrupt`, the
+    /// first value differs from that of the other members.
+    pub fn state(&self, id: u64, is_corrupt: bool) -> State {
+        let mut state = State::new(self.summary(id).members);
+        for (index, entry) in (1u64..).zip(&self.log) {
+            let value = if is_corrupt && index == 1 { 0 } else { entry.term };
+            let (key, value) = (index.to_string().into(), value.to_string().into());
+            let op = V3Op::Put(V3Put { key, value, ..V3Put::default() });
+            let command = Command::V3(V3Command { caller: None, op });
+            let (id, member, time) = (ProposalId(0), MemberId(0), UnixNanos(0));
+            state.apply(
+                Index(index),
+                Term(entry.term),
+                Some(&Proposal { id, member, time, command }),
+            );
+        }
+        state
     }
 
     /// Returns what an adoption reads from this member's files.

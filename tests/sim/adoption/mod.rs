@@ -1,6 +1,6 @@
 //! A small world for the adoption of an etcd cluster in place. An operator switches members and rolls
 //! them back while `etcd` keeps running. The production engine and file operations run on simulated
-//! disks that crash at any step, with reports that are late or lost.
+//! disks that crash at any step, with reports that are late or lost. One member's data may be corrupt.
 
 mod etcd;
 
@@ -11,7 +11,7 @@ use std::{
 };
 
 use callboard::{
-    admission::adoption::{self, Peer, Step},
+    admission::adoption::{self, Awaited, Peer, Step, agreement},
     storage::{
         adoption::{EtcdFiles, etcd_dirs, revert},
         aside::AsideNumber,
@@ -19,14 +19,17 @@ use callboard::{
         disk::Disk,
         etcd_dir::EtcdPaths,
         known_peers::KnownPeers,
-        mvcc::State,
+        mvcc::{State, codec},
         recovery,
         sim_disk::{Crash, SimDisk},
         snapshot::SnapshotDir,
         wal::WalOptions,
     },
     types::{Index, MemberId},
-    wire::{adoption::AdoptionReport, report::ClusterView},
+    wire::{
+        adoption::{AdoptionReport, DataSummary},
+        report::ClusterView,
+    },
 };
 
 use self::etcd::{CLUSTER, Etcd, IDS};
@@ -35,22 +38,27 @@ use crate::random::Random;
 const ROOT: &str = "/data";
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
 /// More disk operations than one step of an adoption takes.
-const DISK_STEPS_MAX: u64 = 70;
+const DISK_STEPS_MAX: u64 = 110;
 
 /// What has happened in a run.
 #[derive(Debug, Default)]
 pub struct Stats {
     /// The positions, within a step of the adoption, of the disk operations at which it has crashed.
     pub crash_points: BTreeSet<u64>,
-    /// The disk operations of the longest step, the last, unless an earlier attempt has left files.
+    /// The disk operations of the longest step.
     pub disk_steps: Option<u64>,
     pub rollbacks: u64,
     /// Claimants that have given way.
     pub yielded: u64,
     /// Clusters that were adopted with an uncommitted membership change.
     pub pending_changes: u64,
+    /// Members that have started with a state that they have caught up to.
+    pub caught_up: u64,
+    /// Clusters that were adopted from another member than the corrupt one with the best log.
+    pub outvoted: u64,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a run has only six")]
 enum Process {
     /// etcd, or nothing.
     Other,
@@ -58,6 +66,8 @@ enum Process {
         files: EtcdFiles,
         own: AdoptionReport,
         peers: BTreeMap<u64, Peer>,
+        /// The member's own state and those that it has caught up to, by digest.
+        states: BTreeMap<u32, State>,
     },
     Running(ClusterView),
 }
@@ -68,7 +78,11 @@ struct World<'a> {
     disks: BTreeMap<u64, SimDisk>,
     processes: BTreeMap<u64, Process>,
     wal_dir: Option<&'static Path>,
-    source: Option<u64>,
+    /// The member that has won, and the digest of its state.
+    source: Option<(u64, u32)>,
+    /// The digest of each member's state when it last tried to start the cluster.
+    leading: BTreeMap<u64, u32>,
+    corrupt: Option<u64>,
     /// A planted bug: the members ignore how up to date their logs are.
     ignores_logs: bool,
     stats: &'a mut Stats,
@@ -83,6 +97,8 @@ pub fn run(seed: u64, ignores_logs: bool, stats: &mut Stats) -> Result<(), Strin
         processes: IDS.map(|id| (id, Process::Other)).into(),
         wal_dir: random.per_mille(500).then_some(Path::new("/wal")),
         source: None,
+        leading: BTreeMap::new(),
+        corrupt: random.per_mille(400).then(|| random.pick(&[1, 2, 3])),
         random,
         ignores_logs,
         stats,
@@ -170,8 +186,11 @@ impl World<'_> {
                 if self.ignores_logs {
                     log.end = <_>::default();
                 }
-                let own = AdoptionReport { log, pledge: files.pledged(), client_urls: Vec::new() };
-                Process::Adopting { files, own, peers: BTreeMap::new() }
+                let state = self.etcd.nodes[&id].state(id, self.corrupt == Some(id));
+                let (summary, pledge) = (DataSummary::of(&state, false), files.pledged());
+                let own = AdoptionReport { log, pledge, data: Some(summary), ..<_>::default() };
+                let states = [(summary.digest, state)].into();
+                Process::Adopting { files, own, peers: BTreeMap::new(), states }
             }
             Err(error) => return Err(failed(&error)),
         };
@@ -195,8 +214,13 @@ impl World<'_> {
         let state =
             recovered.map_err(|error| format!("member {id} cannot recover: {error}"))?.state;
         let roster = KnownPeers::open(disk, &dir).unwrap().history().roster.clone();
-        if state.applied_index > Index(0) && *self.source.get_or_insert(id) != id {
+        let digest = codec::digest(&state);
+        if self.leading.get(&id) == Some(&digest) && self.source.get_or_insert((id, digest)).0 != id
+        {
             return Err(format!("members {id} and {:?} both start the cluster", self.source));
+        }
+        if state.applied_index > Index(0) && self.source.is_none_or(|source| source.1 != digest) {
+            return Err(format!("member {id} starts with another state than {:?}", self.source));
         }
         Ok(ClusterView::new(CLUSTER, MemberId(id), &state, [].into_iter(), roster, Index(0)))
     }
@@ -221,10 +245,16 @@ impl World<'_> {
         let Process::Adopting { own, peers, .. } = &self.processes[&id] else { return Ok(()) };
         let step = adoption::decide(own, peers.values(), false);
         let step = step.map_err(|error| format!("member {id} is rejected: {error}"))?;
-        if matches!(step, Step::Wait(_)) {
-            return Ok(());
+        match step {
+            Step::Wait(_) => return Ok(()),
+            Step::CatchUp(other) => {
+                self.catch_up(id, other.0);
+                return Ok(());
+            }
+            Step::Pledge(member) if member.0 == id => self.check_claim(own, peers)?,
+            _ => {}
         }
-        let Some(Process::Adopting { mut files, mut own, peers }) =
+        let Some(Process::Adopting { mut files, mut own, peers, states }) =
             self.processes.insert(id, Process::Other)
         else {
             unreachable!()
@@ -234,23 +264,34 @@ impl World<'_> {
         if may_crash && self.random.per_mille(600) {
             disk.stop_at(first + crash_point);
         }
+        let own_digest = own.data.map(|data| data.digest);
+        let origin = |digest: Option<u32>| Some((states.get(&digest?)?, digest?));
         let is_done = if let Step::Pledge(member) = step {
             self.stats.yielded += u64::from(own.pledge == Some(own.log.member));
             own.pledge = Some(member);
-            let is_done = files.pledge(member).is_ok();
-            self.processes.insert(id, Process::Adopting { files, own, peers });
+            let expected = match peers.get(&member.0) {
+                Some(Peer::Waiting(report)) => origin(report.data.map(|data| data.digest)),
+                _ => origin(own_digest.filter(|_| member.0 == id)),
+            };
+            let is_done = files.pledge(member).is_ok()
+                && (expected.is_none() || files.prepare(&own.log, expected, OPTIONS).is_ok());
+            self.processes.insert(id, Process::Adopting { files, own, peers, states });
             is_done
         } else {
-            let node = &self.etcd.nodes[&id];
-            let mut state = State::bootstrap(own.log.members.clone());
-            state.applied_index = Index(node.log.len() as u64);
-            self.stats.pending_changes +=
-                u64::from(step == Step::Lead && node.has_pending_change());
-            files.finish(&own.log, (step == Step::Lead).then_some(&state), OPTIONS).is_ok()
+            let origin = origin(if let Step::Join(digest) = step { digest } else { own_digest });
+            if step == Step::Lead {
+                self.stats.pending_changes += u64::from(self.etcd.nodes[&id].has_pending_change());
+                self.leading.extend(own_digest.map(|digest| (id, digest)));
+            } else {
+                self.stats.caught_up +=
+                    u64::from(origin.is_some_and(|it| Some(it.1) != own_digest));
+                self.leading.remove(&id);
+            }
+            files.prepare(&own.log, origin, OPTIONS).is_ok() && files.finish().is_ok()
         };
-        if is_done && step == Step::Lead {
+        if is_done {
             let steps = disk.steps() - first;
-            self.stats.disk_steps = Some(self.stats.disk_steps.map_or(steps, |it| it.min(steps)));
+            self.stats.disk_steps = Some(self.stats.disk_steps.map_or(steps, |it| it.max(steps)));
         }
         disk.heal();
         if !is_done {
@@ -258,6 +299,46 @@ impl World<'_> {
             return self.operate(id);
         }
         if matches!(step, Step::Pledge(_)) { Ok(()) } else { self.start(id) }
+    }
+
+    /// Fails if the corrupt member claims the cluster although a peer with the same log is waiting.
+    fn check_claim(&self, own: &AdoptionReport, peers: &BTreeMap<u64, Peer>) -> Result<(), String> {
+        let id = own.log.member;
+        let is_witness = |peer: &Peer| matches!(peer, Peer::Waiting(it) if it.log.member != id && it.log.end == own.log.end);
+        let has_other_voter = own.log.voter_sets.iter().flatten().any(|voter| *voter != id);
+        let is_wrong = self.corrupt == Some(id.0) && has_other_voter && !self.ignores_logs;
+        if is_wrong && peers.values().any(is_witness) {
+            return Err(format!("the corrupt member {id} claims the cluster"));
+        }
+        Ok(())
+    }
+
+    /// Lets the member `id` fetch the changes of `other`, which may fail.
+    fn catch_up(&mut self, id: u64, other: u64) {
+        let served = match &self.processes[&other] {
+            Process::Adopting { own, states, .. } if self.random.per_mille(900) => {
+                own.data.map(|data| (data.digest, states[&data.digest].clone()))
+            }
+            _ => None,
+        };
+        let Some(Process::Adopting { own, peers, states, .. }) = self.processes.get_mut(&id) else {
+            unreachable!()
+        };
+        let Peer::Waiting(report) = &peers[&other] else { unreachable!() };
+        let served = served.filter(|served| report.data.is_some_and(|it| it.digest == served.0));
+        let summary = served.and_then(|(_, source)| {
+            let mut state = states[&own.data?.digest].clone();
+            let mut is_complete = false;
+            while !is_complete {
+                let page = codec::encode_delta(&source, state.revision)?;
+                is_complete = codec::apply_delta(&mut state, &page).unwrap();
+            }
+            let summary = DataSummary::of(&state, false);
+            states.insert(summary.digest, state);
+            Some(summary)
+        });
+        let comparison = agreement::compare(own, report, summary.as_ref());
+        own.comparisons.extend(comparison);
     }
 
     /// Switches the remaining members, and checks that all of them end up in one cluster that has
@@ -269,7 +350,7 @@ impl World<'_> {
                 self.start(id)?;
             }
         }
-        for id in IDS.into_iter().cycle().take(10 * IDS.len()) {
+        for id in IDS.into_iter().cycle().take(15 * IDS.len()) {
             for other in IDS {
                 self.query(id, other);
             }
@@ -282,10 +363,20 @@ impl World<'_> {
         if self.source.is_none() && best.is_some_and(|(_, is_voter)| !is_voter) {
             return Ok(());
         }
+        let is_in_dispute = |process: &Process| {
+            let Process::Adopting { own, peers, .. } = process else { return false };
+            let step = adoption::decide(own, peers.values(), false);
+            matches!(step, Ok(Step::Wait(Awaited::Agreement(_))))
+        };
+        if self.corrupt.is_some() && self.processes.values().any(is_in_dispute) {
+            return Ok(()); // the healthy members are no quorum
+        }
         if let Some(id) = IDS.iter().find(|id| !matches!(self.processes[id], Process::Running(_))) {
             return Err(format!("member {id} waits although all members have switched"));
         }
-        let source = self.source.ok_or("no member has started the cluster")?;
+        let (source, _) = self.source.ok_or("no member has started the cluster")?;
+        let rank = |id: u64| (self.etcd.nodes[&id].summary(id).end, id);
+        self.stats.outvoted += u64::from(self.corrupt.is_some_and(|id| rank(id) > rank(source)));
         if !self.etcd.nodes[&source].log.starts_with(&self.etcd.committed) {
             return Err(format!("the log of member {source} lacks committed entries"));
         }
