@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::text::PrometheusText;
-use crate::service::ApiContext;
+use crate::{service::ApiContext, storage::mvcc::auth::GUEST};
 
 /// Writes the metrics from the published state and the v2 statistics.
 pub fn write(page: &mut PrometheusText, api: &ApiContext) {
@@ -42,6 +42,13 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "The current revision of auth store.",
         state.auth().revision(),
     );
+    let is_open = state.auth().enabled() && api.settings.enable_v2;
+    let guest = state.auth().roles().get(GUEST).filter(|_| is_open);
+    let granted = || guest.iter().flat_map(|role| &role.permissions);
+    let name = "callboard_auth_anonymous_ranges";
+    page.head(name, "Key ranges that v2 clients can access without credentials.", "gauge");
+    page.labelled(name, "access", "read", granted().filter(|it| it.read).count() as u64);
+    page.labelled(name, "access", "write", granted().filter(|it| it.write).count() as u64);
     page.counter(
         "etcd_debugging_mvcc_range_total",
         "Total number of ranges seen by this member.",

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod cluster;
+mod conversion;
 mod oracle;
 mod refusals;
 mod workload;

@@ -42,6 +42,8 @@ pub struct ClusterState {
     pub certificates: Vec<Certificate>,
     /// The invalid keys under the services prefix that the user may read. Only `doctor` asks.
     pub skipped_services: Vec<crate::services::SkippedKey>,
+    /// The key ranges of the `guest` role, if the user may see them. Only `doctor` asks.
+    pub guest_ranges: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]

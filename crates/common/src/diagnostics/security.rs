@@ -68,11 +68,41 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     failed.collect()
 }
 
-/// On a public address, clients should have to authenticate as a user or with a certificate.
+/// Reports what clients can reach without credentials.
 pub fn authentication(state: &ClusterState) -> Vec<Problem> {
+    public_without_authentication(state).into_iter().chain(guest_access(state)).collect()
+}
+
+/// The `guest` role opens keys although authentication is enabled. This is only advice, because v2
+/// applications may rely on it.
+fn guest_access(state: &ClusterState) -> Option<Problem> {
+    let is_allowed = |access: &&str| {
+        let ranges = |member: &MemberState| {
+            member.metrics.labelled("callboard_auth_anonymous_ranges", "access", access)
+        };
+        state.members.iter().any(|member| ranges(member) > Some(0.0))
+    };
+    let access: Vec<&str> = ["read", "write"].into_iter().filter(is_allowed).collect();
+    if access.is_empty() {
+        return None;
+    }
+    let mut message =
+        format!("clients without credentials can {} keys through /v2/keys", access.join(" and "));
+    if !state.guest_ranges.is_empty() {
+        message = format!("{message}: {}", state.guest_ranges.join(", "));
+    }
+    let problem = Problem::new(Severity::Advice, "guest", message).because(
+        "They have the permissions of the role guest. Unless that is intended, delete the role or \
+         set enable-v2=false",
+    );
+    Some(problem.client("role get guest").client("role delete guest"))
+}
+
+/// On a public address, clients should have to authenticate as a user or with a certificate.
+fn public_without_authentication(state: &ClusterState) -> Option<Problem> {
     let public = public_members(state);
     if public.is_empty() || state.is_auth_enabled != Some(false) || state.has_client_certificate {
-        return Vec::new();
+        return None;
     }
     let address = public[0].endpoint();
     let message = format!("anyone who can reach {address} can read and change all keys");
@@ -80,7 +110,7 @@ pub fn authentication(state: &ClusterState) -> Vec<Problem> {
         .because("The address is public, and authentication is off")
         .client("user add root")
         .client("user grant-role root root");
-    vec![problem.client("auth enable")]
+    Some(problem.client("auth enable"))
 }
 
 /// On a public address, connections should use TLS.
@@ -148,5 +178,21 @@ fn is_public_address(address: IpAddr) -> bool {
                 || address.is_unicast_link_local()
                 || address.is_unspecified())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::diagnostics::tests::{cluster, described};
+
+    #[test]
+    fn the_ranges_of_the_guest_role_are_named() {
+        let mut state = cluster(&[r#"callboard_auth_anonymous_ranges{access="read"} 1"#]);
+        state.guest_ranges = vec!["/app/* (read)".to_owned()];
+        assert_eq!(
+            described(&state),
+            ["advice: clients without credentials can read keys through /v2/keys: /app/* (read); \
+              callboard role get guest; callboard role delete guest"]
+        );
     }
 }
