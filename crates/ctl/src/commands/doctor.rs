@@ -10,7 +10,7 @@ use callboard_common::{
 };
 use serde::Serialize;
 
-use super::usage::shown_prefix;
+use super::{role::described_range, usage::shown_prefix};
 use crate::{
     cluster::{
         MetricsClient, Scope,
@@ -20,6 +20,7 @@ use crate::{
     context::Context,
     error::CommandError,
     output::{Report, Table, Text, TextColor, to_json},
+    rpc::api::etcdserverpb::AuthRoleGetRequest,
 };
 
 /// The line width for problem explanations.
@@ -63,6 +64,14 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         let skipped =
             metrics.skipped_services(member.endpoint(), context.global.dial_timeout).await;
         state.skipped_services = skipped.unwrap_or_default();
+    }
+    let is_open = |(_, ranges)| ranges > 0.0;
+    if state.members.iter().any(|member| {
+        member.metrics.by_label("callboard_auth_anonymous_ranges", "access").any(is_open)
+    }) {
+        // Only root may see the ranges, and the problem is reported without them too.
+        let guest = context.call(AuthRoleGetRequest { role: "guest".to_owned() }).await;
+        state.guest_ranges = guest.iter().flat_map(|it| &it.perm).map(described_range).collect();
     }
     let mut problems = diagnostics::find(&state);
     name_contributors(&ActivityClient::new(context).await?, &mut problems).await;

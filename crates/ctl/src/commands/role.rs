@@ -316,7 +316,7 @@ fn add_range(text: &mut Text, Permission { key, range_end, .. }: &Permission) {
 }
 
 /// Describes a permission's key range in human-readable form.
-fn described_range(Permission { key, range_end, .. }: &Permission) -> String {
+pub(super) fn described_range(Permission { key, range_end, .. }: &Permission) -> String {
     let quoted = |bytes: &[u8]| {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && *byte != b'"';
         let text = String::from_utf8_lossy(bytes).into_owned();
