@@ -2,6 +2,7 @@
 
 mod changes;
 mod clusters;
+mod phases;
 mod switch;
 mod users;
 mod verify;
@@ -105,10 +106,10 @@ fn cluster_migrates_with_leases_and_users_and_rolls_back() {
     expect(&new, &["get", "straggler"], "1");
     put(&new, "straggler", "2");
     expect(&old, &["get", "straggler"], "2");
-    drop(migration);
 
     let switched = run(&new, &["migrate", "--from", &from, "--reverse", "--switch"]);
     assert_eq!(switched.status, 0, "{}", switched.stderr);
+    drop(migration);
     assert_eq!(run(&new, &["put", "late", "1"]).status, 1);
     put(&old, "back", "1");
     let _migration = start_migration(&from, &new, &[]);

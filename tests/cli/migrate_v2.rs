@@ -170,6 +170,62 @@ fn other_data_is_not_overwritten() {
 }
 
 #[test]
+fn writes_of_clients_that_have_moved_are_kept() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    for line in ["set /changed old", "set /deleted old", "set /_signal 0"] {
+        v2(&old, line);
+    }
+    let from = old.endpoint();
+    let mut migration = start(&from, &new, &["--hidden=/_signal"]);
+    expect(&new, "get /_signal", "0\n");
+    expect(&new, "ls --sort", "/changed\n/deleted\n");
+    for line in ["set /changed new", "rm /deleted", "set /created new"] {
+        v2(&new, line);
+    }
+    // Only a comparison of the trees copies a hidden key.
+    for value in ["1", "2"] {
+        v2(&old, &format!("set /_signal {value}"));
+        expect(&new, "get /_signal", &format!("{value}\n"));
+        assert_eq!(v2(&new, "ls --sort").stdout, "/changed\n/created\n");
+        assert_eq!(v2(&new, "get /changed").stdout, "new\n");
+        drop(migration);
+        migration = start(&from, &new, &["--hidden=/_signal"]);
+    }
+}
+
+#[test]
+fn key_that_a_client_refreshes_in_the_new_cluster_does_not_expire() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    let _migration = start(&old.endpoint(), &new, &["--hidden=/_signal"]);
+    let wait_for_comparison = |value: &str| {
+        v2(&old, &format!("set /_signal {value}"));
+        expect(&new, "get /_signal", &format!("{value}\n"));
+    };
+    v2(&old, "set --ttl 10 /leader a");
+    wait_for_comparison("1");
+    v2(&new, "set --ttl 500 /leader a");
+    expect(&old, "ls", "");
+    wait_for_comparison("2");
+    assert_eq!(v2(&new, "get /leader").stdout, "a\n");
+}
+
+#[test]
+fn reversed_migration_does_not_restart_in_the_old_direction() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /a 1");
+    let migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /a", "1\n");
+    drop(migration);
+    let reverse = start(&old.endpoint(), &new, &["--reverse"]);
+    expect(&new, "get /_callboard_migration", "reversed\n");
+    v2(&new, "set /b 1");
+    expect(&old, "get /b", "1\n");
+    drop(reverse);
+    let output = run(&new, &["migrate-v2", "--overwrite", "--from", &old.endpoint()]);
+    assert!(output.status == 1 && output.stderr.contains("clients have switched"), "{output:?}");
+}
+
+#[test]
 fn hidden_keys_of_a_restored_copy_are_kept_up_to_date() {
     let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));

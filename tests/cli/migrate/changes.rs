@@ -65,7 +65,7 @@ fn transactions_with_overlapping_operations_keep_their_revisions() {
     }
     clusters.migrate("--switch").exits(0, &[]);
     assert_eq!(new.ok("get / --prefix") + &new.ok("get x --from-key"), "/b\n1\nx\n2\n");
-    assert_eq!(new.revision(), old.revision());
+    assert_eq!(new.revision(), old.revision() + 1, "only the cutover is recorded");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn revisions_without_v3_events_are_replicated_in_step() {
     mkdir("/last");
     let log = clusters.migrate("--reverse --switch").exits(0, &[]);
     assert!(!log.contains("comparing all keys"), "{log}");
-    assert_eq!((old.ok("get b"), old.revision()), ("b\n1\n".to_owned(), new.revision()));
+    assert_eq!((old.ok("get b"), old.revision()), ("b\n1\n".to_owned(), new.revision() + 1));
 }
 
 #[test]

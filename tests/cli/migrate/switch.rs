@@ -49,7 +49,9 @@ fn revision_is_raised_after_etcd_has_compacted() {
     }
     old.ok("compact 100");
     let statement = format!("the old cluster ({}) rejects writes", clusters.etcd.endpoint());
-    clusters.migrate("--switch").exits(0, &[&statement, ") accepts writes"]);
+    // No revision is left at which the clusters could be shown to have been the same.
+    clusters.migrate("--switch").exits(1, &["no record shows that they are copies"]);
+    clusters.migrate("--switch --overwrite").exits(0, &[&statement, ") accepts writes"]);
     assert_aligned(&new, old.revision());
 
     // Replication back to etcd resumes after the jump.
@@ -101,7 +103,8 @@ fn revision_of_etcd_is_raised_unless_the_gap_is_too_large() {
 fn write_until(is_done: &AtomicBool, endpoint: String, prefix: &str) -> Vec<String> {
     let mut client = Client::new(endpoint.parse().unwrap());
     let deadline = Deadline::after(Duration::from_secs(90)); // in case the test fails
-    let keys = (0..).map(|number| format!("{prefix}{number}"));
+    // Keys that are merged this fast lose their order, which only counts within a directory.
+    let keys = (0..).map(|number| format!("{prefix}{number}/key"));
     let keys = keys.take_while(|_| !is_done.load(Ordering::SeqCst) && deadline.left().is_some());
     let put = |key: &String| {
         pause();
@@ -123,7 +126,7 @@ fn no_write_is_lost_while_clients_use_both_clusters() {
             scope.spawn(|| write_until(&is_done, etcd, "old/")),
             scope.spawn(|| write_until(&is_done, server, "new/")),
         ];
-        old.wait_for("get new/50", "new/50");
+        old.wait_for("get new/50/key", "new/50");
         clusters.migrate("--switch").exits(0, &[]);
         new.ok("put switched 1");
         let _reverse = clusters.migrate("--reverse");
@@ -146,7 +149,8 @@ fn immediate_rollback_unblocks_etcd() {
     clusters.migrate("--switch").exits(0, &[]);
     clusters.migrate("--reverse --switch").exits(0, &[]);
     assert_eq!((old.accepts_writes(""), new.accepts_writes("")), (true, false));
-    assert_eq!((old.revision(), new.revision()), (2, 2), "revisions are preserved");
+    assert_eq!((old.revision(), new.revision()), (4, 3), "only the cutovers are recorded");
+    assert_eq!(old.ok("get a --rev=2"), "a\n1\n", "the history is preserved");
 }
 
 #[test]

@@ -28,15 +28,16 @@ fn can_log_in(side: &Side<'_>, login: &str) -> bool {
 }
 
 #[test]
-fn a_repeated_cutover_can_enable_authentication() {
+fn cutover_does_not_switch_authentication_off() {
     let Some(clusters) = Clusters::start() else { return };
     add_users(&clusters.old());
     clusters.old().ok("auth enable");
-    clusters
-        .migrate("--switch --from-user=root:old")
-        .exits(0, &["enabled only in the old cluster"]);
+    let switch = clusters.migrate("--switch --from-user=root:old");
+    switch.exits(1, &["enabled only in the old cluster", "--enable-auth"]);
+    let service = clusters.migrate("--from-user=root:old").in_sync();
     let repeated = clusters.migrate("--switch --enable-auth --from-user=root:old");
     repeated.exits(0, &["authentication is now enabled"]);
+    service.exits(0, &["authentication is disabled in"]);
     assert!(can_log_in(&clusters.new_side(), "ann:old"));
 }
 

@@ -82,7 +82,9 @@ fn uncopied_changes_users_and_authentication_are_differences() {
     old.ok("put a 2");
     new.wait_for("get a", "2");
     drop(migration);
-    check(&clusters, 0, &["not compared: passwords"]);
+    check(&clusters, 0, &[]);
+    old.ok_with_input("user passwd root --interactive=false", "pw\n");
+    check(&clusters, 1, &["user root: different password"]);
 
     old.ok("put a 3");
     old.ok("role add reader");
@@ -101,6 +103,22 @@ fn uncopied_changes_users_and_authentication_are_differences() {
         output.stdout.contains("authentication: enabled only in the old cluster"),
         "{output:?}"
     );
+}
+
+#[test]
+fn permissions_of_v2_roles_are_compared() {
+    let Some(clusters) = start_with_v2() else { return };
+    let send = |endpoint: String, field: &str, pattern: &str| {
+        let body = format!(r#"{{"role":"app","{field}":{{"kv":{{"read":["{pattern}"]}}}}}}"#);
+        let request = Request::new("PUT", "/v2/auth/roles/app").body(body);
+        let status = Client::new(endpoint.parse().unwrap()).send(&request).unwrap().status();
+        assert!(status < 300, "{status}");
+    };
+    send(clusters.etcd.endpoint(), "permissions", "/app/*");
+    send(clusters.server.endpoint(), "permissions", "/app/*");
+    check(&clusters, 0, &[]);
+    send(clusters.server.endpoint(), "grant", "/other/*");
+    check(&clusters, 1, &["v2 role app: different permissions"]);
 }
 
 /// Migrates the v3 key `/v3/key` and the v2 key `/v2/key`, and returns v2 clients of both clusters.
@@ -176,5 +194,5 @@ fn finishing_fails_while_the_old_cluster_has_uncopied_writes() {
     let log = clusters.migrate("--finish").exits(1, &["late: only in the old cluster"]);
     assert!(!log.contains("a: different"), "{log}");
     clusters.migrate("--finish --force").exits(0, &["keys were removed"]);
-    clusters.migrate("--finish").exits(0, &["no stored position"]);
+    clusters.migrate("--finish").exits(0, &["is finished"]);
 }

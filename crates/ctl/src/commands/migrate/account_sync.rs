@@ -44,7 +44,7 @@ impl AccountSync for UserCopier<'_> {
     async fn copy(&self, checks_passwords: bool) -> Result<(), Error> {
         let (plan, made_at) = self.plan.borrow().clone();
         if (checks_passwords && made_at.elapsed() > PLAN_AGE_MAX)
-            || Accounts::read(self.source).await?.as_ref() != plan.accounts()
+            || Accounts::read_for(self.source, self.target).await?.as_ref() != plan.accounts()
         {
             self.plan().await?;
         }
@@ -66,11 +66,8 @@ impl AccountSync for UserCopier<'_> {
         if verification.leaves_v2_keys || (is_switched && self.is_reverse) {
             return Ok(comparison);
         }
-        if is_switched && !verification.v2_store.is_used().await? {
-            return Ok(comparison);
-        }
-        if is_switched && let Some(uncopied) = Box::pin(verification.uncopied_writes()).await? {
-            return Ok(uncopied);
+        if is_switched && verification.v2_store.is_used().await? {
+            return Box::pin(verification.uncopied_writes(true)).await;
         }
         let scope = verification.scope(self.is_reverse);
         Box::pin(verification.v2_store.compare(scope, &mut comparison)).await?;

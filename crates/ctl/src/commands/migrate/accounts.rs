@@ -21,6 +21,10 @@ use crate::rpc::{
 /// The name of both the user and the role that have all permissions.
 pub const ROOT: &str = "root";
 
+/// The role whose permissions Callboard gives to anonymous v2 clients. In etcd's v3 API, it is an
+/// ordinary role.
+const GUEST: &str = "guest";
+
 /// A role's permissions, keyed by range start and end.
 type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Permission>;
 
@@ -40,6 +44,48 @@ impl Accounts {
             Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
             Err(error) if error.is(ServerErrorKind::NoUser) => Ok(None),
             accounts => accounts.map(Some),
+        }
+    }
+
+    /// Reads the source's users and roles, under the names that they must have at the target. As in
+    /// a restore, etcd's `guest` is `guest-v3` in Callboard.
+    pub async fn read_for(
+        source: &Cluster<'_>,
+        target: &Cluster<'_>,
+    ) -> Result<Option<Accounts>, RpcError> {
+        let Some(mut accounts) = Self::read(source).await? else { return Ok(None) };
+        if source.is_callboard == target.is_callboard {
+            return Ok(Some(accounts));
+        }
+        let present = Self::read(target).await?.unwrap_or_default();
+        let (etcd, callboard) =
+            if target.is_callboard { (&accounts, &present) } else { (&present, &accounts) };
+        let Some(permissions) = etcd.roles.get(GUEST) else { return Ok(Some(accounts)) };
+        let mut alias = format!("{GUEST}-v3");
+        for number in 2.. {
+            if !etcd.roles.contains_key(&alias) {
+                break;
+            }
+            alias = format!("{GUEST}-v3-{number}");
+        }
+        let has_alias = callboard.roles.contains_key(&alias);
+        if target.is_callboard && (has_alias || callboard.roles.get(GUEST) != Some(permissions)) {
+            accounts.rename_role(GUEST, &alias);
+        } else if has_alias {
+            accounts.rename_role(&alias, GUEST);
+        }
+        Ok(Some(accounts))
+    }
+
+    /// Renames a role. Any role that had the new name is dropped, with its grants.
+    fn rename_role(&mut self, from: &str, to: &str) {
+        let permissions = self.roles.remove(from).unwrap_or_default();
+        self.roles.insert(to.to_owned(), permissions);
+        for roles in self.users.values_mut() {
+            roles.remove(to);
+            if roles.remove(from) {
+                roles.insert(to.to_owned());
+            }
         }
     }
 

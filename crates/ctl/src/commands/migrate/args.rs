@@ -14,9 +14,8 @@ const MAX_TXN_OPS_DEFAULT: usize = 128;
   callboard migrate --from http://10.0.0.1:2379 --switch    block writes to etcd and cut over
   callboard migrate --from http://10.0.0.1:2379 --reverse   replicate back to etcd for a rollback")]
 pub struct MigrateArgs {
-    /// Endpoints of the old cluster, or the name of a saved context
-    #[arg(long, value_name = "URLS")]
-    pub(super) from: String,
+    #[command(flatten)]
+    pub(super) old: OldClusterArgs,
     /// Replicate from the new cluster to the old one, after the switch
     #[arg(long)]
     pub(super) reverse: bool,
@@ -27,13 +26,13 @@ pub struct MigrateArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
     #[arg(requires = "switch")]
     pub(super) switch_timeout: Duration,
-    /// Switch or finish even though etcd's v2 store differs from the new cluster
+    /// Verify, switch or finish even though etcd's v2 store differs or cannot be read
     #[arg(long, requires = "ending")]
     pub(super) leave_v2_keys: bool,
     /// Compare the clusters and exit
-    #[arg(long, conflicts_with_all = ["switch", "reverse"])]
+    #[arg(long, group = "ending", conflicts_with = "reverse")]
     pub(super) verify: bool,
-    /// Check that the new cluster has all writes to the old one, and remove the bookkeeping keys
+    /// Check that the new cluster has all writes to the old one, and end the migration
     #[arg(long, group = "ending", conflicts_with_all = ["reverse", "verify"])]
     pub(super) finish: bool,
     /// Finish without that check, for example to abandon the migration
@@ -54,6 +53,14 @@ pub struct MigrateArgs {
     /// Maximum number of operations per transaction that the servers accept
     #[arg(long, value_name = "COUNT", default_value_t = MAX_TXN_OPS_DEFAULT)]
     pub(super) max_txn_ops: usize,
+}
+
+/// The options for connecting to the old cluster, which `migrate-v2` has too.
+#[derive(clap::Args, Debug)]
+pub struct OldClusterArgs {
+    /// Endpoints of the old cluster, or the name of a saved context
+    #[arg(long, value_name = "URLS")]
+    pub(super) from: String,
     /// CA certificates for verifying the old cluster (PEM)
     #[arg(long, value_name = "FILE")]
     pub(super) from_cacert: Option<PathBuf>,
@@ -85,7 +92,7 @@ impl MigrateArgs {
         format!(
             "the v3 keys of both clusters are the same, and stay in sync while this command runs\n  \
              to compare them: {}\n  to cut over:     {}\n  \
-             then point the clients at the new cluster, and keep the old one up to date:\n  \
+             leave this command running until all clients have moved, then keep the old cluster up to date:\n  \
              {:17}{}",
             command(" --verify"),
             command(" --switch"),
@@ -103,19 +110,19 @@ impl MigrateArgs {
     /// passwords.
     fn command_line(&self, context: &Context, options: &str) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let user = self.from_user.as_deref().map(|user| user.split(':').next().unwrap_or(user));
-        let mut command = format!("migrate --from {}", shell_quoted(&self.from));
+        let user = self.old.from_user.as_deref().map(|user| user.split(':').next().unwrap_or(user));
+        let mut command = format!("migrate --from {}", shell_quoted(&self.old.from));
         for (name, value) in [
-            ("cacert", path(&self.from_cacert)),
-            ("cert", path(&self.from_cert)),
-            ("key", path(&self.from_key)),
+            ("cacert", path(&self.old.from_cacert)),
+            ("cert", path(&self.old.from_cert)),
+            ("key", path(&self.old.from_key)),
             ("user", user.map(str::to_owned)),
         ] {
             if let Some(value) = value {
                 _ = write!(command, " --from-{name} {}", shell_quoted(&value));
             }
         }
-        if self.from_insecure_skip_tls_verify {
+        if self.old.from_insecure_skip_tls_verify {
             command += " --from-insecure-skip-tls-verify";
         }
         if self.max_txn_ops != MAX_TXN_OPS_DEFAULT {

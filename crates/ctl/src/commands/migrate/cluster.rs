@@ -33,23 +33,28 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay before retrying a request.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The member IDs in the alarms of a cutover that is in progress, and of one that is complete. No
-/// member has them, so members keep serving watches.
-pub const SWITCHING_MEMBER: u64 = 0x63_616c_6c62_6f60;
-pub const SWITCHED_MEMBER: u64 = 0x63_616c_6c62_6f61;
+/// The member ID in the alarm of each phase that blocks writes. No member has them, so members keep
+/// serving watches.
+pub const ALARM_MEMBERS: [(Access, u64); 3] = [
+    (Access::Switching, 0x63_616c_6c62_6f60),
+    (Access::Switched, 0x63_616c_6c62_6f61),
+    (Access::Finished, 0x63_616c_6c62_6f62),
+];
 
 /// A v3 client for one of the two clusters, which retries requests and reports outages.
 pub struct Cluster<'a> {
     context: &'a Context,
     settings: &'a GlobalArgs,
     first_client: &'a Client,
-    /// The client with the credentials of [`Cluster::call_and_log_in`].
+    /// The client with the credentials of [`Cluster::prepare_login`].
     next_client: OnceCell<Client>,
     uses_next_client: Cell<bool>,
     /// Its name and, once it is connected, its ID.
     pub identity: Identity,
     /// Whether the cluster runs Callboard rather than etcd.
     pub is_callboard: bool,
+    /// The major and minor version that the cluster reports.
+    pub version: (u32, u32),
     /// Whether the user has been told that the cluster is unresponsive.
     is_unresponsive: Cell<bool>,
 }
@@ -69,6 +74,7 @@ impl<'a> Cluster<'a> {
                 is_blockable: true,
             },
             is_callboard: false,
+            version: (0, 0),
             is_unresponsive: Cell::new(false),
         }
     }
@@ -87,14 +93,20 @@ impl<'a> Cluster<'a> {
         self.identity.name.clone()
     }
 
+    /// Sets the credentials to use once the cluster no longer accepts the first ones.
+    pub fn prepare_login(&self, credentials: Credentials) -> Result<(), RpcError> {
+        let endpoints = self.first_client.endpoints().to_vec();
+        _ = self.next_client.set(Client::new(self.settings, endpoints, Some(credentials))?);
+        Ok(())
+    }
+
     /// Sends a request after which only `credentials` are accepted, and uses them from then on.
     pub async fn call_and_log_in<R: Rpc>(
         &self,
         request: R,
         credentials: Credentials,
     ) -> Result<(), RpcError> {
-        let endpoints = self.first_client.endpoints().to_vec();
-        _ = self.next_client.set(Client::new(self.settings, endpoints, Some(credentials))?);
+        self.prepare_login(credentials)?;
         self.call(request).await?;
         self.uses_next_client.set(true);
         Ok(())
@@ -148,8 +160,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the error for a request that got no response within `after`.
     pub fn timed_out(&self, after: Duration) -> RpcError {
-        let endpoint = self.client().current_endpoint().to_owned();
-        RpcError::Timeout { attempts: vec![(endpoint, "no response".to_owned())], after }
+        RpcError::no_response(self.client().current_endpoint(), after)
     }
 
     pub async fn revision(&self) -> Result<i64, RpcError> {
@@ -160,28 +171,23 @@ impl<'a> Cluster<'a> {
 
 /// Returns the effect of a cluster's alarms.
 pub fn access_of(alarms: &[AlarmMember]) -> Access {
-    let effect = |alarm: &AlarmMember| match (alarm.alarm(), alarm.member_id) {
-        (AlarmType::Corrupt, SWITCHING_MEMBER) => Access::Switching,
-        (AlarmType::Corrupt, SWITCHED_MEMBER) => Access::Switched,
-        (AlarmType::Corrupt, _) => Access::Corrupt,
-        (AlarmType::Nospace, _) => Access::Full,
-        _ => Access::Accepted,
+    let effect = |alarm: &AlarmMember| match alarm.alarm() {
+        AlarmType::Corrupt => ALARM_MEMBERS
+            .iter()
+            .find(|it| it.1 == alarm.member_id)
+            .map_or(Access::Corrupt, |it| it.0),
+        AlarmType::Nospace => Access::Full,
+        AlarmType::None => Access::Accepted,
     };
     alarms.iter().map(effect).max().unwrap_or(Access::Accepted)
 }
 
 /// Whether the same request may succeed later or on another member.
 fn is_temporary(error: &RpcError) -> bool {
-    match error {
-        RpcError::Rejected { code, .. } => {
-            matches!(code, Code::Unavailable | Code::Cancelled)
-                || error.is(ServerErrorKind::TooManyRequests)
-        }
-        RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
-            true
-        }
-        RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
-    }
+    // etcd gives no code to timeouts in the Alarm RPC of 3.4, nor to those of Raft and the lessor.
+    let is_unclassified = error.code() == Some(Code::Unknown)
+        && matches!(error.server_error(), None | Some(ServerErrorKind::NoLeader));
+    error.is_temporary() || is_unclassified || error.is(ServerErrorKind::TooManyRequests)
 }
 
 impl From<RpcError> for Error {
@@ -213,5 +219,28 @@ impl From<Error> for CommandError {
         };
         let message = text.lines().next().unwrap_or_default().to_owned();
         CommandError { explanation: Some(text), ..CommandError::failure(message) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_without_a_code_are_retried() {
+        for (message, expected) in [
+            ("etcdserver: request timed out", true),
+            ("etcdserver: request timed out, possibly due to previous leader failure", true),
+            ("etcdserver: no leader", true),
+            ("etcdserver: too many requests", true),
+            ("raft proposal dropped", true),
+            ("not a primary lessor", true),
+            ("auth: permission denied", false),
+            ("auth: user name is empty", false),
+        ] {
+            let (endpoint, message) = (String::new(), message.to_owned());
+            let error = RpcError::Rejected { endpoint, code: Code::Unknown, message };
+            assert_eq!(is_temporary(&error), expected, "{error}");
+        }
     }
 }

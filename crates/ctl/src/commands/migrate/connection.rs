@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{args::MigrateArgs, cluster::Cluster};
+use super::{args::OldClusterArgs, cluster::Cluster};
 use crate::{
     context::Context,
     error::CommandError,
@@ -24,7 +24,8 @@ use crate::{
 /// Returns the client for the cluster given by `--from`, and its settings.
 pub fn old_client(
     context: &Context,
-    args: &MigrateArgs,
+    args: &OldClusterArgs,
+    skips_tls_verify: bool,
 ) -> Result<(Client, GlobalArgs), CommandError> {
     let mut settings = GlobalArgs {
         endpoints: args.from.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
@@ -51,7 +52,7 @@ pub fn old_client(
     if args.from_cert.is_some() || args.from_key.is_some() {
         (settings.cert, settings.key) = (args.from_cert.clone(), args.from_key.clone());
     }
-    settings.insecure_skip_tls_verify |= args.from_insecure_skip_tls_verify;
+    settings.insecure_skip_tls_verify |= args.from_insecure_skip_tls_verify || skips_tls_verify;
     if args.from_user.is_some() {
         (settings.user, settings.password) = (args.from_user.clone(), args.from_password.clone());
     }
@@ -59,6 +60,11 @@ pub fn old_client(
     let prompt = "Password for the old cluster: ";
     let credentials = password::credentials(context.program, user, password, prompt)?;
     Ok((Client::new(&settings, settings.endpoints.clone(), credentials)?, settings))
+}
+
+/// Makes an error's advice name the options of the old cluster.
+pub fn for_old_cluster(error: CommandError) -> CommandError {
+    error.for_other_cluster("from", "--from")
 }
 
 /// Learns a cluster's ID and capabilities. Fails unless it serves the v3 API of etcd 3.2 or later.
@@ -89,7 +95,7 @@ pub async fn connect(context: &Context, cluster: &mut Cluster<'_>) -> Result<(),
         return Err(CommandError::failure(message).with_hint("nothing was changed"));
     }
     cluster.identity.id = format!("{:x}", response.header.unwrap_or_default().cluster_id);
-    cluster.identity.is_blockable = version != (3, 2);
+    (cluster.version, cluster.identity.is_blockable) = (version, version != (3, 2));
     let request = RevisionTimesRequest { revisions: vec![1], last_until: 0 };
     cluster.is_callboard = cluster.call(request).await.is_ok();
     Ok(())

@@ -3,13 +3,13 @@
 
 mod account_sync;
 mod accounts;
-mod args;
+pub(super) mod args;
 pub(super) mod cluster;
 pub(super) mod connection;
-mod engine;
+pub(super) mod engine;
 mod host;
 mod passwords;
-mod remote;
+pub(super) mod remote;
 mod status;
 mod users;
 pub(super) mod v2_cluster;
@@ -27,20 +27,21 @@ use std::{
 use rustix::process::Signal;
 
 pub use self::args::MigrateArgs;
-pub(super) use self::engine::position::POSITION_KEY;
 use self::{
     account_sync::UserCopier,
     cluster::Cluster,
+    connection::for_old_cluster,
     engine::{
         Engine, Options, Status,
-        contract::{Cluster as _, Error, Operation},
-        position::MARK_KEY,
+        finishing::{check_retired, finish},
+        phase::State,
+        position::Phase,
     },
     host::SystemHost,
     remote::Remote,
     users::{UserOptions, UserPlan},
     v2_store::V2Store,
-    verification::Verification,
+    verification::{Verification, is_auth_enabled},
 };
 use crate::{
     context::Context,
@@ -55,7 +56,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
         return Err(CommandError::arguments("--switch-timeout must be greater than 0"));
     }
     let (old_client, old_settings) =
-        connection::old_client(context, &args).map_err(for_old_cluster)?;
+        connection::old_client(context, &args.old, false).map_err(for_old_cluster)?;
     let mut old = Cluster::new(context, &old_client, &old_settings);
     let mut new = Cluster::new(context, context.client().await?, &context.global);
     let (status, host, idle) = (Status::default(), SystemHost::new(context), Status::default());
@@ -134,12 +135,18 @@ async fn execute<'a>(
         return verification.run(context).await;
     }
     if args.finish {
-        if !args.force {
-            check_uncopied_writes(context, &verification).await?;
-        }
-        return remove_own_keys(context, old, new).await;
+        return end_migration(context, &verification, args.force).await;
     }
     let (source, target) = if args.reverse { (new, old) } else { (old, new) };
+    if is_auth_enabled(source).await? {
+        warn_of_open_access(context, args, source, target).await?;
+    }
+    // The process must outlast a cutover that enables authentication.
+    if let (false, None, Some(login)) =
+        (args.switch, target.client().credentials(), source.client().credentials())
+    {
+        target.prepare_login(login.clone())?;
+    }
     let users = UserCopier {
         context,
         source,
@@ -181,50 +188,56 @@ async fn execute<'a>(
     Ok(())
 }
 
-/// Fails if shutting down the old cluster would lose writes.
-async fn check_uncopied_writes(
+/// Says where a source's access control will not apply.
+async fn warn_of_open_access(
     context: &Context,
-    verification: &Verification<'_>,
+    args: &MigrateArgs,
+    source: &Cluster<'_>,
+    target: &Cluster<'_>,
 ) -> Result<(), CommandError> {
-    let Some(comparison) = Box::pin(verification.uncopied_writes()).await? else {
-        context.note("not compared: the keys, because the clusters have no stored position");
-        return Ok(());
-    };
-    comparison.check("cannot finish: the old cluster has changes that the new one lacks").map_err(
-        |error| {
-            CommandError::from(error)
-                .with_hint("run the migration again to copy them, or pass --force to discard them")
-        },
-    )?;
-    for line in comparison.details() {
-        context.note(line);
+    if !args.switch && !is_auth_enabled(target).await? {
+        context.note(format_args!(
+            "warning: authentication is disabled in {}, so anyone who can reach it can read the \
+             copies; run `callboard auth enable` there once the users have been copied",
+            target.name()
+        ));
+    }
+    // The alarm handler of these releases drops the layer that checks permissions (etcd#22386).
+    if args.switch && !source.is_callboard && ((3, 3)..(3, 6)).contains(&source.version) {
+        context.note(format_args!(
+            "warning: while {} is blocked, it skips the permission checks for managing users, so \
+             any user can become root\n  \
+             to restore them, restart its members one at a time, start --reverse, or shut it down",
+            source.name()
+        ));
     }
     Ok(())
 }
 
-fn for_old_cluster(error: CommandError) -> CommandError {
-    error.for_other_cluster("from", "--from")
-}
-
-async fn remove_own_keys(
+/// Runs `--finish`. Unless `is_forced`, it fails if shutting down a cluster would lose writes.
+async fn end_migration(
     context: &Context,
-    old: &Cluster<'_>,
-    new: &Cluster<'_>,
+    verification: &Verification<'_>,
+    is_forced: bool,
 ) -> Result<(), CommandError> {
-    let mut outcome = "its bookkeeping keys were removed".to_owned();
-    for remote in [new, old].map(Remote::new) {
-        for key in [POSITION_KEY, MARK_KEY] {
-            if remote.get(key.clone(), 0).await?.0.is_none() {
-                continue;
-            }
-            match remote.commit(None, vec![Operation::set(key, None)]).await {
-                Err(Error::Blocked) => {
-                    outcome = format!("its bookkeeping keys remain in {}", remote.cluster.name());
-                }
-                result => _ = result?,
-            }
+    let (old, new) = (Remote::new(verification.old), Remote::new(verification.new));
+    let state = State::read(&old, &new).await?;
+    let is_new_active = state.is_new_active == Some(true);
+    if !is_forced && state.phase != Phase::Finished {
+        check_retired(state)?;
+        let mut comparison = Box::pin(verification.uncopied_writes(is_new_active)).await?;
+        comparison.hint.get_or_insert(
+            "replicating in the current direction copies such changes; --force discards them",
+        );
+        comparison
+            .check("cannot finish: the retired cluster may have changes that the other lacks")?;
+        for line in comparison.details() {
+            context.note(line);
         }
     }
-    context.note(format_args!("the migration is finished; {outcome}"));
+    let active = finish(&old, &new).await?.cluster.name();
+    context.note(format_args!(
+        "the migration is finished; its bookkeeping keys were removed from {active}"
+    ));
     Ok(())
 }

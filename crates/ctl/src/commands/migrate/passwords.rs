@@ -25,6 +25,12 @@ const PASSWORD_BYTES: usize = 18;
 /// Passwords by user name.
 pub type Passwords = BTreeMap<String, String>;
 
+/// Whether etcd has generated a hash. Callboard's start with `$2b$`, which distinguishes a password
+/// that was set there from a copy.
+pub fn is_from_etcd(hash: &str) -> bool {
+    hash.starts_with("$2a$")
+}
+
 /// Reads a file of `NAME:PASSWORD` lines.
 pub fn read(path: &Path) -> Result<Passwords, CommandError> {
     let bytes = fs::read(path).map_err(|error| CommandError::io(path.display(), &error))?;
@@ -83,15 +89,21 @@ pub fn generate() -> Result<String, CommandError> {
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Returns a cluster's password hashes. A snapshot is the only way in which etcd exposes them.
+/// Returns the password hashes of the member at `endpoint`, or else of the current one. A snapshot
+/// is the only way in which etcd exposes them.
 pub async fn hashes(
     context: &Context,
     cluster: &Cluster<'_>,
+    endpoint: Option<&str>,
 ) -> Result<PasswordHashes, CommandError> {
     let read = async {
-        let file = download_snapshot(cluster).await?;
+        let file = download_snapshot(cluster, endpoint).await?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        Ok(context.local_data.password_hashes(Path::new(&path))?)
+        // Leases must be renewed meanwhile.
+        let local_data = context.local_data;
+        let read =
+            tokio::task::spawn_blocking(move || local_data.password_hashes(Path::new(&path)));
+        Ok(read.await.map_err(|error| CommandError::failure(error.to_string()))??)
     };
     read.await.map_err(|error: CommandError| {
         let name = cluster.name();
@@ -100,7 +112,10 @@ pub async fn hashes(
 }
 
 /// Downloads a snapshot to an unnamed file, which disappears however the process ends.
-async fn download_snapshot(cluster: &Cluster<'_>) -> Result<File, CommandError> {
+async fn download_snapshot(
+    cluster: &Cluster<'_>,
+    endpoint: Option<&str>,
+) -> Result<File, CommandError> {
     let failed = |error: io::Error| {
         CommandError::io("cannot write a temporary file", &error)
             .with_hint("set TMPDIR to a directory with room for a snapshot")
@@ -110,7 +125,7 @@ async fn download_snapshot(cluster: &Cluster<'_>) -> Result<File, CommandError> 
     // After a linearizable read, this member has all earlier changes, and the token is valid.
     cluster.revision().await?;
     let client = cluster.client();
-    let endpoint = client.current_endpoint();
+    let endpoint = endpoint.unwrap_or(client.current_endpoint());
     let opening = client.stream_from(endpoint, stream::iter([SnapshotRequest {}]));
     let mut responses = timeout(CALL_TIMEOUT, opening).await.map_err(stalled)??;
     loop {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
-    cluster::{CALL_TIMEOUT, Cluster, SWITCHED_MEMBER, SWITCHING_MEMBER, access_of},
+    cluster::{ALARM_MEMBERS, CALL_TIMEOUT, Cluster, access_of},
     engine::contract::{
         self, ANY_REVISION, Access, Entry, Error, Identity, Lease, Operation, Page, Revision,
     },
@@ -210,14 +210,9 @@ impl contract::Cluster for Remote<'_> {
         Ok(access_of(&self.cluster.call(AlarmRequest::default()).await?.alarms))
     }
 
-    async fn set_access(&self, access: Access) -> Result<(), Error> {
-        use AlarmAction::{Activate, Deactivate};
-        let changes: &[(AlarmAction, u64)] = match access {
-            Access::Switching => &[(Activate, SWITCHING_MEMBER)],
-            Access::Switched => &[(Activate, SWITCHED_MEMBER), (Deactivate, SWITCHING_MEMBER)],
-            _ => &[(Deactivate, SWITCHED_MEMBER), (Deactivate, SWITCHING_MEMBER)],
-        };
-        for &(action, member_id) in changes {
+    async fn set_alarm(&self, access: Access, is_raised: bool) -> Result<(), Error> {
+        let action = if is_raised { AlarmAction::Activate } else { AlarmAction::Deactivate };
+        for (_, member_id) in ALARM_MEMBERS.into_iter().filter(|it| it.0 == access) {
             let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
             self.cluster.call(AlarmRequest { action, member_id, alarm }).await?;
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     cluster::Cluster,
-    engine::{Phase, Status},
+    engine::{Activity, Status},
 };
 use crate::{context::Context, error::CommandError, progress::Progress, settings::Format};
 
@@ -21,7 +21,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The status line that is printed with `-w json`.
 #[derive(Serialize)]
 struct Line {
-    phase: Phase,
+    phase: Activity,
     keys: u64,
     written: u64,
     rate: u64,
@@ -35,7 +35,7 @@ impl Status {
     /// Returns how many revisions the target lags behind, or `None` during the initial copy.
     fn lag(&self) -> Option<i64> {
         let lag = self.source_revision.get() - self.revision.get();
-        (self.phase.get() == Phase::Following).then_some(lag.max(0))
+        (self.activity.get() == Activity::Following).then_some(lag.max(0))
     }
 
     /// Prints progress until the future is dropped. Calls `when_current` once, when the target has
@@ -48,10 +48,14 @@ impl Status {
     ) -> Result<Infallible, CommandError> {
         let progress = Progress::waiting(context, "comparing the clusters");
         let mut when_current = Some(when_current);
-        let mut printed: Option<(Instant, Phase)> = None;
+        let mut printed: Option<(Instant, Activity)> = None;
         let (mut before, mut looked_at) = (self.done(), Instant::now());
         loop {
             tokio::time::sleep(INTERVAL).await;
+            if self.is_standing_by.get() {
+                progress.set_message("keeping leases alive".to_owned());
+                continue;
+            }
             // The engine does not poll it while it waits for the target.
             let revision = source.revision().await?;
             self.source_revision.update(|known| known.max(revision));
@@ -61,11 +65,11 @@ impl Status {
             let is_current = self.lag() == Some(0);
             progress.set_message(self.text(rate));
             let is_due = printed.is_none_or(|(at, phase)| {
-                at.elapsed() >= LINE_INTERVAL || phase != self.phase.get()
+                at.elapsed() >= LINE_INTERVAL || phase != self.activity.get()
             });
             let is_first = is_current && when_current.is_some();
             if (is_due || is_first) && !context.output.is_human_readable {
-                printed = Some((Instant::now(), self.phase.get()));
+                printed = Some((Instant::now(), self.activity.get()));
                 let line = if context.output.format == Format::Json {
                     serde_json::to_string(&self.line(rate)).unwrap_or_default()
                 } else {
@@ -80,20 +84,20 @@ impl Status {
     }
 
     fn done(&self) -> u64 {
-        if self.phase.get() == Phase::Copying { self.keys.get() } else { self.written.get() }
+        if self.activity.get() == Activity::Copying { self.keys.get() } else { self.written.get() }
     }
 
     fn text(&self, rate: u64) -> String {
         let (keys, written, revision) = (self.keys.get(), self.written.get(), self.revision.get());
-        match (self.phase.get(), self.lag()) {
-            (Phase::Comparing, _) => format!("comparing the clusters: {keys} keys"),
-            (Phase::Copying, _) => {
+        match (self.activity.get(), self.lag()) {
+            (Activity::Comparing, _) => format!("comparing the clusters: {keys} keys"),
+            (Activity::Copying, _) => {
                 format!("copying: {keys} keys compared, {written} written, {rate} keys/s")
             }
-            (Phase::Following, Some(0)) => {
+            (Activity::Following, Some(0)) => {
                 format!("up to date at revision {revision}, {rate} changes/s")
             }
-            (Phase::Following, lag) => {
+            (Activity::Following, lag) => {
                 let lag = lag.unwrap_or_default();
                 format!("at revision {revision}, {lag} revisions behind, {rate} changes/s")
             }
@@ -102,7 +106,7 @@ impl Status {
 
     fn line(&self, rate: u64) -> Line {
         Line {
-            phase: self.phase.get(),
+            phase: self.activity.get(),
             keys: self.keys.get(),
             written: self.written.get(),
             rate,

@@ -11,8 +11,8 @@ use tonic::Code;
 use super::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
     cluster::Cluster,
-    passwords::{self, Passwords},
-    v2_store::v2_client,
+    passwords::{self, Passwords, is_from_etcd},
+    v2_cluster,
 };
 use crate::{
     context::Context,
@@ -31,10 +31,6 @@ use crate::{
         client::Credentials,
     },
 };
-
-/// The start of every hash that etcd generates. Callboard's start with `$2b$`, which distinguishes
-/// a password that was set there deliberately from an outdated copy.
-const ETCD_HASH_PREFIX: &str = "$2a$";
 
 /// The options that control how users are copied.
 pub struct UserOptions {
@@ -88,7 +84,8 @@ impl UserPlan {
         target: &Cluster<'_>,
         options: &UserOptions,
     ) -> Result<UserPlan, CommandError> {
-        let mut plan = UserPlan { accounts: Accounts::read(source).await?, ..UserPlan::default() };
+        let accounts = Accounts::read_for(source, target).await?;
+        let mut plan = UserPlan { accounts, ..UserPlan::default() };
         if plan.accounts.is_none() {
             let name = source.name();
             context
@@ -109,11 +106,11 @@ impl UserPlan {
         let at_target = if present.is_empty() {
             PasswordHashes::default()
         } else {
-            passwords::hashes(context, target).await?
+            passwords::hashes(context, target, None).await?
         };
         let is_copy = |name: &String| {
             let hash = at_target.by_user.get(name).and_then(Option::as_deref);
-            hash.is_some_and(|hash| hash.starts_with(ETCD_HASH_PREFIX))
+            hash.is_some_and(is_from_etcd)
         };
         plan.deleted = extra.into_iter().filter(is_copy).collect();
         let mut known = options.given.clone();
@@ -133,6 +130,15 @@ impl UserPlan {
                 Some(password) => PasswordAction::Set(password.clone()),
                 None => PasswordAction::choose(source_hash, target_user, can_import),
             };
+            // The hash is etcd's own, so the password has not changed in Callboard. Each member of
+            // etcd 3.4 has salted it differently.
+            if action == PasswordAction::Unavailable
+                && source.is_callboard
+                && source_hash.is_some_and(is_from_etcd)
+                && matches!(target_user, TargetUser::WithHash(_))
+            {
+                action = PasswordAction::Keep;
+            }
             if action.needs_recreation(target_user) && name == ROOT && at_target.is_auth_enabled {
                 context.note("warning: root is left unchanged: it cannot be recreated while authentication is enabled");
                 action = PasswordAction::Keep;
@@ -355,7 +361,7 @@ impl<'a> TargetUser<'a> {
 impl PasswordAction {
     /// Chooses the action for a user whose password no option sets.
     fn choose(source_hash: Option<&str>, target: TargetUser<'_>, can_import: bool) -> Self {
-        let is_local = |hash: &str| can_import && !hash.starts_with(ETCD_HASH_PREFIX);
+        let is_local = |hash: &str| can_import && !is_from_etcd(hash);
         match (source_hash, target) {
             (None, TargetUser::WithoutPassword) => PasswordAction::Keep,
             (Some(wanted), TargetUser::WithHash(hash)) if wanted == hash => PasswordAction::Keep,
@@ -387,7 +393,7 @@ async fn source_hashes(
     if users.keys().all(|name| options.given.contains_key(name)) {
         return Ok(PasswordHashes::default());
     }
-    passwords::hashes(context, source)
+    passwords::hashes(context, source, None)
         .await
         .map_err(|error| error.with_hint("no snapshot is needed if --passwords lists every user"))
 }
@@ -404,7 +410,7 @@ async fn extra_users(
         Accounts::read(target).await?.unwrap_or_default().users.into_keys().collect();
     names.retain(|name| !wanted.contains_key(name) && name != ROOT && Some(name) != login.as_ref());
     if !names.is_empty() && !source.is_callboard {
-        let client = v2_client(source)?;
+        let client = v2_cluster::Cluster::new(source)?;
         match client.account_names().await {
             Some(v2_names) => names.retain(|name| !v2_names.contains(&("user", name.clone()))),
             None if client.is_auth_enabled().await => names.clear(),

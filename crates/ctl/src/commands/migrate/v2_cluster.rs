@@ -8,14 +8,14 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::percent::encode_path;
-use http::{Method, Response as HttpResponse};
+use http::{Method, Response as HttpResponse, StatusCode};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
+use super::cluster;
 use crate::{
     error::{CommandError, ExitStatus},
-    rpc::{client::Credentials, http_client},
-    settings::GlobalArgs,
+    rpc::http_client,
     v2::{
         client::{Action, Client, ClientError, Endpoint},
         node::{self, Node, Response},
@@ -23,10 +23,12 @@ use crate::{
     },
 };
 
-/// A hidden key at the target that holds the source's cluster ID. It marks the target as a copy of
-/// the source, and writing it advances the index.
+/// A hidden key in which `migrate-v2` records its phase and position. Writing it also advances the
+/// index.
 pub const MARKER: &str = "/_callboard_migration";
 
+/// The server has no v2 API. This is not one of etcd's codes.
+pub const NO_API: i64 = -1;
 /// The path does not exist.
 pub const KEY_NOT_FOUND: i64 = 100;
 /// The path is a directory.
@@ -59,9 +61,10 @@ pub struct Cluster {
 }
 
 /// Why a request failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum V2Error {
     /// The server rejected the request with an etcd error code. Nothing changed.
+    #[error("{message}")]
     Rejected {
         /// The code; 0 if there is none.
         code: i64,
@@ -69,6 +72,7 @@ pub enum V2Error {
         message: String,
     },
     /// No member responded in time. The change may have been applied.
+    #[error("{0}")]
     NoResponse(String),
 }
 
@@ -98,14 +102,12 @@ impl From<V2Error> for CommandError {
 }
 
 impl Cluster {
-    /// Creates a client for the cluster that these options describe.
-    pub fn new(
-        settings: &GlobalArgs,
-        credentials: Option<Credentials>,
-    ) -> Result<Cluster, CommandError> {
+    /// Creates a client with the endpoints and the credentials of a v3 client.
+    pub fn new(cluster: &cluster::Cluster<'_>) -> Result<Cluster, CommandError> {
+        let (settings, name) = (cluster.settings(), cluster.name());
+        let credentials = cluster.client().credentials().cloned();
         let endpoints: Option<Vec<Endpoint>> =
-            settings.endpoints.iter().map(|url| Endpoint::parse(url.trim())).collect();
-        let name = settings.endpoints.join(",");
+            cluster.client().endpoints().iter().map(|url| Endpoint::parse(url.trim())).collect();
         let endpoints = endpoints.ok_or_else(|| {
             CommandError::arguments(format!(
                 "{name:?} contains an endpoint that is not a URL or host:port"
@@ -197,6 +199,18 @@ impl Cluster {
         Some(names)
     }
 
+    /// Returns the roles of a v2 user, or the permissions of a v2 role.
+    pub async fn grants(&self, kind: &str, name: &str) -> Option<BTreeSet<(&'static str, String)>> {
+        let path = format!("/v2/auth/{kind}s/{}", encode_path(name.as_bytes()));
+        let (json, mut grants) = (self.get_json(&path).await?, BTreeSet::new());
+        for list in ["/roles", "/permissions/kv/read", "/permissions/kv/write"] {
+            let items = json.pointer(list).and_then(|it| it.as_array()).into_iter().flatten();
+            let names = items.filter_map(|it| it.as_str().or(it["role"].as_str()));
+            grants.extend(names.map(|name| (list, name.to_owned())));
+        }
+        Some(grants)
+    }
+
     async fn get_json(&self, path: &str) -> Option<serde_json::Value> {
         let (action, deadline) = (Action::new(Method::GET, path), Instant::now() + HEALTH_TIMEOUT);
         let response = self.client.send(&action, Some(deadline)).await.ok()?;
@@ -244,6 +258,7 @@ impl Cluster {
         self.index.set(self.index.get().max(error_body.index));
         let ErrorBody { error_code: code, message, cause, .. } = error_body;
         let status = response.status();
+        let code = if code == 0 && status == StatusCode::NOT_FOUND { NO_API } else { code };
         let message = match (&message[..], &cause[..]) {
             ("", _) => format!("{}: {status}: is the v2 API enabled?", self.name),
             (message, "") => format!("{}: {message}", self.name),

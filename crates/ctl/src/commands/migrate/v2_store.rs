@@ -15,7 +15,7 @@ use super::{
         position::Stored,
     },
     remote::Remote,
-    v2_cluster::{self, MARKER, V2Error},
+    v2_cluster::{self, MARKER, NO_API, V2Error},
     v2_tree::{NodeDifference, Tree},
 };
 use crate::{error::CommandError, rpc::api::etcdserverpb::RangeRequest};
@@ -43,8 +43,8 @@ pub struct V2Store<'a> {
     new: &'a Cluster<'a>,
     /// The hidden nodes that the user has named, if the migration uses the v2 API.
     pub named: Option<&'a [String]>,
-    /// The store as it was first read, or a description of what cannot be read.
-    first_read: OnceCell<Result<Contents, String>>,
+    /// The store as it was first read.
+    first_read: OnceCell<Result<Contents, V2Error>>,
     /// The store's index when the new cluster was last found to have all of its nodes.
     copied_at: Cell<Option<u64>>,
 }
@@ -62,20 +62,19 @@ impl<'a> V2Store<'a> {
         V2Store { old, new, named, first_read: OnceCell::new(), copied_at: Cell::new(None) }
     }
 
-    async fn contents(&self) -> Result<&Result<Contents, String>, Error> {
+    async fn contents(&self) -> Result<&Result<Contents, V2Error>, Error> {
         self.first_read.get_or_try_init(|| Box::pin(self.read())).await
     }
 
-    async fn read(&self) -> Result<Result<Contents, String>, Error> {
+    async fn read(&self) -> Result<Result<Contents, V2Error>, Error> {
         if self.old.is_callboard && self.named.is_none() {
-            return Ok(Err("empty v2 directories, and the TTLs of directories".to_owned()));
+            // Its v2 keys are v3 keys.
+            return Ok(Err(V2Error::Rejected { code: NO_API, message: String::new() }));
         }
-        let client = v2_client(self.old)?;
+        let client = v2_cluster::Cluster::new(self.old)?;
         match client.check_health().await {
             Err(error) if self.named.is_some() => return Err(error.into()),
-            Err(V2Error::Rejected { message, .. } | V2Error::NoResponse(message)) => {
-                return Ok(Err(format!("etcd's v2 store, which cannot be read: {message}")));
-            }
+            Err(error) => return Ok(Err(error)),
             Ok(()) => {}
         }
         let hidden = hidden_paths(self.new, self.named.unwrap_or_default()).await;
@@ -113,9 +112,9 @@ impl<'a> V2Store<'a> {
                 Err(V2Error::Rejected { .. }) => Ok(false),
                 Err(V2Error::NoResponse(_)) => Err(Error::Unavailable),
             },
-            Err(what) if has_marker(self.new).await? && !has_marker(self.old).await? => {
+            Err(error) if has_marker(self.new).await? && !has_marker(self.old).await? => {
                 Err(Error::Failed(format!(
-                    "{path} may have been copied by migrate-v2 from {what}\n\
+                    "{path} may have been copied by migrate-v2, but the v2 store is unreadable: {error}\n\
                      keep etcd's v2 API enabled, and readable for --from-user, until the cutover"
                 )))
             }
@@ -127,8 +126,16 @@ impl<'a> V2Store<'a> {
     pub async fn compare(&self, scope: Scope, comparison: &mut Comparison) -> Result<(), Error> {
         let Contents { client, hidden, .. } = match self.contents().await? {
             Ok(contents) => contents,
-            Err(what) => {
-                comparison.not_compared.push(what.clone());
+            Err(_) if self.old.is_callboard => {
+                let what = "empty v2 directories, and the TTLs of directories";
+                comparison.not_compared.push(what.to_owned());
+                return Ok(());
+            }
+            // No client can be using it.
+            Err(error) if error.is(&[NO_API]) => return Ok(()),
+            Err(error) => {
+                comparison.add_uncompared(&format!("etcd's v2 store: {error}"));
+                comparison.hint = Some("--leave-v2-keys continues without the v2 store");
                 return Ok(());
             }
         };
@@ -139,7 +146,7 @@ impl<'a> V2Store<'a> {
         if is_copied || (old.nodes.is_empty() && scope != Scope::WholeTree) {
             return Ok(());
         }
-        let new = Tree::read(&v2_client(self.new)?, hidden).await?;
+        let new = Tree::read(&v2_cluster::Cluster::new(self.new)?, hidden).await?;
         if scope == Scope::WholeTree {
             (comparison.old_revision, comparison.new_revision) =
                 (old.index as i64, new.index as i64);
@@ -233,13 +240,6 @@ fn top_name(path: &str) -> &str {
 
 async fn has_marker(cluster: &Cluster<'_>) -> Result<bool, Error> {
     Ok(Remote::new(cluster).get(MARKER.into(), 0).await?.0.is_some())
-}
-
-/// Returns a client for a cluster's v2 API, with the same endpoints and credentials.
-pub fn v2_client(cluster: &Cluster<'_>) -> Result<v2_cluster::Cluster, CommandError> {
-    let mut settings = cluster.settings().clone();
-    settings.endpoints = cluster.client().endpoints().to_vec();
-    v2_cluster::Cluster::new(&settings, cluster.client().credentials().cloned())
 }
 
 /// Returns `named` and the paths of the hidden v2 nodes in a Callboard cluster, whose v3 API lists

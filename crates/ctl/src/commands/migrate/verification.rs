@@ -11,12 +11,14 @@ use super::{
     cluster::Cluster,
     engine::{
         comparison::{Clusters, Comparison},
-        contract::{Access, Cluster as _, Error},
+        contract::Error,
         pairs::Pair,
     },
     host::SystemHost,
+    passwords::{hashes, is_from_etcd},
     remote::Remote,
-    v2_store::{Scope, V2Store, v2_client},
+    v2_cluster,
+    v2_store::{Scope, V2Store},
 };
 use crate::{
     context::Context,
@@ -77,20 +79,50 @@ impl Verification<'_> {
                 Ok(at_old.is_none() && self.v2_store.had(&pair.key).await?)
             };
             let revisions = clusters.current_revisions(&host).await?;
-            comparison = clusters.compare_keys(revisions, is_v2_key).await?;
+            comparison = clusters.compare_keys(revisions, true, is_v2_key).await?;
             clusters.compare_leases(&host, &mut comparison).await?;
-        } else {
+        } else if self.has_v3 {
             comparison.not_compared.push("v3 leases, and v3 keys outside the v2 tree".to_owned());
         }
         if let Err(Error::Failed(text)) = clusters.compare_room(&mut comparison).await {
             let reason = text.lines().next().unwrap_or_default();
-            comparison.not_compared.push(format!("alarms and the quota: {reason}"));
+            comparison.add_uncompared(&format!("alarms and the quota: {reason}"));
         }
         self.complete(clusters.is_reverse, &mut comparison).await?;
         if comparison.users > 0 {
-            comparison.not_compared.push("passwords, which --switch compares".to_owned());
+            self.compare_passwords(context, &mut comparison).await?;
         }
         Ok(comparison)
+    }
+
+    /// Compares password hashes. Those of etcd 3.4 differ between members, so any one may match.
+    async fn compare_passwords(
+        &self,
+        context: &Context,
+        comparison: &mut Comparison,
+    ) -> Result<(), Error> {
+        let mut different = hashes(context, self.new, None).await?.by_user;
+        let others = self.old.client().endpoints().iter().map(|endpoint| Some(&endpoint[..]));
+        for endpoint in [None].into_iter().chain(others) {
+            match hashes(context, self.old, endpoint).await {
+                Ok(old) => different
+                    .retain(|name, hash| old.by_user.get(name).is_some_and(|old| old != hash)),
+                Err(error) if endpoint.is_none() => return Err(error.into()),
+                Err(_) => {}
+            }
+            if different.values().all(|hash| hash.as_deref().is_some_and(|it| !is_from_etcd(it))) {
+                break;
+            }
+        }
+        for (name, hash) in different {
+            if hash.is_some_and(|hash| !is_from_etcd(&hash)) {
+                let what = format!("the password of {name}, which was set in the new cluster");
+                comparison.not_compared.push(what);
+            } else {
+                comparison.add(format!("user {name}: different password; `migrate` copies it"));
+            }
+        }
+        Ok(())
     }
 
     /// Adds everything to a comparison of keys, leases and room.
@@ -112,20 +144,18 @@ impl Verification<'_> {
         }
     }
 
-    /// Returns the writes to the old cluster that the new one lacks, although clients may have
-    /// changed the new one too. Returns `None` if there is no position to compare from.
-    pub async fn uncopied_writes(&self) -> Result<Option<Comparison>, Error> {
+    /// Returns the writes to the inactive cluster that the active one lacks, although clients may
+    /// have changed that one too.
+    pub async fn uncopied_writes(&self, is_new_active: bool) -> Result<Comparison, Error> {
         let (old, new) = (Remote::new(self.old), Remote::new(self.new));
-        if new.access().await? == Access::Switched {
-            return Ok(Some(Comparison::default())); // after a rollback, the old cluster stays
-        }
-        let clusters = Clusters { source: &old, target: &new, is_reverse: false };
+        let (source, target) = if is_new_active { (&old, &new) } else { (&new, &old) };
+        let clusters = Clusters { source, target, is_reverse: !is_new_active };
         let is_v2_key = async |pair: &Pair| self.v2_store.had(&pair.key).await;
-        let Some(mut comparison) = clusters.compare_uncopied(is_v2_key).await? else {
-            return Ok(None);
-        };
-        self.compare_v2_store(Scope::AfterCutover, &mut comparison).await?;
-        Ok(Some(comparison))
+        let mut comparison = clusters.compare_uncopied(is_v2_key).await?;
+        if is_new_active {
+            self.compare_v2_store(Scope::AfterCutover, &mut comparison).await?;
+        }
+        Ok(comparison)
     }
 
     /// Whether the v3 keys are compared. In Callboard, they are the same as the v2 keys.
@@ -138,11 +168,14 @@ impl Verification<'_> {
         scope: Scope,
         comparison: &mut Comparison,
     ) -> Result<(), Error> {
-        let losses = comparison.losses;
-        self.v2_store.compare(scope, comparison).await?;
-        if self.leaves_v2_keys {
-            (comparison.losses, comparison.hint) = (losses, None);
+        if !self.leaves_v2_keys {
+            return self.v2_store.compare(scope, comparison).await;
         }
+        let mut left = Comparison::default();
+        self.v2_store.compare(scope, &mut left).await?;
+        comparison
+            .not_compared
+            .extend(left.differences.iter().map(|it| format!("as requested, {it}")));
         Ok(())
     }
 
@@ -151,29 +184,41 @@ impl Verification<'_> {
         is_reverse: bool,
         comparison: &mut Comparison,
     ) -> Result<(), Error> {
-        let new = Accounts::read(self.new).await?;
-        let old =
-            if self.has_v3 { Accounts::read(self.old).await? } else { Some(Accounts::default()) };
+        let (old, new) = match (self.has_v3, is_reverse) {
+            (false, _) => (Some(Accounts::default()), Accounts::read(self.new).await?),
+            (_, false) => {
+                (Accounts::read_for(self.old, self.new).await?, Accounts::read(self.new).await?)
+            }
+            (_, true) => {
+                (Accounts::read(self.old).await?, Accounts::read_for(self.new, self.old).await?)
+            }
+        };
         let mut is_enabled = self.has_v3 && is_auth_enabled(self.old).await?;
         let mut v2_names = BTreeSet::new();
         if !self.old.is_callboard {
-            let client = v2_client(self.old)?;
+            let client = v2_cluster::Cluster::new(self.old)?;
             is_enabled |= client.is_auth_enabled().await;
             match client.account_names().await {
-                Some(names) if names.is_empty() => {}
-                Some(names) => {
-                    comparison.not_compared.push("the permissions of v2 users".to_owned());
-                    v2_names = names;
+                Some(names) => v2_names = names,
+                None if !self.leaves_v2_keys && client.is_auth_enabled().await => {
+                    comparison.add_uncompared("v2 users and roles; pass --from-user=root");
                 }
-                None => comparison.not_compared.push("v2 users and roles".to_owned()),
+                None => {}
             }
         }
         if is_enabled != is_auth_enabled(self.new).await? && !self.enables_auth {
             let name = if is_enabled { "old" } else { "new" };
             comparison.add(format!("authentication: enabled only in the {name} cluster"));
+            if is_enabled != is_reverse {
+                comparison.losses += 1;
+                comparison.hint.get_or_insert(
+                    "run `callboard auth enable` in the destination, or pass --enable-auth",
+                );
+            }
         }
         let (Some(old), Some(mut new)) = (old, new) else {
-            comparison.not_compared.push("users and roles, which only root can read".to_owned());
+            comparison
+                .add_uncompared("users and roles; log in as root with --user and --from-user");
             return Ok(());
         };
         (comparison.users, comparison.roles) = (old.users.len(), old.roles.len());
@@ -184,6 +229,17 @@ impl Verification<'_> {
             };
             if !is_known && name != ROOT {
                 comparison.add(format!("v2 {kind} {name}: only in the old cluster"));
+            } else if name != ROOT {
+                let grants = async |cluster| {
+                    Ok::<_, Error>(v2_cluster::Cluster::new(cluster)?.grants(kind, &name).await)
+                };
+                let at_old = grants(self.old).await?;
+                if at_old.is_none() || at_old != grants(self.new).await? {
+                    comparison.add(format!("v2 {kind} {name}: different permissions"));
+                }
+            }
+            if kind == "user" {
+                comparison.not_compared.push(format!("the password of the v2 user {name}"));
             }
         }
         compare_names("user", &old.users, &new.users, is_reverse, comparison);
@@ -197,7 +253,8 @@ impl Verification<'_> {
     }
 }
 
-/// Compares users or roles. Those that only the destination has do not prevent a cutover.
+/// Compares users or roles. Those that only the new cluster has do not prevent a cutover to it, but
+/// a rollback must not bring back a deleted user.
 fn compare_names<T: PartialEq>(
     kind: &str,
     old: &BTreeMap<String, T>,
@@ -208,7 +265,7 @@ fn compare_names<T: PartialEq>(
     for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
         let (difference, is_loss) = match (old.get(name), new.get(name)) {
             (old, new) if old == new => continue,
-            (_, None) => ("only in the old cluster", !is_reverse),
+            (_, None) => ("only in the old cluster", !is_reverse || kind == "user"),
             (None, _) => ("only in the new cluster", is_reverse),
             _ => ("different permissions", true),
         };
@@ -217,7 +274,7 @@ fn compare_names<T: PartialEq>(
     }
 }
 
-async fn is_auth_enabled(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
+pub async fn is_auth_enabled(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
     let error = match cluster.call(AuthStatusRequest {}).await {
         Ok(status) => return Ok(status.enabled),
         // Before etcd 3.5, only a login reveals it.

@@ -158,6 +158,7 @@ impl<'a> Watch<'a> {
             }
             self.extend_to(current.mod_revision);
             let change = Change {
+                is_creation: is_put && current.create_revision == current.mod_revision,
                 key: current.key,
                 content: is_put.then_some((current.value, current.lease)),
                 previous: previous.map(|previous| (previous.value, previous.lease)),

@@ -53,13 +53,18 @@ pub async fn settle(
             format!("the switch was canceled: {subject} accepts writes again")
         }
         Ok(Access::Accepted) => format!("{subject} accepts writes"),
-        Ok(Access::Switching | Access::Switched) if !cluster.identity.is_blockable => {
+        Ok(access) if access.is_cutover() && !cluster.identity.is_blockable => {
             format!("{subject} accepts writes")
         }
-        Ok(Access::Switching | Access::Switched) if has_failed => {
-            format!("{subject} rejects writes; {remedy}")
+        Ok(Access::Switching) if has_failed => format!("{subject} rejects writes; {remedy}"),
+        Ok(Access::Switched) if has_failed => {
+            format!(
+                "{subject} rejects writes because of a cutover; repeating it confirms the result"
+            )
         }
-        Ok(Access::Switching | Access::Switched) => format!("{subject} rejects writes"),
+        Ok(Access::Switching | Access::Switched | Access::Finished) => {
+            format!("{subject} rejects writes")
+        }
         Ok(Access::Full) => format!("{subject} rejects writes because of a NOSPACE alarm"),
         Ok(Access::Corrupt) => format!("{subject} rejects writes because of a CORRUPT alarm"),
         Err(error) => format!("cannot tell whether {subject} accepts writes: {error}"),

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::Migration;
+use super::{Migration, is_hidden};
 use crate::{
     commands::migrate::{
         v2_cluster::{
@@ -33,6 +33,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const COMPARISON_SHARE: u32 = 20;
 /// The maximum number of writes used to advance the index. More would take too long.
 const RISE_MAX: u64 = 200_000;
+/// How many seconds later than the original a copy can expire.
+const LATE_TTL: i64 = 3;
 /// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
@@ -40,15 +42,14 @@ impl Migration<'_> {
     /// Copies all changes after `position`, an index of the source.
     pub async fn follow(&self, mut position: u64) -> Result<Infallible, CommandError> {
         let Migration { source, target, context, .. } = self;
-        let (mut is_current, mut is_responding) = (false, true);
+        let (mut is_current, mut is_responding, mut stored) = (false, true, position);
         let mut compared_at = Instant::now();
         let mut comparison_time = Duration::ZERO;
         loop {
             // If the watch stays silent, there are no reportable changes up to this index.
             let known = source.index.get();
-            let is_gap = self.keeps_index.get() && target.index.get() < position;
             let is_due = compared_at.elapsed() > IDLE_TIME + comparison_time * COMPARISON_SHARE;
-            let is_watching = !(is_gap && is_due);
+            let is_watching = !(is_due && (is_current || target.index.get() != position));
             let step = if is_watching {
                 source.next_change(position + 1, IDLE_TIME).await
             } else {
@@ -65,10 +66,11 @@ impl Migration<'_> {
                         position = position.max(known);
                     }
                     compared_at = Instant::now();
-                    let copied = self.copy_unreported(position).await;
+                    let copied = self.copy_unreported(position, &mut stored).await;
                     comparison_time = compared_at.elapsed();
                     if copied.is_ok() && is_watching && !is_current {
                         is_current = true;
+                        self.may_overwrite.set(false);
                         self.print_current(position);
                     }
                     copied
@@ -78,7 +80,9 @@ impl Migration<'_> {
                         "{} no longer has the changes after index {position}; comparing all keys",
                         source.name
                     ));
-                    self.make_same().await.map(|index| position = index)
+                    self.copy_all(position)
+                        .await
+                        .map(|index| (position, is_current) = (index, false))
                 }
                 Err(error) => Err(error),
             };
@@ -98,7 +102,16 @@ impl Migration<'_> {
     /// Applies one change to the target at the same index.
     async fn copy_change(&self, change: &Response) -> Result<(), V2Error> {
         let (node, target) = (&change.node, self.target);
-        self.raise_index(node.modified_index - 1).await?;
+        self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
+        // A client that has moved may be refreshing the key at the target.
+        if change.action == "expire"
+            && target
+                .get(&node.key)
+                .await?
+                .is_some_and(|it| seconds_left(&it.node) > Some(LATE_TTL))
+        {
+            return Ok(());
+        }
         if matches!(&change.action[..], "delete" | "expire" | "compareAndDelete") {
             return self.delete(&node.key).await;
         }
@@ -113,81 +126,119 @@ impl Migration<'_> {
         write(target, &node.key, &new, is_update).await
     }
 
-    /// Copies what watches do not report, for nodes unchanged since `position`. Nodes that exist
-    /// only at the target are kept and counted, unless the target is known to be a copy.
-    async fn copy_unreported(&self, position: u64) -> Result<(), V2Error> {
+    /// Copies what watches do not report: hidden nodes and refreshed TTLs. `stored` is the last
+    /// position up to which that was done.
+    async fn copy_unreported(&self, position: u64, stored: &mut u64) -> Result<(), V2Error> {
+        self.check_phase().await?;
         let source = Tree::read(self.source, self.hidden).await?;
+        let is_first = self.compared.borrow().is_none();
+        let is_unreported = |path: &str, node: &TreeNode, difference| match difference {
+            NodeDifference::Missing if is_first => is_hidden(path),
+            NodeDifference::Extra => is_hidden(path),
+            NodeDifference::Expiration => node.modified > *stored,
+            _ => is_hidden(path) && node.modified > *stored,
+        };
+        self.copy_differences(source, position, is_unreported).await?;
+        self.raise_index(position, position).await?;
+        // The target's index then no longer shows which changes it has.
+        if self.target.index.get() != position && (is_first || position != *stored) {
+            self.store_position(position).await?;
+        }
+        *stored = position;
+        Ok(())
+    }
+
+    async fn store_position(&self, index: u64) -> Result<(), V2Error> {
+        let value = format!("{} {index}", self.source.id());
+        self.target.put(MARKER, &[("value", value.as_bytes())]).await.map(drop)
+    }
+
+    /// Copies the nodes that have changed after `position`. They get indexes after the source's
+    /// current one, so that clients resuming from it do not miss them. Returns that index.
+    pub async fn copy_all(&self, position: u64) -> Result<u64, V2Error> {
+        let source = Tree::read(self.source, self.hidden).await?;
+        let index = source.index;
+        self.raise_index(index, position).await?;
+        let is_changed = |_: &str, node: &TreeNode, difference| {
+            difference == NodeDifference::Extra || node.modified > position
+        };
+        self.copy_differences(source, index, is_changed).await?;
+        self.store_position(index).await?;
+        Ok(index)
+    }
+
+    /// Copies the differences up to `position` for which `is_changed` holds, but deletes only nodes
+    /// that the source is known to have had. Any other difference may be a client's write.
+    async fn copy_differences(
+        &self,
+        source: Tree,
+        position: u64,
+        is_changed: impl Fn(&str, &TreeNode, NodeDifference) -> bool,
+    ) -> Result<(), V2Error> {
         let target = self.read_target(&source).await?;
-        self.extra_nodes.set(0);
-        for (path, difference) in source.differences(&target) {
-            let Some(node) = source.nodes.get(path) else {
-                let is_deleted = self.owns_target.get() && source.index <= position;
-                if is_deleted || self.named.iter().any(|hidden| is_at_or_below(path, hidden)) {
+        let (may_overwrite, mut kept) = (self.may_overwrite.get(), 0);
+        let was_copy = |path: &str| {
+            let compared = self.compared.borrow();
+            let earlier = compared.as_ref().and_then(|tree| tree.nodes.get(path));
+            earlier.is_some_and(|node| {
+                node.value == target.nodes[path].value
+                    && is_changed(path, node, NodeDifference::Extra)
+            })
+        };
+        let (mut directories, mut files, mut kept_path) = (Vec::new(), Vec::new(), "");
+        // In reverse order, a directory follows its contents.
+        for (path, difference) in source.differences(&target).into_iter().rev() {
+            match source.nodes.get(path) {
+                // The watch is about to report this change.
+                Some(node) if node.modified > position => {}
+                None if source.index > position && !is_hidden(path) => kept_path = path,
+                None if may_overwrite || (was_copy(path) && !kept_path.starts_with(path)) => {
                     ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
-                } else {
-                    self.extra_nodes.update(|count| count + 1);
                 }
-                continue;
-            };
-            if node.modified > position {
-                continue; // this change is still to be copied
-            }
-            match (difference, node.ttl) {
-                (NodeDifference::Expiration, Some(ttl)) if node.value.is_some() => {
-                    let ttl = ttl.to_string();
-                    let form: [(&str, &[u8]); 3] =
-                        [("prevExist", b"true"), ("refresh", b"true"), ("ttl", ttl.as_bytes())];
-                    ignore(self.target.put(path, &form).await, &[KEY_NOT_FOUND])?;
+                Some(node) if may_overwrite || is_changed(path, node, difference) => {
+                    let nodes = if node.value.is_some() { &mut files } else { &mut directories };
+                    nodes.push((path, node, difference));
                 }
-                _ => write(self.target, path, node, difference != NodeDifference::Missing).await?,
+                _ => (kept, kept_path) = (kept + 1, path),
             }
         }
-        self.raise_index(position).await?;
-        if self.target.index.get() > position && !self.owns_target.get() {
-            // From here on, the target's index no longer indicates which changes it has.
-            self.mark_target().await?;
+        for (path, node, difference) in directories.into_iter().rev() {
+            write(self.target, path, node, difference == NodeDifference::Expiration).await?;
         }
-        Ok(())
-    }
-
-    /// Marks the target as a copy of the source.
-    pub async fn mark_target(&self) -> Result<(), V2Error> {
-        let id = self.source.id();
-        ignore(self.target.put(MARKER, &[("value", id.as_bytes())]).await, &[])?;
-        self.owns_target.set(true);
-        Ok(())
-    }
-
-    /// Syncs the target's tree to the source. All changes get indexes after the source's current
-    /// index, so that clients resuming from it do not miss them. Returns that index.
-    pub async fn make_same(&self) -> Result<u64, V2Error> {
-        let source = Tree::read(self.source, self.hidden).await?;
-        let target = self.read_target(&source).await?;
-        self.raise_index(source.index).await?;
-        let differences = source.differences(&target);
-        for (path, _) in differences.iter().filter(|(_, kind)| *kind == NodeDifference::Extra) {
-            // It may have been deleted with its directory.
-            ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
-        }
-        let (directories, files): (Vec<_>, Vec<_>) = differences
-            .iter()
-            .filter_map(|&(path, kind)| Some((path, source.nodes.get(path)?, kind)))
-            .partition(|(_, node, _)| node.value.is_none());
-        for (path, node, kind) in directories {
-            write(self.target, path, node, kind == NodeDifference::Expiration).await?;
-        }
-        stream::iter(files)
-            .map(|(path, node, kind)| {
-                write(self.target, path, node, kind != NodeDifference::Missing)
+        // Queues and locks rely on the order in which their keys were created.
+        files.sort_by_key(|(path, node, _)| (parent(path), node.created));
+        stream::iter(files.chunk_by(|a, b| parent(a.0) == parent(b.0)))
+            .map(async |files| {
+                for &(path, node, difference) in files {
+                    self.copy_file(path, node, difference).await?;
+                }
+                Ok(())
             })
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect::<()>()
             .await?;
-        Ok(source.index)
+        self.kept_nodes.set(kept);
+        self.compared.replace(Some(source));
+        Ok(())
     }
 
-    /// Advances the target's index to `index` if it is lower.
-    async fn raise_index(&self, index: u64) -> Result<(), V2Error> {
+    async fn copy_file(
+        &self,
+        path: &str,
+        node: &TreeNode,
+        difference: NodeDifference,
+    ) -> Result<(), V2Error> {
+        let (NodeDifference::Expiration, Some(ttl)) = (difference, node.ttl) else {
+            return write(self.target, path, node, difference != NodeDifference::Missing).await;
+        };
+        let ttl = ttl.to_string();
+        let form: [(&str, &[u8]); 3] =
+            [("prevExist", b"true"), ("refresh", b"true"), ("ttl", ttl.as_bytes())];
+        ignore(self.target.put(path, &form).await, &[KEY_NOT_FOUND])
+    }
+
+    /// Advances the target's index to `index` if it is lower, and stores `position` in doing so.
+    async fn raise_index(&self, index: u64, position: u64) -> Result<(), V2Error> {
         let rise = index.saturating_sub(self.target.index.get());
         if rise == 0 || !self.keeps_index.get() {
             return Ok(());
@@ -203,13 +254,10 @@ impl Migration<'_> {
             ));
             return Ok(());
         }
-        let id = self.source.id();
-        let form: [(&str, &[u8]); 1] = [("value", id.as_bytes())];
-        self.owns_target.set(true);
         stream::iter(0..rise)
-            .map(|_| self.target.put(MARKER, &form))
+            .map(|_| self.store_position(position))
             .buffer_unordered(PARALLEL_REQUESTS)
-            .try_for_each(|_| async { Ok(()) })
+            .try_collect()
             .await
     }
 }
@@ -262,7 +310,6 @@ fn ignore(result: Result<Response, V2Error>, codes: &[i64]) -> Result<(), V2Erro
     }
 }
 
-fn is_at_or_below(path: &str, directory: &str) -> bool {
-    path.strip_prefix(directory.trim_end_matches('/'))
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }

@@ -3,25 +3,35 @@
 
 mod following;
 
-use std::{cell::Cell, path::PathBuf};
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 
 use super::migrate::{
-    self, POSITION_KEY, connection,
+    self,
+    args::OldClusterArgs,
+    connection::{self, for_old_cluster},
+    engine::{
+        phase::{State, unproven_copy},
+        position::Phase,
+    },
+    remote::Remote,
     v2_cluster::{Cluster, KEY_NOT_FOUND, MARKER, NOT_DIR, V2Error},
-    v2_store::{V2Store, hidden_paths, v2_client},
+    v2_store::{V2Store, hidden_paths},
     v2_tree::{NodeDifference, Tree},
     verification::Verification,
 };
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
-    input::password,
-    rpc::{api::etcdserverpb::RangeRequest, client::Client},
-    settings::GlobalArgs,
+    rpc::api::etcdserverpb::RangeRequest,
     system::signals::StopSignals,
+    v2::node::Response,
 };
+
+/// The value of [`MARKER`] in the new cluster once `--reverse` has started. Otherwise, the key is at
+/// the target, and holds the source's cluster ID and index.
+const REVERSED: &str = "reversed";
 
 /// Copy a running cluster's keys through the v2 API, then replicate every change
 #[derive(clap::Args, Debug)]
@@ -31,9 +41,8 @@ use crate::{
   callboard migrate-v2 --from http://10.0.0.1:2379 --verify    compare the clusters
   callboard migrate-v2 --from http://10.0.0.1:2379 --reverse   replicate back to etcd for a rollback")]
 pub struct MigrateV2Args {
-    /// Endpoints of the old cluster
-    #[arg(long, value_name = "URLS")]
-    from: String,
+    #[command(flatten)]
+    old: OldClusterArgs,
     /// Also copy this hidden key or directory; the v2 API does not list names that begin with `_`
     #[arg(long, value_name = "PATH")]
     hidden: Vec<String>,
@@ -46,21 +55,6 @@ pub struct MigrateV2Args {
     /// Delete or replace existing keys in the destination
     #[arg(long, conflicts_with = "verify")]
     overwrite: bool,
-    /// User for the old cluster, as NAME or NAME:PASSWORD
-    #[arg(long, value_name = "NAME")]
-    from_user: Option<String>,
-    /// Password for --from-user
-    #[arg(long, value_name = "PASSWORD")]
-    from_password: Option<String>,
-    /// CA certificates for verifying the old cluster (PEM)
-    #[arg(long, value_name = "FILE")]
-    from_cacert: Option<PathBuf>,
-    /// Client certificate for the old cluster (PEM)
-    #[arg(long, value_name = "FILE")]
-    from_cert: Option<PathBuf>,
-    /// Private key for --from-cert (PEM)
-    #[arg(long, value_name = "FILE")]
-    from_key: Option<PathBuf>,
 }
 
 /// A migration in one direction.
@@ -68,44 +62,33 @@ struct Migration<'a> {
     context: &'a Context,
     source: &'a Cluster,
     target: &'a Cluster,
-    /// The hidden nodes that the user has named.
-    named: &'a [String],
-    /// Those, and the hidden nodes that the new cluster had at the start.
+    is_reverse: bool,
+    /// The hidden nodes that the user has named, or that the new cluster had at the start.
     hidden: &'a [String],
     /// Whether the target's index is advanced to match the source's.
     keeps_index: Cell<bool>,
-    /// Whether the target holds only data from the source.
-    owns_target: Cell<bool>,
-    /// The number of nodes that exist only at the target.
-    extra_nodes: Cell<usize>,
-    /// Whether such nodes may be copies of the source's v3 keys. `migrate` would delete those in the
-    /// source too.
+    /// Whether `--overwrite` is given, until the target has caught up.
+    may_overwrite: Cell<bool>,
+    /// The source's tree at the last comparison, which shows what has changed there since.
+    compared: RefCell<Option<Tree>>,
+    /// The number of nodes that differ, but may have been written by clients of the target.
+    kept_nodes: Cell<usize>,
+    /// Whether nodes that only the target has may be copies of the source's v3 keys. `migrate`
+    /// would delete those in the source too.
     keeps_extra_nodes: bool,
     /// The source's v3 store, if it is separate from the v2 store.
     source_v3: Option<&'a migrate::cluster::Cluster<'a>>,
 }
 
 pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandError> {
-    let settings = GlobalArgs {
-        endpoints: args.from.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
-        user: args.from_user,
-        password: args.from_password,
-        cacert: args.from_cacert,
-        cert: args.from_cert,
-        key: args.from_key,
-        ..context.global.clone()
-    };
-    let for_old_cluster = |error: CommandError| error.for_other_cluster("from", "--from");
-    let (user, password) = (settings.user.as_deref(), settings.password.as_deref());
-    let login =
-        password::credentials(context.program, user, password, "Password for the old cluster: ");
-    let login = login.map_err(for_old_cluster)?;
-    let old = Cluster::new(&settings, login.clone()).map_err(for_old_cluster)?;
+    let skips_tls_verify = context.global.insecure_skip_tls_verify;
+    let (old_client, settings) =
+        connection::old_client(context, &args.old, skips_tls_verify).map_err(for_old_cluster)?;
+    let mut old_v3 = migrate::cluster::Cluster::new(context, &old_client, &settings);
+    let old = Cluster::new(&old_v3).map_err(for_old_cluster)?;
     let client = context.client().await?;
     let mut new_v3 = migrate::cluster::Cluster::new(context, client, &context.global);
     let connected = connection::connect(context, &mut new_v3).await;
-    let old_client = Client::new(&settings, settings.endpoints.clone(), login)?;
-    let mut old_v3 = migrate::cluster::Cluster::new(context, &old_client, &settings);
     let version = connection::version_over_http(&settings, &old_client).await;
     let has_v3 = version.is_some_and(|version| version.starts_with('3'))
         && connection::connect(context, &mut old_v3).await.is_ok();
@@ -121,7 +104,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         };
         return verification.run(context).await;
     }
-    let new = v2_client(&new_v3)?;
+    let new = Cluster::new(&new_v3)?;
     let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
     // Replication itself needs only the v2 API.
     let hidden = if connected.is_ok() {
@@ -129,9 +112,17 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     } else {
         args.hidden.clone()
     };
-    let has_v3_keys =
-        (has_v3 && !old_v3.is_callboard && count_keys(&old_v3, b"/", b"0").await > Some(0))
-            || (connected.is_ok() && count_keys(&new_v3, &POSITION_KEY, b"").await > Some(0));
+    // Without access to the v3 API, the records of `migrate` are unknown.
+    let mut state = State::default();
+    if has_v3 && connected.is_ok() {
+        state = State::read(&Remote::new(&old_v3), &Remote::new(&new_v3)).await.unwrap_or_default();
+    }
+    // After a cutover, late writes to etcd's v2 store must still be copied.
+    if state.phase == Phase::Finished || (args.reverse && state.is_new_active.is_some()) {
+        state.check_start(args.reverse, false)?;
+    }
+    let has_v3_keys = state.is_new_active.is_some()
+        || (has_v3 && !old_v3.is_callboard && count_keys(&old_v3, b"/", b"0").await > Some(0));
     let keeps_extra_nodes = has_v3_keys && !args.reverse;
     if keeps_extra_nodes {
         context.note(format_args!(
@@ -143,11 +134,12 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         context,
         source,
         target,
-        named: &args.hidden,
+        is_reverse: args.reverse,
         hidden: &hidden,
         keeps_index: Cell::new(true),
-        owns_target: Cell::new(args.overwrite),
-        extra_nodes: Cell::new(0),
+        may_overwrite: Cell::new(args.overwrite),
+        compared: RefCell::default(),
+        kept_nodes: Cell::new(0),
         keeps_extra_nodes,
         source_v3: (has_v3 && !old_v3.is_callboard && !args.reverse).then_some(&old_v3),
     };
@@ -173,41 +165,46 @@ async fn count_keys(
 
 impl Migration<'_> {
     async fn run(&self) -> Result<(), CommandError> {
+        self.check_phase().await?;
         let source = Tree::read(self.source, self.hidden).await?;
         let target = self.read_target(&source).await?;
-        let marker = self.target.get(MARKER).await?;
-        if marker.is_some_and(|marker| marker.node.value == self.source.id())
-            || target.nodes.is_empty()
-        {
-            self.owns_target.set(true);
-        }
-        let position = match first_obstacle(&source, &target) {
-            // The target is a copy of the source at its index.
-            None if !target.nodes.is_empty() && target.index <= source.index => {
-                let missing = source.index - target.index;
-                self.context.note(format_args!(
-                    "{} is at index {}; copying the {missing} later changes",
-                    self.target.name, target.index
-                ));
-                target.index
-            }
-            Some(path) if !self.owns_target.get() => {
-                let message = format!(
-                    "{} contains keys that differ from those in {}",
-                    self.target.name, self.source.name
-                );
-                return Err(CommandError::failure(format!("{message}, such as {path:?}"))
-                    .with_hint("nothing was changed; --overwrite deletes or replaces those keys"));
-            }
-            _ => {
-                self.context.note(format_args!("comparing {} keys", source.nodes.len()));
-                let index = self.make_same().await?;
-                self.mark_target().await?;
-                index
-            }
+        let marker = self.target.get(MARKER).await?.map(|marker| marker.node);
+        let stored = marker.and_then(|marker| {
+            let index = marker.value.strip_prefix(&self.source.id())?.trim();
+            // Earlier versions store no index. While the indexes match, the target's is more recent.
+            Some(index.parse().ok().filter(|&index| index < marker.modified_index))
+        });
+        let is_same = source.differences(&target).is_empty();
+        let position = match stored {
+            _ if is_same => Some(source.index),
+            Some(Some(index)) if index <= source.index => Some(index),
+            _ if is_earlier_state(&source, &target) => Some(target.index),
+            _ if target.nodes.is_empty() || self.may_overwrite.get() => None,
+            _ => return Err(unproven_copy(&self.source.name, &self.target.name).into()),
         };
+        if self.is_reverse {
+            self.source.put(MARKER, &[("value", REVERSED.as_bytes())]).await?;
+        }
+        let position = match position {
+            Some(index) => index,
+            None => self.copy_all(0).await?,
+        };
+        self.context.note(format_args!("copying the changes after index {position}"));
         let Err(error) = self.follow(position).await;
         Err(error)
+    }
+
+    /// Fails if `--reverse` has recorded that clients use the new cluster.
+    async fn check_phase(&self) -> Result<(), V2Error> {
+        let is_reversed = |marker: Response| marker.node.value == REVERSED;
+        if self.is_reverse || !self.target.get(MARKER).await?.is_some_and(is_reversed) {
+            return Ok(());
+        }
+        let message = format!(
+            "clients have switched to the new cluster; if they have returned, stop `migrate-v2 \
+             --reverse` and delete the key {MARKER} in the new cluster"
+        );
+        Err(V2Error::Rejected { code: 0, message })
     }
 
     /// Reads the part of the target's tree that this migration may change.
@@ -254,29 +251,30 @@ impl Migration<'_> {
              this excludes hidden keys that only the old cluster has, unless --hidden names them",
             self.target.index.get()
         ));
-        let extra = self.extra_nodes.get();
-        if extra > 0 {
+        let kept = self.kept_nodes.get();
+        if kept > 0 {
             self.context.note(format_args!(
-                "{extra} keys or directories exist only in {target}; --verify lists them, and \
-                 --overwrite deletes them"
+                "warning: {kept} keys or directories differ, and are kept because clients may have \
+                 written them to {target}; --verify lists them, and --overwrite replaces them"
             ));
         }
     }
 }
 
-/// Returns a path proving that `target` is not an earlier state of `source`: a node that the source
-/// has had since before the target's index, but that the target lacks. Changes to hidden nodes and
-/// expirations are ignored.
-fn first_obstacle<'a>(source: &'a Tree, target: &'a Tree) -> Option<&'a str> {
-    let is_newer = target.index > source.index;
-    source.differences(target).into_iter().find_map(|(path, difference)| {
-        let is_old = source.nodes.get(path).is_some_and(|node| node.modified <= target.index);
-        let counts = match difference {
-            NodeDifference::Missing | NodeDifference::Content => is_old || is_newer,
-            // The node may have been deleted since then, unless nothing has changed since.
-            NodeDifference::Extra => is_newer,
-            NodeDifference::Expiration => false,
-        };
-        counts.then_some(path)
-    })
+/// Whether the target has every visible node that the source has not changed since the target's
+/// index. Replication from there deletes only what the source's history says.
+fn is_earlier_state(source: &Tree, target: &Tree) -> bool {
+    let is_explained = |(path, difference): (&str, NodeDifference)| {
+        difference == NodeDifference::Expiration
+            || is_hidden(path)
+            || source.nodes.get(path).is_none_or(|node| node.modified > target.index)
+    };
+    !target.nodes.is_empty()
+        && target.index <= source.index
+        && source.differences(target).into_iter().all(is_explained)
+}
+
+/// Whether watches omit the changes of a node.
+fn is_hidden(path: &str) -> bool {
+    path.contains("/_")
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{
     contract::{Access, Cluster, Error, Host},
+    order::CreationOrder,
     pairs::{Pair, Pairs},
     position::Stored,
 };
@@ -35,7 +36,7 @@ pub struct Comparison {
     pub different: u64,
     /// The first differences found.
     pub differences: Vec<String>,
-    /// What could not be compared, and why.
+    /// What the clusters offer no way to compare. Any other gap counts as a difference.
     pub not_compared: Vec<String>,
     /// How many of the differences would make clients lose data or fail after a cutover.
     #[serde(skip)]
@@ -50,6 +51,11 @@ impl Comparison {
     pub fn add_loss(&mut self, difference: String) {
         self.losses += 1;
         self.add(difference);
+    }
+
+    /// Adds something that could have been compared, and so must not count as equal.
+    pub fn add_uncompared(&mut self, what: &str) {
+        self.add_loss(format!("not compared: {what}"));
     }
 
     /// Adds a difference that the operator may have intended.
@@ -122,10 +128,11 @@ impl<'a, C: Cluster> Clusters<'a, C> {
     }
 
     /// Compares the keys at a revision of the source and one of the target. `is_expected` excuses a
-    /// difference.
+    /// difference in content.
     pub async fn compare_keys(
         &self,
         (source_revision, target_revision): (i64, i64),
+        compares_order: bool,
         mut is_expected: impl AsyncFnMut(&Pair) -> Result<bool, Error>,
     ) -> Result<Comparison, Error> {
         let (source, target, old_revision, new_revision) = if self.is_reverse {
@@ -135,8 +142,12 @@ impl<'a, C: Cluster> Clusters<'a, C> {
         };
         let mut comparison = Comparison { old_revision, new_revision, ..Comparison::default() };
         let mut pairs = Pairs::new((self.source, source_revision), (self.target, target_revision));
+        let mut order = CreationOrder::default();
         while let Some(pair) = pairs.next().await? {
             comparison.keys += 1;
+            if compares_order && pair.is_equal() {
+                order.add(&pair);
+            }
             if pair.is_equal() || is_expected(&pair).await? {
                 continue;
             }
@@ -148,26 +159,32 @@ impl<'a, C: Cluster> Clusters<'a, C> {
             };
             comparison.add_loss(format!("{}: {difference}", shown(&pair.key)));
         }
+        for creation in order.misplaced(self.is_reverse) {
+            comparison.add_loss(format!("{}: created in a different order", shown(&creation.key)));
+            comparison.hint =
+                Some("the order is repaired once no client writes to the destination");
+        }
         Ok(comparison)
     }
 
     /// Finds the changes at the source that no migration has brought to the target, and ignores the
-    /// target's own changes. `is_foreign` excuses a key that only the target has. Returns `None` if
-    /// no position says up to which revisions the clusters were the same.
+    /// target's own changes. `is_foreign` excuses a key that only the target has.
     pub async fn compare_uncopied(
         &self,
         mut is_foreign: impl AsyncFnMut(&Pair) -> Result<bool, Error>,
-    ) -> Result<Option<Comparison>, Error> {
+    ) -> Result<Comparison, Error> {
         let (source, target) = (Stored::read(self.source).await?, Stored::read(self.target).await?);
         // A blocked source still has the position of an earlier rollback.
         let is_reversed = Self::of_latest_run(self.source, self.target).await?.is_reverse
-            && self.source.access().await? != Access::Switched;
+            && !self.source.access().await?.is_cutover();
         let (source_base, target_base) = if is_reversed {
             (source.merged_until(), source.position.revision)
         } else if target.position.from == self.source.identity().id {
             (target.position.revision, target.merged_until())
         } else {
-            return Ok(None);
+            let mut comparison = Comparison::default();
+            comparison.add_uncompared("the keys, because the clusters have no stored position");
+            return Ok(comparison);
         };
         let is_expected = async |pair: &Pair| match (&pair.source, &pair.target) {
             (Some(entry), _) => Ok(entry.mod_revision <= source_base),
@@ -175,7 +192,7 @@ impl<'a, C: Cluster> Clusters<'a, C> {
             (None, Some(entry)) if entry.lease != 0 || entry.mod_revision > target_base => Ok(true),
             (None, _) => is_foreign(pair).await,
         };
-        self.compare_keys((source.revision, target.revision), is_expected).await.map(Some)
+        self.compare_keys((source.revision, target.revision), false, is_expected).await
     }
 
     /// Checks that each lease of the source is alive at the target, with at least the same TTL.
@@ -184,7 +201,7 @@ impl<'a, C: Cluster> Clusters<'a, C> {
         host: &impl Host,
         comparison: &mut Comparison,
     ) -> Result<(), Error> {
-        let Some(ids) = self.source.leases().await? else {
+        let Some(ids) = self.source.client_leases().await? else {
             comparison.not_compared.push("leases, which etcd 3.2 cannot list".to_owned());
             return Ok(());
         };

@@ -7,6 +7,11 @@ use bytes::Bytes;
 /// As the mod revision of a guard, this requires only the value to match.
 pub const ANY_REVISION: i64 = -1;
 
+/// The lease that a replicating process renews at its target, to show that it is running.
+pub const FOLLOWER_LEASE: i64 = 0x63_616c_6c62_6f70;
+/// The lease that a process with `--switch` renews at its target.
+pub const CUTOVER_LEASE: i64 = 0x63_616c_6c62_6f71;
+
 /// The value and the lease of a key, or `None` if the key does not exist.
 pub type Content = Option<(Bytes, i64)>;
 
@@ -42,6 +47,8 @@ pub struct Change {
     pub content: Content,
     /// The content before the change, if that was requested.
     pub previous: Content,
+    /// Whether the change has given the key a new create revision.
+    pub is_creation: bool,
 }
 
 impl Change {
@@ -97,12 +104,21 @@ pub enum Access {
     Accepted,
     /// The storage quota is exceeded.
     Full,
-    /// A cutover has blocked writes, but clients have not been told to leave.
-    Switching,
     /// A cutover away from this cluster is complete.
     Switched,
+    /// A cutover has blocked writes, but clients have not been told to leave.
+    Switching,
+    /// The migration is finished, and this cluster is retired.
+    Finished,
     /// A member has detected corruption.
     Corrupt,
+}
+
+impl Access {
+    /// Whether a migration has blocked writes.
+    pub fn is_cutover(self) -> bool {
+        matches!(self, Access::Switching | Access::Switched | Access::Finished)
+    }
 }
 
 /// Why a request or a step of the migration failed.
@@ -118,8 +134,6 @@ pub enum Error {
     LeaseNotFound,
     TooLarge,
     TooManyOperations,
-    /// Another process has completed the cutover.
-    Switched,
     /// The migration cannot continue. Lines after the first are hints.
     Failed(String),
 }
@@ -175,8 +189,8 @@ pub trait Cluster {
 
     async fn access(&self) -> Result<Access, Error>;
 
-    /// Changes the cutover's alarm: to `Switching`, to `Switched`, or else to none.
-    async fn set_access(&self, access: Access) -> Result<(), Error>;
+    /// Raises or clears the alarm that stands for `Switching`, `Switched` or `Finished`.
+    async fn set_alarm(&self, alarm: Access, is_raised: bool) -> Result<(), Error>;
 
     /// Returns the size of the data and the quota in bytes, or `None` if the quota is unknown.
     async fn space(&self) -> Result<Option<(i64, i64)>, Error>;
@@ -192,6 +206,11 @@ pub trait Cluster {
     async fn get(&self, key: Bytes, revision: i64) -> Result<(Option<Entry>, i64), Error> {
         let mut page = self.range(key, Bytes::new(), revision, 1).await?;
         Ok((page.entries.pop(), page.revision))
+    }
+
+    /// Lists the leases other than the migration's own.
+    async fn client_leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
+        Ok(self.leases().await?.map(|ids| &ids - &[FOLLOWER_LEASE, CUTOVER_LEASE].into()))
     }
 
     /// Whether a lease exists and has not expired.

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{
-    AccountSync, Engine, Stage,
+    AccountSync, Engine, Stage, TICK,
     comparison::{Clusters, Comparison},
-    contract::{Access, Cluster, Error, Host, Operation, content_of},
+    contract::{Access, Cluster, Error, FOLLOWER_LEASE, Host, Operation, content_of},
     pairs::Pair,
+    phase::State,
     position::{Cursor, Stored, mark},
 };
 
@@ -61,7 +62,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             Ok(!has_difference)
         };
         let revisions = (cursor.revision, cursor.target_revision);
-        let mut comparison = self.clusters().compare_keys(revisions, is_expected).await?;
+        let mut comparison = self.clusters().compare_keys(revisions, true, is_expected).await?;
         if comparison.different > 0 && self.repairs.get() < REPAIRS_MAX {
             self.host.note(format!("{}; copying all keys that differ", comparison.differences[0]));
             self.repairs.update(|repairs| repairs + 1);
@@ -105,7 +106,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         self.status.must_unblock.set(true);
         self.blocked_at.update(|at| at.or(Some(self.host.now())));
-        self.source.set_access(Access::Switching).await?;
+        self.source.set_alarm(Access::Switching, true).await?;
         self.stage.set(Stage::Blocked);
         Ok(())
     }
@@ -127,39 +128,80 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         self.waiting_for.set("the comparison of the v2 store");
         check(&self.accounts.recheck(false).await?)?;
+        self.check_follower().await?;
         if !self.renew_leases(cursor, merged_at).await? {
             return Ok(false);
         }
         self.accounts.activate().await?;
-        self.source.set_access(Access::Switched).await?;
-        self.status.must_unblock.set(false);
-        if !source.is_blockable {
-            self.host
-                .note("warning: etcd 3.2 cannot block writes; keep its clients stopped".into());
+        // No cancellation clears this alarm, but one may have let a write through just before it.
+        self.source.set_alarm(Access::Switched, true).await?;
+        if Stored::read(self.source).await?.revision != cursor.revision {
+            return Ok(false);
         }
-        self.host.note(format!(
-            "{target} has all changes up to revision {}; point the clients at it",
+        self.stage.set(Stage::Switched);
+        self.store(cursor, cursor.revision).await?;
+        self.source.set_alarm(Access::Switching, false).await?;
+        self.report_cutover(&format!(
+            "{target} has all changes up to revision {}",
             cursor.revision
         ));
         Ok(true)
     }
 
-    /// Confirms a cutover that an earlier run has completed. If that run did not get to say so,
-    /// clients still renew their leases at the source, and the target's may have expired.
-    pub(super) async fn repeat_cutover(&self, cursor: &mut Cursor) -> Result<bool, Error> {
-        let merged_at = cursor.target_revision;
-        if !self.leases.sync(0, false).await?.is_empty() {
-            self.merge(cursor).await?;
-        }
+    /// Checks a cutover again whose source is marked as switched. Clients may be using the target,
+    /// so no key or lease is changed.
+    pub(super) async fn confirm_cutover(
+        &self,
+        cursor: &mut Cursor,
+        state: State,
+    ) -> Result<bool, Error> {
+        self.source.set_alarm(Access::Switching, false).await?;
+        let mut comparison = self.accounts.recheck(true).await?;
+        self.clusters().compare_leases(self.host, &mut comparison).await?;
+        comparison.hint.get_or_insert(
+            "the source stays blocked; stop its remaining clients and repeat this command once \
+             their leases have expired, or roll back",
+        );
+        check(&comparison)?;
         self.check_target().await?;
-        check(&self.accounts.recheck(true).await?)?;
-        if !self.renew_leases(cursor, merged_at).await? {
-            return Ok(false);
-        }
+        self.check_follower().await?;
+        self.leases.sync(0, true).await?;
         self.accounts.activate().await?;
-        let name = &self.target.identity().name;
-        self.host.note(format!("the switch is already complete; point the clients at {name}"));
+        if !state.is_confirmed {
+            self.store(cursor, cursor.revision).await?;
+        }
+        self.report_cutover("the switch is already complete");
         Ok(true)
+    }
+
+    fn report_cutover(&self, result: &str) {
+        self.status.must_unblock.set(false);
+        if !self.source.identity().is_blockable {
+            self.host
+                .note("warning: etcd 3.2 cannot block writes; keep its clients stopped".into());
+        }
+        self.host.note(format!("{result}; point the clients at {}", self.target.identity().name));
+    }
+
+    /// Fails if the source has leases, and no process stays to keep them alive after the cutover.
+    /// A blocked cluster still confirms renewals, so a lock could otherwise get a second holder.
+    pub(super) async fn check_follower(&self) -> Result<(), Error> {
+        // It may have been started at the same time as this process.
+        for _ in 0..8 {
+            let mut is_needed = false;
+            for id in self.source.client_leases().await?.unwrap_or_default() {
+                is_needed = is_needed || self.source.is_alive(id).await?;
+            }
+            if !is_needed || self.target.is_alive(FOLLOWER_LEASE).await? {
+                return Ok(());
+            }
+            self.host.sleep(TICK).await;
+        }
+        Err(Error::Failed(format!(
+            "cannot switch: {} has leases, and nothing would keep them alive while clients move\n\
+             run this command without --switch, leave it running, and switch once it is up to date",
+            self.source.identity().name
+        )))
     }
 
     /// Gives every lease its full TTL at the target, so that its client has time to get there.
@@ -171,7 +213,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Fails unless the target can take the clients' writes.
-    pub(super) async fn check_target(&self) -> Result<(), Error> {
+    async fn check_target(&self) -> Result<(), Error> {
         let mut comparison = Comparison::default();
         self.clusters().compare_room(&mut comparison).await?;
         if !accepts_writes(self.target).await? {

@@ -1,6 +1,8 @@
-//! Mirrors the source's leases to the target with the same IDs, and keeps them alive as long as
-//! they live at the source. As a result, no key expires early, and clients that switch to the
-//! target can keep renewing their leases.
+//! Gives the target the source's leases, with the same IDs, and passes renewals on in both
+//! directions. A lease lives in both clusters while a client renews it in either.
+//!
+//! Servers do not report renewals. One shows as a later expiration time than this process's own
+//! renewals explain.
 
 use std::{
     cell::{Cell, RefCell},
@@ -8,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::join, stream};
 
 use super::{
     contract::{Access, Cluster, Error, Host},
@@ -19,22 +21,49 @@ use super::{
 const PARALLEL: usize = 32;
 /// The TTL for a lease that has ended at the source while changes that use it are being copied.
 const ENDED_LEASE_TTL: i64 = 60;
+/// The precision with which servers report a TTL.
+const SECOND: Duration = Duration::from_secs(1);
+/// The indexes of the two clusters.
+const SOURCE: usize = 0;
+const TARGET: usize = 1;
 
-/// The leases that this process keeps alive at the target.
+/// What may be done to the leases.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LeaseMode {
+    Idle,
+    /// The source's leases that the target already has are kept alive there.
+    Renew,
+    /// The target has each lease for as long as the source does.
+    Mirror,
+    /// The cutover is complete, so only the renewals of clients are passed on.
+    Relay,
+}
+
+/// The leases that this process keeps alive.
 pub struct LeaseMirror<'a, C, H> {
     source: &'a C,
     target: &'a C,
     host: &'a H,
     kept: RefCell<BTreeMap<i64, KeptLease>>,
-    /// Whether the target may be changed. Until then, only the leases that it has are renewed.
-    pub may_grant: Cell<bool>,
+    pub mode: Cell<LeaseMode>,
+    /// Whether renewals at the target are passed on. Two processes that did so would take each
+    /// other for a client.
+    renews_source: bool,
+    /// Whether each of the source's leases has been examined since the cutover.
+    has_relayed: Cell<bool>,
 }
 
 #[derive(Clone, Copy)]
 struct KeptLease {
     /// The earliest time at which the lease can expire at the target.
     expires: Duration,
-    renewal_due: Duration,
+    check_due: Duration,
+    /// For each cluster, the latest time at which the lease can expire unless a client renews it.
+    explained_until: [Duration; 2],
+    /// For each cluster, the time until which a client there may rely on the lease.
+    used_until: [Duration; 2],
+    /// Whether a client's renewal at the target has not been passed on yet.
+    is_source_behind: bool,
     /// The target revision since which the lease has been renewed without a lapse.
     renewed_since: Option<i64>,
     /// A source revision by which the lease had ended.
@@ -42,8 +71,15 @@ struct KeptLease {
 }
 
 impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
-    pub fn new(source: &'a C, target: &'a C, host: &'a H) -> Self {
-        LeaseMirror { source, target, host, kept: RefCell::default(), may_grant: Cell::new(false) }
+    pub fn new(source: &'a C, target: &'a C, host: &'a H, renews_source: bool) -> Self {
+        let (kept, mode, has_relayed) = (RefCell::default(), LeaseMode::Idle.into(), false.into());
+        LeaseMirror { source, target, host, kept, mode, renews_source, has_relayed }
+    }
+
+    /// Whether a client may still rely on a lease at the source, after the cutover.
+    pub fn is_source_used(&self) -> bool {
+        let is_used = |lease: &KeptLease| lease.used_until[SOURCE] > self.host.now();
+        !self.has_relayed.get() || self.kept.borrow().values().any(is_used)
     }
 
     /// Makes sure that the target has these leases. Those that have ended at the source are only
@@ -66,7 +102,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         let now = self.host.now();
         let ttl = match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => lease.ttl.max(1),
-            _ if !self.may_grant.get() => return Ok(Some(id)),
+            _ if self.mode.get() != LeaseMode::Mirror => return Ok(Some(id)),
             expired => {
                 // A blocked etcd keeps expired leases. They cannot be renewed, and their keys are
                 // deleted some seconds after it accepts writes again.
@@ -78,8 +114,16 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
                 ttl
             }
         };
-        let expires = now + Duration::from_secs(ttl as u64);
-        let lease = KeptLease { expires, renewal_due: now, renewed_since: None, ended_at: None };
+        let lease = KeptLease {
+            expires: now + Duration::from_secs(ttl as u64),
+            check_due: now,
+            // Only clients have renewed it at the source, but a migration may have at the target.
+            explained_until: [Duration::ZERO, Duration::MAX],
+            used_until: [Duration::ZERO; 2],
+            is_source_behind: false,
+            renewed_since: None,
+            ended_at: None,
+        };
         self.kept.borrow_mut().insert(id, lease);
         Ok(None)
     }
@@ -100,7 +144,11 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
     /// Grants the source's leases, and renews those that are due or all of them. `copied` is the
     /// source revision that the target has reached. Returns the leases that should be alive.
     pub async fn sync(&self, copied: i64, renews_all: bool) -> Result<BTreeSet<i64>, Error> {
-        let mut ids = self.source.leases().await?.unwrap_or_default();
+        let mode = self.mode.get();
+        if mode == LeaseMode::Idle {
+            return Ok(BTreeSet::new());
+        }
+        let mut ids = self.source.client_leases().await?.unwrap_or_default();
         let kept = self.kept.borrow().clone();
         for (&id, lease) in kept.iter().filter(|(id, _)| !ids.contains(id)).collect::<Vec<_>>() {
             match lease.ended_at {
@@ -120,13 +168,15 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         for id in skipped? {
             ids.remove(&id);
         }
+        self.has_relayed.set(mode == LeaseMode::Relay);
         Ok(ids)
     }
 
     /// Revokes a lease that has ended at the source, unless clients may be using it at the target.
     async fn end(&self, id: i64) -> Result<(), Error> {
         let is_unused = self.target.lease(id, true).await?.is_some_and(|it| it.keys.is_empty());
-        if is_unused && self.source.access().await? == Access::Accepted {
+        let is_mirrored = is_unused && self.mode.get() == LeaseMode::Mirror;
+        if is_mirrored && self.source.access().await? == Access::Accepted {
             self.target.revoke(id).await?;
         }
         self.kept.borrow_mut().remove(&id);
@@ -135,15 +185,91 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
 
     async fn renew(&self, renews_all: bool) -> Result<(), Error> {
         let (now, mut due) = (self.host.now(), self.kept.borrow().clone());
-        due.retain(|_, lease| renews_all || lease.renewal_due <= now);
-        let ids: Vec<i64> = due.into_keys().collect();
-        let renewals = if ids.is_empty() { Vec::new() } else { self.target.renew(&ids).await? };
+        let is_first_relay = self.mode.get() == LeaseMode::Relay && !self.has_relayed.get();
+        due.retain(|_, lease| renews_all || is_first_relay || lease.check_due <= now);
+        let checks = stream::iter(due.into_keys()).map(async |id| {
+            (id, if renews_all { Ok([false, true]) } else { self.check(id).await })
+        });
+        let checks: Vec<_> = checks.buffered(PARALLEL).collect().await;
+        let renew = |side: usize| {
+            // In doubt, the target's lease is renewed: a late expiry is harmless, an early one is not.
+            let due =
+                checks.iter().filter(|it| it.1.as_ref().map_or(side == TARGET, |it| it[side]));
+            self.renew_at(side, due.map(|(id, _)| *id).collect())
+        };
+        let (at_source, at_target) = join(renew(SOURCE), renew(TARGET)).await;
+        at_source.and(at_target)?;
+        checks.into_iter().try_for_each(|(_, check)| check.map(drop))
+    }
+
+    /// Returns for each cluster whether a lease must be renewed there. Unless that passes on a
+    /// renewal from the target, it waits for half of the TTL, so that it hides none of a client's.
+    async fn check(&self, id: i64) -> Result<[bool; 2], Error> {
+        let lease = || self.kept.borrow().get(&id).copied().ok_or(Error::Outdated);
+        let is_relay = self.mode.get() == LeaseMode::Relay;
+        let at_target = self.observe(TARGET, id).await?;
+        let is_used = self.renews_source && lease()?.used_until[TARGET] > self.host.now();
+        let at_source = if is_relay || is_used { self.observe(SOURCE, id).await? } else { None };
+        let KeptLease { used_until, renewed_since, .. } = lease()?;
+        // A blocked etcd never responds to the renewal of an expired lease.
+        let is_alive = |expires| expires > self.host.now();
+        Ok([
+            is_used && at_source.is_some_and(|it| is_alive(it) && it < used_until[TARGET]),
+            at_target.is_some_and(|expires| !is_relay || expires < used_until[SOURCE])
+                || (!is_relay && renewed_since.is_none()),
+        ])
+    }
+
+    /// Looks for a client's renewal in one cluster. Returns the earliest time at which the lease
+    /// can expire there, if it is due for a renewal.
+    async fn observe(&self, side: usize, id: i64) -> Result<Option<Duration>, Error> {
+        let sent_at = self.host.now();
+        let found = [self.source, self.target][side].lease(id, false).await?;
+        let mut kept = self.kept.borrow_mut();
+        let Some(lease) = kept.get_mut(&id) else { return Ok(None) };
+        let Some(found) = found.filter(|found| found.ttl >= 0) else {
+            lease.expires = if side == TARGET { sent_at } else { lease.expires };
+            return Ok(None);
+        };
+        let (left, now) = (Duration::from_secs(found.ttl as u64), self.host.now());
+        let (earliest, latest) = (sent_at + left, now + left + SECOND);
+        if earliest > lease.explained_until[side] {
+            // Another renewal within a second would go unnoticed.
+            (lease.explained_until[side], lease.used_until[side]) = (latest, latest + SECOND);
+            lease.is_source_behind |= side == TARGET;
+        }
+        lease.explained_until[side] = lease.explained_until[side].min(latest);
+        if side == SOURCE {
+            lease.check_due = lease.check_due.min(earliest);
+        } else if lease.expires > now {
+            lease.expires = lease.expires.max(earliest);
+            lease.check_due = sent_at + Duration::from_secs(found.granted_ttl as u64) / 6;
+        }
+        let is_behind = side == SOURCE && lease.is_source_behind;
+        Ok((is_behind || found.ttl <= found.granted_ttl / 2).then_some(earliest))
+    }
+
+    async fn renew_at(&self, side: usize, ids: Vec<i64>) -> Result<(), Error> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        for id in &ids {
+            // The request may take effect even if it fails.
+            let mut kept = self.kept.borrow_mut();
+            kept.entry(*id).and_modify(|lease| lease.explained_until[side] = Duration::MAX);
+        }
+        let sent_at = self.host.now();
+        let renewals = [self.source, self.target][side].renew(&ids).await?;
         let mut kept = self.kept.borrow_mut();
         for (id, (ttl, revision)) in ids.into_iter().zip(renewals) {
             let Some(lease) = kept.get_mut(&id) else { continue };
             let ttl = Duration::from_secs(ttl.max(0) as u64);
-            (lease.expires, lease.renewal_due) = (now + ttl, now + ttl / 3);
-            lease.renewed_since.get_or_insert(revision);
+            lease.explained_until[side] = self.host.now() + ttl;
+            lease.is_source_behind &= side == TARGET;
+            if side == TARGET {
+                lease.expires = sent_at + ttl;
+                lease.renewed_since.get_or_insert(revision);
+            }
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 
 use super::{
     AccountSync, Engine,
@@ -22,14 +22,19 @@ use crate::keys::folders::shown;
 
 /// The number of keys that are merged concurrently.
 const PARALLEL: usize = 16;
+/// The number of new keys up to which a round merges them in order. More would fall ever further
+/// behind the clients.
+const ORDERED_MAX: usize = 64;
 /// How long one request waits for revisions that are known to exist.
 pub(super) const HISTORY_WAIT: Duration = Duration::from_secs(15);
 
 /// The last change of a key that a client, or the end of a lease, has made at the target.
 pub(super) struct ClientWrite {
-    change: Change,
+    pub change: Change,
     /// The revision of the change, or 0 if it is an unknown one that deleted the key.
     revision: i64,
+    /// The revision at which a client has last created the key, or 0 if it is older.
+    created_at: i64,
     /// What the key contained before each change. If the source has anything else, it is newer.
     earlier: BTreeSet<Content>,
 }
@@ -38,8 +43,10 @@ impl ClientWrite {
     /// Describes a key that is now `entry`, and once had the content `previous`.
     fn new(key: Bytes, entry: Option<Entry>, previous: Content) -> ClientWrite {
         let (content, earlier) = (content_of(entry.as_ref()), BTreeSet::from([previous.clone()]));
-        let revision = entry.map_or(0, |entry| entry.mod_revision);
-        ClientWrite { change: Change { key, content, previous }, revision, earlier }
+        let Entry { mod_revision: revision, create_revision, .. } = entry.unwrap_or_default();
+        let created_at = if previous.is_none() { create_revision } else { 0 };
+        let change = Change { key, content, previous, is_creation: false };
+        ClientWrite { change, revision, created_at, earlier }
     }
 }
 
@@ -85,13 +92,24 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             (cursor.target_revision, until) = (latest, latest);
             (writes, conflicts) = self.client_writes(cursor).await?;
         }
-        let merges =
-            stream::iter(writes.values()).map(|it| self.merge_key(it, may_write, claim.clone()));
+        // Keys are created one at a time, so that they have the same order in both clusters.
+        let mut writes: Vec<_> = writes.into_values().collect();
+        let is_behind = writes.iter().filter(|write| write.created_at != 0).count() > ORDERED_MAX;
+        let turn = |write: &ClientWrite| match write.change.content {
+            Some((_, 0)) | None if is_behind => 0,
+            _ => write.created_at,
+        };
+        writes.sort_by_key(turn);
+        let (changed, created) = writes.split_at(writes.partition_point(|it| turn(it) == 0));
+        let read = |write| self.read_source(write);
+        let merge = |(write, entry)| self.merge_key(write, entry, may_write, claim.clone());
+        let merges = stream::iter(changed).map(|it| read(it).and_then(merge)).buffered(PARALLEL);
+        let creations = stream::iter(created).map(read).buffered(PARALLEL).and_then(merge);
         self.open_merge_rounds.update(|rounds| rounds + 1);
-        let outcomes: Vec<_> = merges.buffered(PARALLEL).try_collect().await?;
+        let outcomes: Vec<_> = merges.chain(creations).try_collect().await?;
         self.open_merge_rounds.update(|rounds| rounds - 1);
         let (mut postponed, mut local, mut repairs) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for (key, (outcome, entry)) in writes.into_keys().zip(outcomes) {
+        for (key, (outcome, entry)) in writes.into_iter().map(|it| it.change.key).zip(outcomes) {
             match outcome {
                 Outcome::Merged if !self.has_merged.replace(true) => self.host.note(format!(
                     "clients are writing to {}; their changes are also copied to {}",
@@ -102,8 +120,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 Outcome::Postponed => _ = postponed.insert(key),
                 Outcome::Local => local.push(key),
                 Outcome::V2Key => cursor.is_partial = true,
-                Outcome::Conflict | Outcome::Lapsed => {
-                    conflicts.extend((outcome == Outcome::Conflict).then(|| key.clone()));
+                // Only a copy puts the key back in its place among the others.
+                Outcome::Lapsed => cursor.revision = 0,
+                Outcome::Conflict => {
+                    conflicts.push(key.clone());
                     // A later change at the source is about to be replicated anyway.
                     if entry.as_ref().is_none_or(|entry| entry.mod_revision <= cursor.revision) {
                         repairs.push(Operation::set(key, content_of(entry.as_ref())));
@@ -142,12 +162,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             cursor.merged_until += 1;
         }
         Ok(())
-    }
-
-    /// Whether the target has unmerged changes other than the end of leases.
-    pub(super) async fn has_client_writes(&self, cursor: &Cursor) -> Result<bool, Error> {
-        let (writes, _) = self.client_writes(cursor).await?;
-        Ok(writes.values().any(|write| !write.change.is_leased_delete()))
     }
 
     /// Returns the unmerged client writes, and the keys of those that replication has overwritten.
@@ -228,25 +242,32 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let stored = self.source.get(MARK_KEY, 0).await?.0.unwrap_or_default();
         let value = Bytes::from(format!("{}.{}", self.run.get(), self.open_merge_rounds.get()));
         if stored.value != value {
-            let claim = Operation {
-                expected: Some(stored.mod_revision),
-                ..Operation::set(MARK_KEY, Some((value.clone(), 0)))
-            };
-            let revision = self.source.commit(None, vec![claim]).await?.ok_or(Error::Outdated)?;
+            // Each merge of an earlier run changes the key's revision, but not its value.
+            let mod_revision = if stored.mod_revision == 0 { 0 } else { ANY_REVISION };
+            let guard = Entry { key: MARK_KEY, mod_revision, ..stored };
+            let claim = vec![Operation::set(MARK_KEY, Some((value.clone(), 0)))];
+            let revision = self.source.commit(Some(guard), claim).await?.ok_or(Error::Outdated)?;
             self.status.source_revision.set(revision);
         }
         Ok(Entry { key: MARK_KEY, value, mod_revision: ANY_REVISION, ..Entry::default() })
     }
 
-    /// Merges one write if possible. Also returns what the source had for the key.
+    async fn read_source<'w>(
+        &self,
+        write: &'w ClientWrite,
+    ) -> Result<(&'w ClientWrite, Option<Entry>), Error> {
+        Ok((write, self.source.get(write.change.key.clone(), 0).await?.0))
+    }
+
+    /// Merges one write if possible. Also returns `entry`, which the source had for the key.
     async fn merge_key(
         &self,
         write: &ClientWrite,
+        entry: Option<Entry>,
         may_write: bool,
         claim: Option<Entry>,
     ) -> Result<(Outcome, Option<Entry>), Error> {
         let Change { key, content, .. } = &write.change;
-        let entry = self.source.get(key.clone(), 0).await?.0;
         let current = content_of(entry.as_ref());
         let outcome = if current == *content {
             Outcome::Unnecessary
@@ -259,13 +280,21 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         } else if !write.earlier.contains(&current) {
             Outcome::Conflict
         } else {
-            let expected = Some(entry.as_ref().map_or(0, |entry| entry.mod_revision));
-            let operation = Operation { expected, ..Operation::set(key.clone(), content.clone()) };
+            let mut expected = Some(entry.as_ref().map_or(0, |entry| entry.mod_revision));
             let mark = claim.as_ref().map_or_else(
                 || mark(self.run.get()),
                 |claim| Operation::set(MARK_KEY, Some((claim.value.clone(), 0))),
             );
-            match self.source.commit(claim, vec![operation, mark]).await {
+            let commit = |content, expected| {
+                let operation = Operation { expected, ..Operation::set(key.clone(), content) };
+                self.source.commit(claim.clone(), vec![operation, mark.clone()])
+            };
+            // The client has deleted the key and created it again, which has changed its place.
+            if write.created_at != 0 && entry.is_some() && matches!(content, Some((_, 0))) {
+                commit(None, expected).await?.ok_or(Error::Outdated)?;
+                expected = Some(0);
+            }
+            match commit(content.clone(), expected).await {
                 Err(Error::LeaseNotFound) => Outcome::Local,
                 // This is usually the migration's own put, which had no room for a position.
                 Err(Error::TooLarge) => Outcome::Conflict,
@@ -276,7 +305,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Whether a key may have been deleted with a lease that is still alive at the source.
-    async fn has_lapsed(
+    pub(super) async fn has_lapsed(
         &self,
         ClientWrite { change, revision, .. }: &ClientWrite,
     ) -> Result<bool, Error> {
@@ -336,10 +365,12 @@ impl History {
                 self.overwritten.extend(known.filter(is_lost).map(|known| known.change.key));
                 continue;
             }
-            let mut earlier = known.map(|known| known.earlier).unwrap_or_default();
+            let (mut earlier, since) =
+                known.map(|it| (it.earlier, it.created_at)).unwrap_or_default();
             earlier.insert(change.previous.clone());
-            self.writes
-                .insert(change.key.clone(), ClientWrite { change, revision: number, earlier });
+            let created_at = if change.previous.is_none() { number } else { since };
+            let write = ClientWrite { change, revision: number, created_at, earlier };
+            self.writes.insert(write.change.key.clone(), write);
         }
     }
 }

@@ -10,9 +10,12 @@
 pub mod comparison;
 pub mod contract;
 mod cutover;
+pub mod finishing;
 mod leases;
 mod merging;
+mod order;
 pub mod pairs;
+pub mod phase;
 pub mod position;
 mod replication;
 mod start;
@@ -22,14 +25,14 @@ mod writing;
 
 use std::{cell::Cell, convert::Infallible, pin::pin, time::Duration};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, select, try_join};
 use serde::Serialize;
 
 use self::{
     comparison::Comparison,
-    contract::{Access, Cluster, Error, Host},
+    contract::{Access, CUTOVER_LEASE, Cluster, Error, FOLLOWER_LEASE, Host},
     leases::LeaseMirror,
-    position::Cursor,
+    position::{Cursor, Phase, Position},
 };
 
 /// The delay before the next round after an error.
@@ -38,6 +41,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const TICK: Duration = Duration::from_millis(250);
 /// How long a migration may stand still before it says what it is waiting for.
 const STALL_TIME: Duration = Duration::from_secs(10);
+/// The TTL of the lease that shows that a process is running.
+const HEARTBEAT_TTL: i64 = 3;
 /// The maximum number of transactions in flight.
 const WINDOW_MAX: usize = 64;
 
@@ -71,10 +76,10 @@ pub struct Options {
     pub operations_max: usize,
 }
 
-/// The phase of a migration, as shown to the user.
+/// What a process is doing, as shown to the user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum Activity {
     #[default]
     Comparing,
     Copying,
@@ -84,7 +89,7 @@ pub enum Phase {
 /// The progress of a migration.
 #[derive(Default)]
 pub struct Status {
-    pub phase: Cell<Phase>,
+    pub activity: Cell<Activity>,
     /// The number of keys examined.
     pub keys: Cell<u64>,
     /// The number of keys and changes that were written.
@@ -95,19 +100,21 @@ pub struct Status {
     pub target_revision: Cell<i64>,
     /// Whether this process has blocked the source for a cutover that is not complete.
     pub must_unblock: Cell<bool>,
+    /// Whether the process only keeps leases alive, during or after another one's cutover.
+    pub is_standing_by: Cell<bool>,
 }
 
 /// How far a run has come. One without a cutover stays at `Replicating`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// Nothing has been changed yet.
+    /// The recorded phase has to be read before anything is changed.
     Starting,
     Replicating,
     /// The clusters were found to be the same.
     Compared,
     /// The source rejects writes, and its last changes are being copied.
     Blocked,
-    /// An earlier run has completed the cutover, and clients may be using either cluster's leases.
+    /// Both clusters were final when the source was marked as switched. Nothing more is copied.
     Switched,
 }
 
@@ -125,6 +132,10 @@ pub struct Engine<'a, C, H, A> {
     /// The number of positions that this run has tried to store.
     sequence: Cell<u64>,
     stage: Cell<Stage>,
+    /// Whether the recorded phase has ever allowed this process to run.
+    is_admitted: Cell<bool>,
+    /// Whether `--overwrite` is given, until it has been applied.
+    may_overwrite: Cell<bool>,
     /// Whether all keys must be compared and copied, whatever the position says.
     needs_copy: Cell<bool>,
     /// The number of copies that the comparison before the cutover has caused.
@@ -157,10 +168,12 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             accounts,
             options,
             status,
-            leases: LeaseMirror::new(source, target, host),
+            leases: LeaseMirror::new(source, target, host, options.switch_timeout.is_none()),
             run: Cell::new(0),
             sequence: Cell::new(0),
             stage: Cell::new(Stage::Starting),
+            is_admitted: Cell::new(false),
+            may_overwrite: Cell::new(options.may_overwrite),
             needs_copy: Cell::new(false),
             repairs: Cell::new(0),
             has_merged: Cell::new(false),
@@ -172,28 +185,40 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
     }
 
-    /// Runs until a cutover is complete, whether this run or another one has made it. After an
-    /// error, or if the future is dropped, the caller must call [`cancel`].
+    /// Runs until this run's cutover is complete, or until clients have left after another one's.
+    /// After an error, or if the future is dropped, the caller must call [`cancel`].
     pub async fn run(&self) -> Result<(), Error> {
-        let (leases, deadlines) = (pin!(self.mirror_leases()), pin!(self.watch_deadlines()));
-        match select(Box::pin(self.run_rounds()), select(leases, deadlines)).await {
+        let leases = try_join(self.mirror_leases(), self.send_heartbeats());
+        let background = pin!(try_join(leases, self.watch_deadlines()));
+        match select(Box::pin(self.run_rounds()), background).await {
             Either::Left((result, _)) => result,
-            Either::Right((background, _)) => match background.factor_first().0? {},
+            Either::Right((background, _)) => match background?.1 {},
         }
     }
 
+    /// Whether the process replicates without a cutover.
+    fn is_follower(&self) -> bool {
+        self.options.switch_timeout.is_none()
+    }
+
+    /// Returns the fields that identify this run's next position.
+    fn next_position(&self) -> Position {
+        let (phase, at) = match self.stage.get() {
+            Stage::Switched => (Phase::Switched, self.target.identity().id.clone()),
+            _ if !self.is_follower() => (Phase::Switching, String::new()),
+            _ if self.options.is_reverse => (Phase::Reversed, String::new()),
+            _ => (Phase::Copying, String::new()),
+        };
+        let (from, run) = (self.source.identity().id.clone(), self.run.get());
+        let sequence = self.sequence.replace(self.sequence.get() + 1);
+        Position { from, run, sequence, phase, at, ..Position::default() }
+    }
+
     async fn run_rounds(&self) -> Result<(), Error> {
-        self.accounts.plan().await?;
         let mut cursor = None;
         loop {
             let result = match Box::pin(self.round(&mut cursor)).await {
                 Err(Error::Blocked) => self.check_alarms().await.and(Err(Error::Outdated)),
-                Err(Error::Switched) => self.check_target().await.map(|()| {
-                    let name = &self.target.identity().name;
-                    self.host
-                        .note(format!("clients can switch to {name}; nothing is left to copy"));
-                    true
-                }),
                 result => result,
             };
             match result {
@@ -209,14 +234,20 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
     }
 
-    /// Does the next piece of work. Returns whether the cutover is complete.
+    /// Does the next piece of work. Returns whether the run is complete.
     async fn round(&self, cursor: &mut Option<Cursor>) -> Result<bool, Error> {
-        let cursor = self.locate(cursor).await?;
+        let (stored, opposite, state) = self.read_state().await?;
+        if self.stage.get() == Stage::Starting
+            && let Some(is_complete) = self.admit(state).await?
+        {
+            return Ok(is_complete);
+        }
+        let cursor = self.locate(cursor, stored, &opposite).await?;
         if self.stage.get() == Stage::Starting {
-            self.open(cursor).await?;
+            self.open(cursor, state, &opposite).await?;
         }
         if self.stage.get() == Stage::Switched {
-            return self.repeat_cutover(cursor).await;
+            return self.confirm_cutover(cursor, state).await;
         }
         let (merged_at, unmerged) = self.merge(cursor).await?;
         if cursor.revision == 0 {
@@ -225,7 +256,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
         self.waiting_for.set("the destination to catch up");
         self.follow(cursor).await?;
-        if self.options.switch_timeout.is_some() {
+        if !self.is_follower() {
             return self.advance_cutover(cursor, merged_at).await;
         }
         if cursor.revision >= self.status.source_revision.get() {
@@ -242,6 +273,27 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             }
             self.host.sleep(2 * TICK).await;
         }
+    }
+
+    async fn send_heartbeats(&self) -> Result<Infallible, Error> {
+        loop {
+            if self.stage.get() != Stage::Starting || self.status.is_standing_by.get() {
+                // The other requests reveal an error that is not temporary.
+                _ = self.send_heartbeat().await;
+            }
+            self.host.sleep(2 * TICK).await;
+        }
+    }
+
+    /// Shows other processes that this one is running. A lease does so without taking a revision.
+    async fn send_heartbeat(&self) -> Result<(), Error> {
+        let id = if self.is_follower() { FOLLOWER_LEASE } else { CUTOVER_LEASE };
+        match self.target.lease(id, false).await? {
+            Some(lease) if lease.ttl >= 0 => return self.target.renew(&[id]).await.map(drop),
+            Some(_) => _ = self.target.revoke(id).await?,
+            None => {}
+        }
+        self.target.grant(id, HEARTBEAT_TTL).await
     }
 
     /// Ends a cutover that takes too long, and says what a stalled migration is waiting for.
@@ -274,7 +326,10 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
                     "has an active CORRUPT alarm\n\
                      `callboard endpoint hashkv --cluster` shows which member differs"
                 }
-                Access::Switching | Access::Switched if is_target => {
+                access if access.is_cutover() && is_target && self.is_follower() => {
+                    return Err(self.restart());
+                }
+                access if access.is_cutover() && is_target => {
                     "was blocked by a cutover in the other direction"
                 }
                 _ => continue,
@@ -284,13 +339,20 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         Ok(())
     }
 
-    /// Returns whether the source accepts writes. Ends a run that another one has made unnecessary:
-    /// leases now expire at the source, and that must not reach the target.
+    /// Returns whether the source accepts writes. Replication stops at another run's cutover:
+    /// leases may then expire at the source, and that must not reach the target.
     async fn source_access(&self) -> Result<Access, Error> {
         match self.source.access().await? {
-            Access::Switched if self.options.switch_timeout.is_none() => Err(Error::Switched),
+            access if access.is_cutover() && self.is_follower() => Err(self.restart()),
             access => Ok(access),
         }
+    }
+
+    /// Makes the next round read the phase again. Returns the error that ends this one.
+    fn restart(&self) -> Error {
+        self.stage.set(Stage::Starting);
+        self.run.set(0);
+        Error::Outdated
     }
 
     /// Returns the error for a run that must yield to a later one.
@@ -301,10 +363,10 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     }
 }
 
-/// Unblocks the source after an incomplete cutover. The caller limits the time.
+/// Unblocks the source, unless it is already marked as switched. The caller limits the time.
 pub async fn cancel(source: &impl Cluster, host: &impl Host, status: &Status) -> Result<(), Error> {
     while status.must_unblock.get() {
-        match source.set_access(Access::Accepted).await {
+        match source.set_alarm(Access::Switching, false).await {
             Err(Error::Unavailable) => host.sleep(RETRY_DELAY).await,
             result => return result,
         }

@@ -26,6 +26,22 @@ pub fn mark(run: i64) -> Operation {
     Operation::set(MARK_KEY, Some((run.to_string().into(), 0)))
 }
 
+/// The phase of a migration. Each one is entered by a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Clients use the old cluster.
+    #[default]
+    Copying,
+    /// A cutover has begun, and can be canceled.
+    Switching,
+    /// A cutover is complete, and nothing is replicated.
+    Switched,
+    /// Clients use the new cluster, and the old one is kept up to date.
+    Reversed,
+    Finished,
+}
+
 /// The revision of the other cluster up to which this one has all changes. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
@@ -50,9 +66,20 @@ pub struct Position {
     /// The result of [`Stored::cutover_revision`] for the position that a later run has replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover_at: Option<i64>,
+    /// The phase of the run that has stored the position.
+    #[serde(default)]
+    pub phase: Phase,
+    /// The ID of this cluster, in a position that holds whichever the other cluster is.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub at: String,
 }
 
 impl Position {
+    /// Whether the position was stored in the cluster that clients were using.
+    pub fn is_at_active(&self) -> bool {
+        self.phase == Phase::Switched || self.cutover_at.is_some()
+    }
+
     /// Parses a stored position. Anything else yields one that refers to no cluster.
     pub fn parse(value: &[u8]) -> Position {
         serde_json::from_slice(value).unwrap_or_default()
@@ -114,21 +141,19 @@ pub struct Cursor {
 
 impl Cursor {
     /// Advances to `revision` of the source, assuming that this takes the target's next revision.
-    /// Returns the operation that stores the new position.
-    pub fn advance(&mut self, revision: i64, from: &str, run: i64, sequence: u64) -> Operation {
+    /// Returns the operation that stores the new position, whose other fields are those of `base`.
+    pub fn advance(&mut self, revision: i64, base: Position) -> Operation {
         let expected_at = self.merged_until + 1;
         self.add_own_revisions(1, self.target_revision + 1);
         self.revision = revision;
-        self.is_renumbered |= revision != self.target_revision;
+        // The record of a cutover follows all of the source's revisions, so it displaces none.
+        self.is_renumbered |= revision != self.target_revision && base.phase != Phase::Switched;
         let position = Position {
-            from: from.to_owned(),
             revision,
             expected_at,
-            run,
             is_partial: self.is_partial || self.merged_until < self.target_revision,
             is_renumbered: self.is_renumbered,
-            sequence,
-            cutover_at: None,
+            ..base
         };
         let store = position.store();
         self.guard.value = store.content.clone().unwrap_or_default().0;
@@ -162,7 +187,7 @@ mod tests {
     fn positions_of_released_versions_are_read_and_written() {
         let released = r#"{"from":"a1","revision":7,"expected_at":9,"run":2,"is_partial":false,"is_renumbered":true}"#;
         let position = Position::parse(released.as_bytes());
-        let stored = released.replace('}', r#","sequence":0}"#);
+        let stored = released.replace('}', r#","sequence":0,"phase":"copying"}"#);
         assert_eq!(position.store().content, Some((stored.into(), 0)));
         let oldest = Position::parse(br#"{"from":"a1","revision":7,"expected_at":9,"run":2}"#);
         assert_eq!(oldest, Position { is_renumbered: false, ..position.clone() });

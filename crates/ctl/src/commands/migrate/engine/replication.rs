@@ -1,12 +1,17 @@
 //! Brings the source's keys to the target: all of them at one revision, or each later change.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::{
-    AccountSync, Engine, Phase,
-    contract::{Cluster, Error, Host, Operation, Revision, content_of},
+    AccountSync, Activity, Engine,
+    contract::{Cluster, Content, Error, Host, Operation, Revision, content_of},
+    order::{Creation, CreationOrder, directory},
     pairs::{Pair, Pairs},
     position::{Cursor, Stored, is_own_change, is_own_key},
     writing::{Step, TRANSACTION_BYTES},
@@ -16,6 +21,10 @@ use super::{
 const IDLE_WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(100));
 /// The amount of data that a copy collects before it writes.
 const COPY_BYTES: usize = 4 << 20;
+/// The size of the values that a copy holds until their keys are due. Others are read again.
+const HELD_BYTES: usize = 64 << 20;
+/// The number of keys that are read, and then created, together.
+const CREATION_BATCH: usize = 128;
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Makes the target's keys, as of its revision `merged_at`, match the source's. What clients
@@ -26,18 +35,29 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         merged_at: i64,
         unmerged: &BTreeSet<Bytes>,
     ) -> Result<(), Error> {
-        self.status.phase.set(Phase::Copying);
+        self.status.activity.set(Activity::Copying);
         self.status.keys.set(0);
         self.waiting_for.set("the copy of all keys");
         let revision = Stored::read(self.source).await?.revision;
         let mut pairs = Pairs::new((self.source, revision), (self.target, merged_at));
         let (mut operations, mut bytes) = (Vec::new(), 0);
+        let (mut order, mut held, mut held_bytes) = (CreationOrder::default(), BTreeMap::new(), 0);
         while let Some(pair) = pairs.next().await? {
             self.status.keys.update(|keys| keys + 1);
-            if pair.is_equal()
-                || unmerged.contains(&pair.key)
-                || self.is_local(cursor, &pair).await?
+            if unmerged.contains(&pair.key)
+                || (!pair.is_equal() && self.is_local(cursor, &pair).await?)
             {
+                continue;
+            }
+            order.add(&pair);
+            if let (Some(entry), None) = (&pair.source, &pair.target) {
+                held_bytes += entry.value.len();
+                if held_bytes <= HELD_BYTES {
+                    let value = Bytes::copy_from_slice(&entry.value);
+                    held.insert(entry.key.to_vec(), Some((value, entry.lease)));
+                }
+            }
+            if pair.is_equal() || pair.target.is_none() {
                 continue;
             }
             let operation = Operation::set(pair.key, content_of(pair.source.as_ref()));
@@ -49,9 +69,52 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
         }
         self.write_keys(cursor, operations).await?;
+        for keys in order.misplaced(self.options.is_reverse).chunks(CREATION_BATCH) {
+            self.create_keys(cursor, keys, revision, &held).await?;
+        }
         self.store(cursor, revision).await?;
         self.needs_copy.set(false);
         Ok(())
+    }
+
+    /// Creates keys as of the source's `revision`, in a transaction for each create revision.
+    async fn create_keys(
+        &self,
+        cursor: &mut Cursor,
+        keys: &[Creation],
+        revision: i64,
+        held: &BTreeMap<Vec<u8>, Content>,
+    ) -> Result<(), Error> {
+        let put = async |Creation { key, .. }: &Creation| {
+            let content = match held.get(&key[..]) {
+                Some(content) => content.clone(),
+                None => content_of(self.source.get(key.clone(), revision).await?.0.as_ref()),
+            };
+            Ok::<_, Error>(Operation::set(key.clone(), content))
+        };
+        let mut puts = try_join_all(keys.iter().map(put)).await?.into_iter();
+        let mut steps = Vec::new();
+        for group in keys.chunk_by(|a, b| a.revision == b.revision) {
+            let (mut deletes, mut creations) = (Vec::new(), Vec::new());
+            for (key, put) in group.iter().zip(&mut puts) {
+                // A client's write would be lost between the delete and the put, which cannot share
+                // a transaction. Leased keys are moved regardless, because they may be locks.
+                let is_leased = matches!(put.content, Some((_, lease)) if lease != 0);
+                if key.unchanged_at.is_some() && !is_leased && self.has_merged.get() {
+                    continue;
+                }
+                if !key.is_missing() {
+                    deletes.push(Operation {
+                        expected: key.unchanged_at,
+                        content: None,
+                        ..put.clone()
+                    });
+                }
+                creations.push(put);
+            }
+            steps.extend([deletes, creations].into_iter().flat_map(|it| self.pack(cursor, it)));
+        }
+        self.write(cursor, steps).await
     }
 
     /// Whether a key belongs only at the target: it is a copy from the source's v2 store, or a client
@@ -66,10 +129,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 
     /// Waits for the source's next changes, and replicates them in order.
     pub(super) async fn follow(&self, cursor: &mut Cursor) -> Result<(), Error> {
-        self.status.phase.set(Phase::Following);
+        self.status.activity.set(Activity::Following);
         self.publish(cursor);
         let is_current = cursor.revision >= self.status.source_revision.get();
-        if is_current && self.options.switch_timeout.is_some() {
+        if is_current && !self.is_follower() {
             return Ok(());
         }
         let wait = if self.has_merged.get() { IDLE_WAIT.1 } else { IDLE_WAIT.0 };
@@ -83,15 +146,25 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             );
             self.needs_copy.set(true);
         }
-        let mut steps: Vec<Step> = Vec::new();
-        for step in revisions?.into_iter().map(to_step) {
-            match steps.last_mut() {
-                // While the revisions match, each one needs its own transaction.
-                Some(last) if cursor.is_renumbered && self.can_join(last, &step) => {
-                    last.revision = step.revision;
-                    last.operations.extend(step.operations);
-                }
-                _ => steps.push(step),
+        let (mut steps, mut created_in) = (Vec::<Step>::new(), BTreeSet::new());
+        for revision in revisions? {
+            // With clients in both clusters, keys of different directories have no common order.
+            let created = revision.changes.iter().filter(|change| change.is_creation);
+            let created: BTreeSet<_> = created
+                .filter_map(|change| Some(directory(&change.key, change.content.as_ref()?.1)))
+                .map(|directory| directory.filter(|_| self.has_merged.get()))
+                .collect();
+            let step = to_step(revision);
+            // While the revisions match, each one needs its own transaction. So does each creation,
+            // or two keys would get the same create revision.
+            let may_join = cursor.is_renumbered && created.is_disjoint(&created_in);
+            if let Some(last) = steps.last_mut().filter(|it| may_join && self.can_join(it, &step)) {
+                last.revision = step.revision;
+                last.operations.extend(step.operations);
+                created_in.extend(created);
+            } else {
+                steps.push(step);
+                created_in = created;
             }
         }
         self.write(cursor, steps).await

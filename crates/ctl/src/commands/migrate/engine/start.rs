@@ -1,47 +1,129 @@
-//! Decides where a migration starts: at its stored position, at that of the opposite direction, at
-//! the revision of a restored snapshot, or with a copy of all keys.
+//! Decides whether a process may run in the recorded phase, and where it starts: at its stored
+//! position, at that of the opposite direction, at the revision of a restored snapshot, or with a
+//! copy of all keys.
 
 use super::{
-    AccountSync, Engine, Stage,
-    contract::{Access, Change, Cluster, Error, Host},
+    AccountSync, Engine, Stage, TICK,
+    contract::{
+        Access, CUTOVER_LEASE, Change, Cluster, Entry, Error, FOLLOWER_LEASE, Host, Operation,
+    },
+    leases::LeaseMode,
     merging::HISTORY_WAIT,
     pairs::{Keys, Pairs},
-    position::{Cursor, Position, Stored},
+    phase::{State, unproven_copy},
+    position::{Cursor, MARK_KEY, Phase, Position, Stored, mark},
 };
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
-    /// Reads both positions and brings the cursor up to date. Fails if a later run has started, or
-    /// if the target holds unrelated keys.
+    /// Reads the positions of the target and the source, and the phase. Alarms, which are slow to
+    /// read, only count at the start.
+    pub(super) async fn read_state(&self) -> Result<(Stored, Stored, State), Error> {
+        let is_starting = self.stage.get() == Stage::Starting;
+        let access = async |cluster: &C| {
+            if is_starting { cluster.access().await } else { Ok(Access::Accepted) }
+        };
+        let (at_target, at_source) = (access(self.target).await?, access(self.source).await?);
+        let (stored, opposite) =
+            (Stored::read(self.target).await?, Stored::read(self.source).await?);
+        let mut clusters = [
+            (self.source.identity(), &opposite, at_source),
+            (self.target.identity(), &stored, at_target),
+        ];
+        clusters.rotate_left(usize::from(self.options.is_reverse));
+        let state = State::of(clusters);
+        if !is_starting && state.check_start(self.options.is_reverse, true).is_err() {
+            return Err(self.restart());
+        }
+        Ok((stored, opposite, state))
+    }
+
+    /// Fails if the phase does not allow this process. Returns `None` if it may replicate, and
+    /// otherwise whether it has nothing left to do.
+    pub(super) async fn admit(&self, state: State) -> Result<Option<bool>, Error> {
+        let is_reverse = self.options.is_reverse;
+        let is_empty = is_reverse && state.is_new_active.is_none() && !self.has_v3_keys().await?;
+        if let Err(error) = state.check_start(is_reverse, is_empty) {
+            let is_switched = state.phase == Phase::Switched && state.is_blocked;
+            if is_switched && self.is_follower() {
+                self.relay_leases().await?;
+            }
+            if self.is_follower() && self.is_admitted.get() {
+                self.host.note("the migration has moved on; nothing is left to copy".to_owned());
+                return Ok(Some(true));
+            } else if self.is_follower() || !is_switched {
+                return Err(error);
+            }
+        }
+        if self.leases.mode.get() != LeaseMode::Mirror {
+            self.leases.mode.set(LeaseMode::Renew);
+        }
+        if !self.is_admitted.get() {
+            self.accounts.plan().await?;
+            self.is_admitted.set(true);
+            return Ok(Some(false)); // that can take long enough for the phase to change
+        }
+        if self.is_follower() && self.target.is_alive(CUTOVER_LEASE).await? {
+            self.status.is_standing_by.set(true);
+            self.waiting_for.set("the cutover of another process");
+            self.host.sleep(TICK).await;
+            return Ok(Some(false));
+        }
+        Ok(None)
+    }
+
+    /// Passes renewals on after a cutover, until the source has no clients or is unblocked.
+    async fn relay_leases(&self) -> Result<(), Error> {
+        self.leases.mode.set(LeaseMode::Relay);
+        self.status.is_standing_by.set(true);
+        self.waiting_for.set("clients to stop renewing leases in the blocked cluster");
+        let mut claimed_at = None;
+        loop {
+            self.host.sleep(4 * TICK).await;
+            if !self.leases.is_source_used() || !self.source.access().await?.is_cutover() {
+                return Ok(());
+            }
+            // Two processes would take each other's renewals for a client's, so the later one stays.
+            let latest = self.target.get(MARK_KEY, 0).await?.0.map(|entry| entry.mod_revision);
+            if claimed_at.is_none() {
+                claimed_at = self.target.commit(None, vec![mark(0)]).await.ok().flatten();
+                self.host.note(format!(
+                    "the cutover is complete; keeping leases alive in both clusters until the \
+                     clients have left {}",
+                    self.source.identity().name
+                ));
+            } else if latest > claimed_at {
+                return Err(self.superseded("another `migrate` process has taken over"));
+            }
+        }
+    }
+
+    /// Brings the cursor up to date with both positions. Fails if a later run has started, or if
+    /// the target holds unrelated keys.
     pub(super) async fn locate<'c>(
         &self,
         cursor: &'c mut Option<Cursor>,
+        stored: Stored,
+        opposite: &Stored,
     ) -> Result<&'c mut Cursor, Error> {
-        let stored = Stored::read(self.target).await?;
-        let opposite = Stored::read(self.source).await?;
+        let (own, other) = (&stored.position, &opposite.position);
         if self.run.get() == 0 {
             // A cutover must take precedence over a running migration that has stored no number,
             // and that may still raise it.
-            let step = if self.options.switch_timeout.is_some() { 4 } else { 1 };
-            self.run.set(stored.position.run.max(opposite.position.run) + step);
+            self.run.set(own.run.max(other.run) + if self.is_follower() { 1 } else { 4 });
+            *cursor = None;
         }
-        if stored.position.run > self.run.get() || opposite.position.run >= self.run.get() {
-            let is_opposite = opposite.position.run > stored.position.run
-                && opposite.position.from == self.target.identity().id;
-            return Err(self.superseded(if is_opposite {
-                "a migration in the other direction has started"
-            } else {
-                "another `migrate` process has taken over"
-            }));
+        if own.run > self.run.get() || other.run >= self.run.get() {
+            let latest = if own.run > other.run { own } else { other };
+            if self.is_follower() && latest.phase == Phase::Switching {
+                return Err(self.restart());
+            }
+            return Err(self.superseded("another `migrate` process has taken over"));
         }
         let has_moved =
             cursor.as_ref().is_some_and(|it| it.guard.mod_revision != stored.entry.mod_revision);
-        if has_moved && stored.position.run < self.run.get() {
-            // Under load, an earlier process wins every race for the position, until it sees a
-            // higher run at the source. A source that rejects this write has no load.
-            let run = self.run.replace(self.run.get() + 1);
-            let cutover_at = Some(opposite.cutover_revision());
-            let position = Position { run, cutover_at, ..Position::default() };
-            _ = self.source.commit(None, vec![position.store()]).await;
+        if (has_moved || self.open_merge_rounds.get() > 0) && own.run < self.run.get() {
+            // Under load, an earlier process wins every race for the position or for the merges.
+            self.take_over(&stored.entry, opposite).await;
         }
         self.status.source_revision.set(opposite.revision);
         let is_valid = |cursor: &Cursor| {
@@ -51,10 +133,30 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         };
         let found = match cursor.take().filter(is_valid) {
             Some(found) => found,
-            None => self.find_start(&stored, &opposite).await?,
+            None => self.find_start(&stored, opposite).await?,
         };
         let found = Cursor { guard: stored.entry, target_revision: stored.revision, ..found };
         Ok(cursor.insert(found))
+    }
+
+    /// Makes earlier processes yield, by storing a higher run at the source.
+    async fn take_over(&self, at_target: &Entry, opposite: &Stored) {
+        let Position { run, sequence, phase, from: at, .. } = self.next_position();
+        // Until the target has a later position, the source's is the only starting point.
+        let is_needed = opposite.position.from == self.target.identity().id
+            && opposite.position.run > Position::parse(&at_target.value).run;
+        let base = if is_needed {
+            opposite.position.clone()
+        } else {
+            Position { phase, ..Position::default() }
+        };
+        let cutover_at = Some(opposite.cutover_revision());
+        let store = Position { run, sequence, cutover_at, at, ..base }.store();
+        let store = Operation { expected: Some(opposite.entry.mod_revision), ..store };
+        // A source that rejects this write has no load. Of two equal runs, the slower one loses.
+        if self.source.commit(None, vec![store]).await != Ok(None) {
+            self.run.set(run + 1);
+        }
     }
 
     async fn find_start(&self, stored: &Stored, opposite: &Stored) -> Result<Cursor, Error> {
@@ -93,32 +195,45 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             return Ok(copy);
         }
         self.waiting_for.set("the comparison of all keys");
-        let revision = opposite.revision.min(stored.revision);
-        if self.is_snapshot(revision).await? {
-            self.host.note(format!(
-                "both clusters have the same data as of revision {revision}; revisions are preserved"
-            ));
-            return Ok(Cursor { revision, merged_until: revision, ..Cursor::default() });
+        if let Some(cursor) = self.find_snapshot(stored.revision, opposite.revision).await? {
+            let revision = cursor.revision;
+            self.host.note(format!("both clusters have the same data as of revision {revision}"));
+            return Ok(cursor);
         }
-        if self.options.may_overwrite {
+        if self.may_overwrite.get() {
             return Ok(copy);
         }
-        let is_in_use = is_reversal || self.source.access().await? == Access::Switched;
-        if !is_in_use && self.is_older_state(stored.revision).await? {
-            self.host.note(
-                "the destination holds an older copy of the source; comparing all keys, which will \
-                 get new revisions"
-                    .to_owned(),
-            );
-            return Ok(copy);
+        Err(unproven_copy(&source.name, &target.name))
+    }
+
+    /// Finds a revision at which the clusters were identical, which proves that the target is a
+    /// restored snapshot. If both have changed since, the target may only have lost leases or
+    /// received v2 keys.
+    async fn find_snapshot(&self, target: i64, source: i64) -> Result<Option<Cursor>, Error> {
+        let (last, mut distance) = (target.min(source), 0);
+        // At revision 1, any two clusters are the same.
+        while last - distance > 1 && !self.is_identical(last - distance).await? {
+            distance = (2 * distance).clamp(distance + 1, (last - 2).max(distance + 1));
         }
-        Err(Error::Failed(format!(
-            "{} contains keys that differ from those in {}\n\
-             no keys were changed\n\
-             start with an empty cluster, or restore a snapshot of the source\n\
-             --overwrite deletes all keys that the source does not have",
-            target.name, source.name
-        )))
+        let revision = last - distance;
+        if revision <= 1 {
+            return Ok(None);
+        }
+        let mut cursor = Cursor {
+            revision,
+            merged_until: revision,
+            target_revision: target,
+            ..Cursor::default()
+        };
+        if distance > 0 {
+            self.skip_unmarked(&mut cursor).await?;
+            for (key, write) in self.client_writes(&cursor).await?.0 {
+                if !write.change.is_leased_delete() && !self.accounts.is_v2_key(&key).await? {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(cursor))
     }
 
     /// Whether the target has keys other than copies from the source's v2 store.
@@ -133,108 +248,91 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Whether both clusters have the same keys with the same history at a revision.
-    async fn is_snapshot(&self, revision: i64) -> Result<bool, Error> {
+    async fn is_identical(&self, revision: i64) -> Result<bool, Error> {
         let mut pairs = Pairs::new((self.source, revision), (self.target, revision));
         loop {
             match pairs.next().await {
                 Ok(Some(pair)) if pair.source == pair.target => self.status.keys.update(|n| n + 1),
-                // At revision 1, any two clusters are the same.
-                Ok(None) => return Ok(revision > 1),
+                Ok(None) => return Ok(true),
                 Ok(Some(_)) | Err(Error::Compacted) => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Whether the target holds an older state of the source: the keys unchanged at the source since
-    /// the target's revision are identical and make up the majority.
-    async fn is_older_state(&self, revision: i64) -> Result<bool, Error> {
-        let mut pairs = Pairs::new((self.source, 0), (self.target, 0));
-        let (mut same, mut others) = (0, 0);
-        while let Some(pair) = pairs.next().await? {
-            match (&pair.source, &pair.target) {
-                (source, target) if source == target => same += 1,
-                // Its lease may have ended at the target.
-                (Some(source), None) if source.lease != 0 => {}
-                (Some(source), _) if source.mod_revision <= revision => return Ok(false),
-                (None, _) if self.accounts.is_v2_key(&pair.key).await? => {}
-                (_, Some(_)) => others += 1,
-                _ => {}
-            }
-        }
-        Ok(same > others)
-    }
-
-    /// Deals with what an earlier cutover has left, and starts to change the target.
-    pub(super) async fn open(&self, cursor: &mut Cursor) -> Result<(), Error> {
-        let (source, target) = (&self.source.identity().name, &self.target.identity().name);
+    /// Enters the phase of this command, and starts to change the target.
+    pub(super) async fn open(
+        &self,
+        cursor: &mut Cursor,
+        state: State,
+        opposite: &Stored,
+    ) -> Result<(), Error> {
         self.skip_unmarked(cursor).await?;
-        match self.target.access().await? {
-            Access::Switching => {
-                return Err(Error::Failed(format!(
-                    "a cutover from {target} was interrupted, and clients still depend on it\n\
-                     run that command again: with --switch to complete it, or without to cancel it"
-                )));
-            }
-            Access::Switched => self.reverse_roles(cursor).await?,
-            _ => {}
+        if state.is_new_active == Some(!self.options.is_reverse)
+            && (state.is_confirmed || self.is_cut_over(cursor).await?)
+        {
+            self.stage.set(Stage::Switched);
+            return Ok(());
         }
-        let mut stage = Stage::Replicating;
-        match (self.source.access().await?, self.options.switch_timeout.is_some()) {
-            (Access::Switched, true) if self.is_cut_over(cursor).await? => stage = Stage::Switched,
-            (Access::Switched, false) if self.has_client_writes(cursor).await? => {
-                return Err(Error::Failed(format!(
-                    "clients have switched to {target} and written to it\n\
-                     to keep {source} up to date, run the migration in the other direction"
-                )));
-            }
-            (Access::Switched | Access::Switching, false) => self.unblock(self.source).await?,
-            _ => {}
+        if !self.is_follower() {
+            self.check_follower().await?;
         }
-        self.leases.may_grant.set(true);
-        if stage == Stage::Replicating {
-            self.accounts.copy(false).await?;
-            if self.options.may_overwrite && cursor.merged_until < cursor.target_revision {
-                (cursor.revision, cursor.merged_until) = (0, cursor.target_revision);
-            }
+        if state.is_blocked && state.is_new_active == Some(self.options.is_reverse) {
+            self.reverse_roles(cursor, state, opposite).await?;
+        } else if self.is_follower() && state.phase == Phase::Switching {
+            self.source.set_alarm(Access::Switching, false).await?;
+            self.host.note("a cutover was interrupted; canceling it".to_owned());
+            return Err(self.restart());
+        } else if self.is_follower() && self.target.is_alive(FOLLOWER_LEASE).await? {
+            self.take_over(&cursor.guard, opposite).await;
         }
-        self.stage.set(stage);
+        _ = self.send_heartbeat().await;
+        self.leases.mode.set(LeaseMode::Mirror);
+        self.accounts.copy(false).await?;
+        if self.may_overwrite.take() && cursor.merged_until < cursor.target_revision {
+            (cursor.revision, cursor.merged_until) = (0, cursor.target_revision);
+        }
+        self.status.is_standing_by.set(false);
+        self.stage.set(Stage::Replicating);
         Ok(())
     }
 
     /// Makes the source of an earlier cutover writable, so that it can be the target.
-    async fn reverse_roles(&self, cursor: &Cursor) -> Result<(), Error> {
-        // A migration in the old direction may not have noticed the cutover. It would copy this
-        // run's writes back, and the expiry of leases whose clients have left. A higher run in its
-        // position stops it. That takes a revision, which an immediate rollback can do without.
-        let is_idle = self.options.switch_timeout.is_some()
-            && cursor.revision == self.status.source_revision.get()
-            && self.target.leases().await?.is_some_and(|ids| ids.is_empty());
-        let run = self.run.replace(self.run.get() + 2) + 1;
-        if !is_idle {
-            let fence = Position {
+    async fn reverse_roles(
+        &self,
+        cursor: &Cursor,
+        state: State,
+        opposite: &Stored,
+    ) -> Result<(), Error> {
+        // Without this, clearing the alarm would erase the only record of the cutover.
+        if !state.is_confirmed {
+            let record = Position {
                 from: self.target.identity().id.clone(),
                 revision: cursor.merged_until,
                 expected_at: cursor.revision + 1,
-                run,
                 is_partial: cursor.revision == 0,
                 is_renumbered: cursor.is_renumbered,
-                sequence: 0,
-                cutover_at: Some(Stored::read(self.source).await?.cutover_revision()),
+                cutover_at: Some(opposite.cutover_revision()),
+                phase: Phase::Switched,
+                at: self.source.identity().id.clone(),
+                ..self.next_position()
             };
-            self.source.commit(None, vec![fence.store()]).await?;
+            self.run.update(|run| run + 1);
+            self.source.commit(None, vec![record.store()]).await?;
         }
-        self.unblock(self.target).await
+        // All of the target's leases predate the cutover, so they must end if the source's have.
+        let leases = self.target.client_leases().await?.unwrap_or_default();
+        for alarm in [Access::Switching, Access::Switched] {
+            self.target.set_alarm(alarm, false).await?;
+        }
+        self.host.note(format!("{} accepts writes again", self.target.identity().name));
+        // Clients may still be renewing them at the target, and noticing that takes a while.
+        self.source.renew(&leases.iter().copied().collect::<Vec<_>>()).await?;
+        self.leases.ensure(&leases, true).await.map(drop)
     }
 
-    async fn unblock(&self, cluster: &C) -> Result<(), Error> {
-        cluster.set_access(Access::Accepted).await?;
-        self.host.note(format!("{} accepts writes again", cluster.identity().name));
-        Ok(())
-    }
-
-    /// Whether the target has every client write of a source that is marked as switched. Version
-    /// 0.2.0 sets that mark at the start of a cutover.
+    /// Whether the target has every client write and every leased key of a source that is marked
+    /// as switched. A cancellation can race with that mark, and version 0.2.0 sets it at the start.
     async fn is_cut_over(&self, cursor: &Cursor) -> Result<bool, Error> {
         let mut revision = cursor.revision;
         if !(1..=cursor.target_revision).contains(&revision) {
@@ -251,6 +349,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                     return Ok(false);
                 }
                 revision = next.number;
+            }
+        }
+        for write in self.client_writes(cursor).await?.0.values() {
+            if self.has_lapsed(write).await? {
+                return Ok(false);
             }
         }
         Ok(true)

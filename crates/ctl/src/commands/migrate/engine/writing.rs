@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::{
     AccountSync, Engine, WINDOW_MAX,
-    contract::{Cluster, Error, Host, Operation},
+    contract::{ANY_REVISION, Cluster, Error, Host, Operation},
     pairs::key_after,
     position::{Cursor, Stored},
 };
@@ -39,6 +39,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         cursor: &mut Cursor,
         operations: Vec<Operation>,
     ) -> Result<(), Error> {
+        self.write(cursor, self.pack(cursor, operations)).await
+    }
+
+    /// Divides operations into as few steps as possible, which do not advance the position.
+    pub(super) fn pack(&self, cursor: &Cursor, operations: Vec<Operation>) -> Vec<Step> {
         let (mut steps, mut bytes) = (Vec::<Step>::new(), 0);
         for operation in operations {
             bytes += operation.bytes();
@@ -53,7 +58,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 steps.push(Step { revision: cursor.revision, operations: vec![operation] });
             }
         }
-        self.write(cursor, steps).await
+        steps
     }
 
     /// Applies the steps in order.
@@ -65,11 +70,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             let leases: BTreeSet<i64> = window.clone().flat_map(Step::leases).collect();
             self.leases.ensure(&leases, true).await?;
             let mut predicted = cursor.clone();
+            // If clients write to the target, each of them would invalidate the rest of the window.
+            // The positions then assume such a write, so they hold at whichever revision they land.
+            let is_contended = self.has_merged.get() && cursor.is_renumbered && steps.len() > 1;
+            predicted.target_revision += i64::from(is_contended);
             let commits = window.map(|step| {
-                let (guard, mut operations) = (predicted.guard.clone(), step.operations.clone());
-                let from = &self.source.identity().id;
-                let sequence = self.sequence.replace(self.sequence.get() + 1);
-                operations.push(predicted.advance(step.revision, from, self.run.get(), sequence));
+                let (mut guard, mut operations) =
+                    (predicted.guard.clone(), step.operations.clone());
+                if is_contended && guard.mod_revision != 0 {
+                    guard.mod_revision = ANY_REVISION;
+                }
+                operations.push(predicted.advance(step.revision, self.next_position()));
                 let after = predicted.clone();
                 async move { (after, self.target.commit(Some(guard), operations).await) }
             });

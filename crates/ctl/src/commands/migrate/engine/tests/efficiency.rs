@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::situations::{position, put, quiet, replicate_once, set, switch_with};
-use crate::commands::migrate::engine::contract::Operation;
+use crate::commands::migrate::engine::{Options, contract::Operation};
 
 #[test]
 fn revision_gap_is_closed_in_few_steps() {
@@ -26,10 +26,13 @@ fn idle_source_is_blocked_for_less_than_a_second() {
 }
 
 #[test]
-fn keys_and_renumbered_changes_share_transactions() {
+fn updates_of_a_renumbered_target_share_transactions() {
     let mut world = quiet(false);
-    for round in 0..2 {
-        (0..40).for_each(|number| put(&mut world, 0, &format!("key{round}-{number}")));
+    (0..40).for_each(|number| put(&mut world, 0, &format!("key{number}")));
+    replicate_once(&mut world);
+    for is_compacted in [true, false] {
+        (0..40).for_each(|number| put(&mut world, 0, &format!("key{number}")));
+        world.model(0).compact(if is_compacted { i64::MAX } else { 0 });
         let before = world.model(1).revision();
         replicate_once(&mut world);
         world.check_keys(1);
@@ -38,11 +41,11 @@ fn keys_and_renumbered_changes_share_transactions() {
 }
 
 #[test]
-fn copy_writes_before_it_has_read_all_keys() {
+fn copy_changes_keys_before_it_has_read_all_keys() {
     let mut world = quiet(false);
-    world.model(0).apply(&[Operation::set(vec![b'A'; 2 << 20].into(), Some(("".into(), 0)))]);
-    let process = world.start(world.replicate());
-    world.run_until(2000, |world| world.model(1).revision() > 1);
+    world.model(1).apply(&[Operation::set(vec![b'A'; 2 << 20].into(), Some(("".into(), 0)))]);
+    let process = world.start(Options { may_overwrite: true, ..world.replicate() });
+    world.run_until(2000, |world| world.model(1).revision() > 2);
     assert_eq!(process.status.keys.get(), 1);
 }
 

@@ -127,7 +127,7 @@ fn repeated_cutover_does_not_revive_an_ended_lease() {
 }
 
 #[test]
-fn keys_that_a_repeated_cutover_restored_are_copied_back() {
+fn repeated_cutover_fails_if_only_the_source_still_has_a_lease() {
     let mut world = quiet(true);
     grant_long(&world, 0, 7);
     world.put(0, &["x".to_owned()], 7);
@@ -135,8 +135,12 @@ fn keys_that_a_repeated_cutover_restored_are_copied_back() {
     assert_eq!(world.run(options), "");
     world.model(1).revoke(7);
     put(&mut world, 1, "after");
-    assert_eq!(world.run(options), "");
+    assert!(world.run(options).contains("lease 7: missing"));
+    assert_eq!(world.model(1).content(b"x"), None, "another client may hold that lock by now");
+    world.ledger.insert("x".into(), None);
     converge(&mut world);
+    world.run_for(3000);
+    assert!(!world.model(0).leases.contains_key(&7));
 }
 
 #[test]

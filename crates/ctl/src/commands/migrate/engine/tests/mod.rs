@@ -10,6 +10,7 @@ mod network;
 mod races;
 mod reports;
 mod situations;
+mod supervised;
 mod uncopied;
 mod world;
 
@@ -22,12 +23,13 @@ use self::{
 use super::{Options, contract::Access, position::POSITION_KEY};
 
 /// The reasons for which a run may fail in these scenarios.
-const EXPECTED_FAILURES: [&str; 7] = [
+const EXPECTED_FAILURES: [&str; 8] = [
     "crashed",
     "interrupted",
     "; exiting",
     "did not complete within",
     "clients have switched",
+    "created in a different order",
     "unblocked by someone else",
     "was blocked by a cutover in the other direction",
 ];
@@ -123,7 +125,9 @@ fn change_clusters(world: &mut World, fault_rarity: u64) {
         let options = if network.one_in(2) { world.switch() } else { world.replicate() };
         let message = world.run(Options { is_reverse: former == 1, ..options });
         let is_switch = options.switch_timeout.is_some();
-        assert!(message.is_empty() == is_switch || message.contains("compacted"), "{message}");
+        // A lease that a client has just revoked is still alive in the former cluster.
+        let is_excused = message.contains("compacted") || message.contains("leases have expired");
+        assert!(message.is_empty() == is_switch || is_excused, "{message}");
     }
     assert!(!world.model(former).accepts_writes(), "both clusters accept writes");
     world.check_keys(world.active);
@@ -148,9 +152,11 @@ fn switch_over(world: &mut World) {
             discard_target_writes(world, &message);
             continue;
         }
+        world.has_stragglers &= !message.contains("different order");
         assert!(EXPECTED_FAILURES.iter().any(|text| message.contains(text)), "{message}");
         world.run_for([0, 500, 5000][network.below(3) as usize]);
-        if world.model(source).access == Access::Switching && network.one_in(4) {
+        let is_complete = world.model(source).is_marked;
+        if world.model(source).access == Access::Switching && !is_complete && network.one_in(4) {
             let options = Options { is_reverse: source == 0, ..world.switch() };
             assert_ne!(world.run(options), "", "clients depend on the leases of the source");
         }
@@ -165,7 +171,10 @@ fn switch_over(world: &mut World) {
 fn discard_target_writes(world: &mut World, message: &str) {
     let log = world.network.log.borrow().join("\n");
     let is_snapshot_spoiled = message.contains("keys that differ") && log.contains("leases expire");
-    assert!(log.contains("compaction at") || is_snapshot_spoiled, "{message}");
+    assert!(
+        log.contains("compaction at") || log.contains(": compact ") || is_snapshot_spoiled,
+        "{message}"
+    );
     let prefix = format!("stays{}", 1 - world.active);
     world.ledger.retain(|key, _| !key.starts_with(prefix.as_bytes()));
     (world.has_stragglers, world.may_renumber) = (false, true);

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::commands::migrate::engine::{
     contract::{
-        ANY_REVISION, Access, Change, Content, Entry, Error, Lease, Operation, Page, Revision,
-        content_of,
+        ANY_REVISION, Access, Change, Content, Entry, Error, FOLLOWER_LEASE, Lease, Operation,
+        Page, Revision, content_of,
     },
     pairs::NUL,
     position::is_own_key,
@@ -37,6 +37,8 @@ pub struct Model {
     /// The TTL and the expiration time of each lease.
     pub leases: BTreeMap<i64, (i64, Duration)>,
     pub access: Access,
+    /// Whether the alarm of a completed cutover is hidden by that of one in progress.
+    pub is_marked: bool,
     pub size: i64,
     /// Whether revoking expired leases takes longer than the test, as it can after etcd is unblocked.
     pub keeps_expired_leases: bool,
@@ -53,6 +55,7 @@ impl Model {
             history: BTreeMap::from([(1, (Rc::default(), Vec::new()))]),
             leases: BTreeMap::new(),
             access: Access::Accepted,
+            is_marked: false,
             size: 0,
             keeps_expired_leases: false,
             accounts: 0,
@@ -88,6 +91,20 @@ impl Model {
     pub fn check_unblocked(&self) -> Result<(), Error> {
         let is_open = matches!(self.access, Access::Accepted | Access::Full);
         if is_open || !self.is_blockable { Ok(()) } else { Err(Error::Blocked) }
+    }
+
+    pub fn set_alarm(&mut self, alarm: Access, is_raised: bool) {
+        if alarm == Access::Switched {
+            self.is_marked = is_raised;
+        } else {
+            self.is_marked |= self.access == Access::Switched;
+        }
+        if is_raised {
+            self.access = self.access.max(alarm);
+        } else if self.access == alarm {
+            let is_marked = std::mem::take(&mut self.is_marked);
+            self.access = if is_marked { Access::Switched } else { Access::Accepted };
+        }
     }
 
     pub fn range(
@@ -157,7 +174,8 @@ impl Model {
             let Some((value, lease)) = content.clone() else {
                 for entry in in_range(&keys.clone(), key, range_end) {
                     let previous = content_of(keys.remove(&entry.key).as_ref());
-                    changes.push(Change { key: entry.key.clone(), content: None, previous });
+                    let key = entry.key.clone();
+                    changes.push(Change { key, content: None, previous, is_creation: false });
                 }
                 continue;
             };
@@ -166,7 +184,13 @@ impl Model {
             let entry = keys.entry(key.clone()).or_insert(new);
             (entry.value, entry.lease, entry.mod_revision) = (value, lease, number);
             entry.version += 1;
-            changes.push(Change { key: key.clone(), content: content.clone(), previous });
+            let is_creation = previous.is_none();
+            changes.push(Change {
+                key: key.clone(),
+                content: content.clone(),
+                previous,
+                is_creation,
+            });
         }
         if !changes.is_empty() {
             self.history.insert(number, (Rc::new(keys), changes));
@@ -222,7 +246,7 @@ impl Model {
         self.leases.remove(&id);
     }
 
-    /// Removes expired leases, and returns whether there were any.
+    /// Removes expired leases, and returns whether any were a client's.
     pub fn expire_leases(&mut self, now: Duration) -> bool {
         let may_expire =
             !self.keeps_expired_leases && (self.is_callboard || self.check_unblocked().is_ok());
@@ -231,7 +255,7 @@ impl Model {
         for &id in &expired {
             self.revoke(id);
         }
-        !expired.is_empty()
+        expired.iter().any(|id| *id < FOLLOWER_LEASE)
     }
 }
 

@@ -18,7 +18,8 @@ use crate::commands::migrate::engine::{
     AccountSync, Engine, Options, Status, cancel,
     comparison::Comparison,
     contract::{
-        Access, Cluster, Content, Entry, Error, Host, Identity, Lease, Operation, Page, Revision,
+        Access, Cluster, Content, Entry, Error, FOLLOWER_LEASE, Host, Identity, Lease, Operation,
+        Page, Revision,
     },
     position::POSITION_KEY,
 };
@@ -55,6 +56,8 @@ pub struct Network {
     pub partitioned_until: Cell<Duration>,
     /// Transactions that have timed out, but may still arrive.
     pub late: RefCell<Vec<(usize, Entry, Vec<Operation>)>>,
+    /// Whether the test keeps leases alive after a cutover, in place of a replicating process.
+    pub has_stand_in: Cell<bool>,
     /// What has happened, for the report of a failure.
     pub log: RefCell<Vec<String>>,
 }
@@ -71,6 +74,7 @@ impl Network {
             planned_fault: Cell::new(None),
             partitioned_until: Cell::default(),
             late: RefCell::default(),
+            has_stand_in: Cell::new(true),
             log: RefCell::default(),
         }
     }
@@ -126,6 +130,7 @@ pub struct ProcessState {
     pub notes: RefCell<Vec<String>>,
     /// When the process last said what it is waiting for, or was up to date.
     pub explained_at: Cell<Duration>,
+    pub started_at: Duration,
     pub has_canceled: Cell<bool>,
     /// Whether the process is stopped, and the request that it is sending is held up.
     pub is_paused: Cell<bool>,
@@ -167,6 +172,7 @@ impl ProcessState {
             fault: Cell::new(None),
             notes: RefCell::default(),
             explained_at: network.now.clone(),
+            started_at: network.now.get(),
             has_canceled: Cell::new(false),
             is_paused: Cell::new(false),
             positions: RefCell::default(),
@@ -375,6 +381,10 @@ impl Cluster for Connection<'_> {
     }
 
     async fn lease(&self, id: i64, _: bool) -> Result<Option<Lease>, Error> {
+        let ProcessState { network, options, .. } = self.process;
+        if id == FOLLOWER_LEASE && network.has_stand_in.get() && options.switch_timeout.is_some() {
+            return Ok(Some(Lease { ttl: 1, granted_ttl: 1, keys: Vec::new() }));
+        }
         self.request(None, |model, now| Ok(model.lease(id, now))).await
     }
 
@@ -383,8 +393,11 @@ impl Cluster for Connection<'_> {
     }
 
     async fn revoke(&self, id: i64) -> Result<i64, Error> {
-        let revoke = |model: &mut Model, _| {
+        let revoke = |model: &mut Model, now| {
             model.check_unblocked()?;
+            if model.lease(id, now).is_some_and(|it| it.ttl < 0 && !it.keys.is_empty()) {
+                self.process.network.record(format!("expired lease revoked at {}", self.side));
+            }
             model.revoke(id);
             Ok(model.revision())
         };
@@ -402,15 +415,12 @@ impl Cluster for Connection<'_> {
         self.request(None, |model, _| Ok(model.access)).await
     }
 
-    async fn set_access(&self, access: Access) -> Result<(), Error> {
+    async fn set_alarm(&self, alarm: Access, is_raised: bool) -> Result<(), Error> {
         let set = |model: &mut Model, _| {
-            // The alarm of a completed cutover takes precedence.
-            if (model.access, access) != (Access::Switched, Access::Switching) {
-                model.access = access;
-            }
+            model.set_alarm(alarm, is_raised);
             Ok(())
         };
-        self.request(Some(format!("{access:?}")), set).await
+        self.request(Some(format!("{alarm:?} {is_raised}")), set).await
     }
 
     async fn space(&self) -> Result<Option<(i64, i64)>, Error> {

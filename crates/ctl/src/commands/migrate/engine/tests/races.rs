@@ -16,8 +16,9 @@ fn at_every_moment(test: impl Fn(&mut World, u64)) {
         let mut world = quiet(true);
         put(&mut world, 0, "e");
         let process = world.start(world.replicate());
-        world.run_for(600);
+        world.run_until(2000, |world| world.model(1).content(b"e").is_some());
         process.fault.set(Some(Fault::Crash));
+        world.run_for(4000); // until the process no longer seems to be running
         world.may_renumber = true;
         test(&mut world, delay);
     }
@@ -30,10 +31,10 @@ fn many_keys() -> Vec<String> {
 #[test]
 fn merge_never_overwrites_a_later_write_at_the_source() {
     at_every_moment(|world, delay| {
-        put(world, 1, "shared");
+        put(world, 1, "shared/key");
         world.start(world.replicate());
         world.run_for(delay);
-        put(world, 0, "shared");
+        put(world, 0, "shared/key");
         converge(world);
     });
 }
@@ -100,11 +101,11 @@ fn revision_without_a_position_is_recognized_after_a_compaction() {
 fn conflict_is_resolved_while_the_target_lags() {
     at_every_moment(|world, delay| {
         (0..60).for_each(|_| put(world, 0, "f"));
-        put(world, 0, "shared");
-        put(world, 1, "shared");
+        put(world, 0, "shared/key");
+        put(world, 1, "shared/key");
         world.start(world.replicate());
         world.run_for(delay);
-        put(world, 1, "shared");
+        put(world, 1, "shared/key");
         converge(world);
     });
 }
@@ -250,6 +251,6 @@ fn process_that_has_missed_a_cutover_exits() {
             world.run_for(1000);
         }
         earlier.is_paused.set(false);
-        assert_eq!(world.finish(&earlier).ends_with("exiting"), is_reversed);
+        assert_eq!(world.finish(&earlier), "");
     }
 }

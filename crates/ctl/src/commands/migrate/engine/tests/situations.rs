@@ -92,7 +92,8 @@ pub fn verify(world: &mut World) -> Comparison {
         let [old, new] = process.connect();
         let clusters = Clusters::of_latest_run(&old, &new).await.unwrap();
         let revisions = clusters.current_revisions(process).await.unwrap();
-        let mut comparison = clusters.compare_keys(revisions, async |_| Ok(false)).await.unwrap();
+        let mut comparison =
+            clusters.compare_keys(revisions, true, async |_| Ok(false)).await.unwrap();
         clusters.compare_leases(process, &mut comparison).await.unwrap();
         clusters.compare_room(&mut comparison).await.unwrap();
         comparison
@@ -231,20 +232,13 @@ fn unrelated_keys_are_only_overwritten_on_request() {
 }
 
 #[test]
-fn older_copy_is_updated_only_if_it_is_recognizable() {
-    for (own_keys, changed, is_accepted) in [(0, "", true), (9, "", false), (0, "a", false)] {
-        let mut world = quiet(true);
-        for number in 0..own_keys {
-            put(&mut world, 1, &format!("own{number}"));
-        }
-        if !changed.is_empty() {
-            put(&mut world, 1, changed);
-        }
-        (0..20).for_each(|_| put(&mut world, 0, "e"));
-        world.model(0).compact(20);
-        world.may_renumber = true;
-        assert_eq!(world.run(world.switch()).is_empty(), is_accepted, "{own_keys} {changed}");
-    }
+fn snapshot_that_cannot_be_compared_needs_overwrite() {
+    let mut world = quiet(true);
+    (0..20).for_each(|_| put(&mut world, 0, "e"));
+    world.model(0).compact(20);
+    world.may_renumber = true;
+    assert_rejected(&mut world, "no record shows that they are copies");
+    assert_eq!(world.run(Options { may_overwrite: true, ..world.switch() }), "");
 }
 
 #[test]
@@ -269,7 +263,7 @@ fn incomplete_copy_is_never_copied_back() {
         Position { from: "old".to_owned(), expected_at: 2, run: 1, ..Position::default() };
     world.model(1).apply(&[position.store()]);
     let reverse = Options { is_reverse: true, ..world.switch() };
-    assert_fails(&mut world, reverse, "contains keys that differ");
+    assert_fails(&mut world, reverse, "wrong direction");
     assert_eq!(world.run(world.switch()), "");
 }
 
@@ -358,8 +352,8 @@ fn conflicts_are_reported() {
         if !is_replicated_first {
             process.fault.set(Some(Fault::Crash));
         }
-        put(&mut world, 1, "shared");
-        put(&mut world, 0, "shared");
+        put(&mut world, 1, "shared/key");
+        put(&mut world, 0, "shared/key");
         if !is_replicated_first {
             process = world.start(world.replicate());
         }
@@ -367,7 +361,11 @@ fn conflicts_are_reported() {
         world.check_keys(0);
         world.check_keys(1);
         assert!(
-            process.notes.borrow().iter().any(|note| note.contains("shared was changed in both"))
+            process
+                .notes
+                .borrow()
+                .iter()
+                .any(|note| note.contains("shared/key was changed in both"))
         );
     }
 }
@@ -382,7 +380,7 @@ fn earlier_run_yields_to_a_later_one() {
         position.run += 1;
         position.from = "new".to_owned();
         world.model(0).apply(&[position.store()]);
-        assert!(world.finish(&first).contains("other direction"));
+        assert_eq!(world.finish(&first), "");
     });
     with_replica(|world| {
         world.has_clients = true;
@@ -402,15 +400,13 @@ fn earlier_run_yields_to_a_later_one() {
 }
 
 #[test]
-fn replication_cancels_a_cutover_that_no_client_has_followed() {
-    for access in [Access::Switching, Access::Switched] {
-        with_replica(|world| {
-            world.model(0).access = access;
-            world.run_for(5000); // the leases expire at the target
-            converge(world);
-            assert!(world.model(0).accepts_writes());
-        });
-    }
+fn replication_cancels_an_interrupted_cutover() {
+    with_replica(|world| {
+        world.model(0).access = Access::Switching;
+        world.run_for(5000); // the leases expire at the target
+        converge(world);
+        assert!(world.model(0).accepts_writes());
+    });
 }
 
 #[test]
@@ -453,28 +449,25 @@ fn position_from_a_third_cluster_is_ignored() {
 }
 
 #[test]
-fn blocked_target_ends_the_run() {
+fn interrupted_rollback_prevents_replication() {
     let mut world = quiet(true);
     world.model(1).access = Access::Switching;
     let options = world.replicate();
     assert_fails(&mut world, options, "was interrupted");
-    world.model(1).access = Access::Accepted;
-    let process = world.start(options);
-    world.run_for(1000);
-    world.model(1).access = Access::Switched;
-    put(&mut world, 0, "e");
-    assert!(world.finish(&process).contains("cutover in the other direction"));
 }
 
 #[test]
-fn cutover_whose_last_revision_has_no_position_can_be_canceled() {
-    let mut world = quiet(true);
-    put(&mut world, 0, "e");
-    world.model(0).apply(&["1", "2", "3", "4", "5", "6"].map(|key| set(key, "", 0)));
-    assert_eq!(world.run(world.switch()), "");
-    world.active = 0;
-    converge(&mut world);
-    assert!(world.model(0).accepts_writes());
+fn completed_cutover_is_not_canceled() {
+    for is_disarmed in [false, true] {
+        let mut world = quiet(true);
+        put(&mut world, 0, "e");
+        world.model(0).apply(&["1", "2", "3", "4", "5", "6"].map(|key| set(key, "", 0)));
+        let options = world.replicate();
+        assert_eq!(world.run(world.switch()), "");
+        world.model(0).set_alarm(Access::Switched, !is_disarmed);
+        assert_fails(&mut world, options, "clients have switched");
+        assert_eq!(world.model(0).accepts_writes(), is_disarmed);
+    }
 }
 
 #[test]

@@ -7,23 +7,25 @@ use super::{
     situations::{position, put, quiet, replicate_once, set, switch_with},
     world::World,
 };
-use crate::commands::migrate::engine::{comparison::Clusters, contract::Access};
+use crate::commands::migrate::engine::{comparison::Clusters, contract::Access, position::Stored};
 
-/// Returns the differences that prevent `--finish`, or `None` if it cannot compare.
+/// Returns the differences that prevent `--finish`, or `None` if it fails for lack of a position.
 fn uncopied(world: &mut World) -> Option<Vec<String>> {
     world.call(async |process| {
         let [source, target] = &process.connect();
         let clusters = Clusters { source, target, is_reverse: false };
         let found = clusters.compare_uncopied(async |pair| Ok(pair.key.starts_with(b"v2"))).await;
-        found.unwrap().map(|comparison| comparison.differences)
+        let differences = found.unwrap().differences;
+        (!differences.iter().any(|it| it.starts_with("not compared"))).then_some(differences)
     })
 }
 
 #[test]
 fn v2_keys_are_neither_merged_nor_deleted() {
-    for (is_restored, is_copied_first) in [(false, true), (true, true), (false, false)] {
+    for (is_restored, is_copied_first) in [(false, true), (true, false), (false, false)] {
         let mut world = quiet(is_restored);
         if !is_copied_first {
+            put(&mut world, 0, "replicated");
             replicate_once(&mut world);
         }
         world.model(1).apply(&["v2a", "v2b", "v2c", "v2d", "v2e"].map(|key| set(key, "1", 0)));
@@ -106,7 +108,8 @@ fn cutover_revision_survives_the_reversal() {
     let cutover = world.model(1).revision();
     put(&mut world, 1, "later");
     replicate_once(&mut world);
-    assert_eq!(position(&world).cutover_at, Some(cutover));
+    let stored = world.call(async |process| Stored::read(&process.connect()[1]).await.unwrap());
+    assert_eq!(stored.cutover_revision(), cutover);
 }
 
 #[test]

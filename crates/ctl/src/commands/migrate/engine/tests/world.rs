@@ -16,7 +16,7 @@ use super::{
 };
 use crate::commands::migrate::engine::{
     Options,
-    contract::{Access, Content, Error, Operation},
+    contract::{Access, Content, Error, FOLLOWER_LEASE, Operation},
 };
 
 pub const LEASE_TTL: i64 = 3;
@@ -153,7 +153,11 @@ impl World {
     fn step_clusters(&mut self) {
         let network = Rc::clone(&self.network);
         for side in 0..2 {
-            let has_expired = self.model(side).leases.values().any(|it| it.1 < network.now.get());
+            let has_expired = self
+                .model(side)
+                .leases
+                .iter()
+                .any(|(id, it)| *id < FOLLOWER_LEASE && it.1 < network.now.get());
             self.may_renumber |= has_expired && side != self.active;
             // etcd can take a while to revoke an expired lease.
             let is_due = self.model(side).is_callboard || network.one_in(3);
@@ -181,6 +185,10 @@ impl World {
             let ttl = network.clusters[active].borrow_mut().renew(id, now);
             assert!(ttl > 0, "lease {id} has expired although it is being renewed");
             *due = now + Duration::from_secs(2);
+            let source = network.clusters[active].borrow();
+            if source.access == Access::Switched || source.is_marked {
+                network.clusters[1 - active].borrow_mut().renew(id, now); // as the stand-in
+            }
         }
         if !self.has_clients {
             return;
@@ -189,7 +197,7 @@ impl World {
         match network.below(40) {
             0..6 => self.put(active, &[key("key")], 0),
             6..8 => self.delete(active, &key("key")),
-            8 => self.put(active, &["shared".to_owned()], 0),
+            8 => self.put(active, &["shared/key".to_owned()], 0),
             9 => {
                 let prefix = key("many");
                 let keys = (0..OPERATIONS_MAX).map(|number| format!("{prefix}-{number}"));
@@ -208,9 +216,9 @@ impl World {
             15..25 if self.has_stragglers => {
                 let side = network.below(2) as usize;
                 match network.below(6) {
-                    0 => self.put(side, &["shared".to_owned()], 0),
-                    1 | 2 => self.delete(side, &key(&format!("stays{side}-"))),
-                    _ => self.put(side, &[key(&format!("stays{side}-"))], 0),
+                    0 => self.put(side, &["shared/key".to_owned()], 0),
+                    1 | 2 => self.delete(side, &key(&format!("stays{side}/"))),
+                    _ => self.put(side, &[key(&format!("stays{side}/"))], 0),
                 }
             }
             _ => {}
@@ -263,7 +271,7 @@ impl World {
             self.network.record(format!("client at {side}, revision {}: {change:?}", before + 1));
             self.may_renumber |= side != self.active;
             // The active cluster wins a conflict, so this write may or may not survive.
-            if side != self.active && change.key == "shared" {
+            if side != self.active && change.key == "shared/key" {
                 self.ledger.remove(&change.key);
             } else {
                 self.ledger.insert(change.key, change.content);
@@ -312,7 +320,7 @@ impl World {
                 self.leases.values_mut().for_each(|due| *due = arrival);
             }
         } else if has_blocked && process.has_canceled.get() && !message.ends_with("exiting") {
-            assert_eq!(self.model(source).access, Access::Accepted, "the source stays blocked");
+            assert_ne!(self.model(source).access, Access::Switching, "the source stays blocked");
         }
         self.exits.insert(process.number, (process, message));
     }
@@ -332,7 +340,9 @@ impl World {
         // that of the source's newest key. It must either miss nothing, or be told.
         let seen = source.entries().map(|entry| entry.mod_revision).max().unwrap_or(0);
         if target.compacted() > seen {
-            assert!(self.may_renumber, "revisions differ for no reason");
+            let has_lapsed =
+                self.network.log.borrow().iter().any(|it| it.contains("lease revoked"));
+            assert!(self.may_renumber || has_lapsed, "revisions differ for no reason");
             return;
         }
         for entry in source.entries() {

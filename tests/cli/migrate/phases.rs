@@ -1,0 +1,159 @@
+//! The recorded phase, and the leases, locks and access control that must outlast a cutover.
+
+use rustix::process::Signal;
+
+use super::clusters::{Clusters, Side};
+use crate::support::http::Client;
+
+/// Grants a lease, and returns its ID in hexadecimal.
+fn grant(side: &Side<'_>, ttl: i64) -> String {
+    format!("{:x}", side.gateway("lease/grant", &format!(r#"{{"TTL":{ttl}}}"#), "/ID"))
+}
+
+fn enable_auth(side: &Side<'_>) {
+    for line in ["user add root:pw", "role add root", "user grant-role root root", "auth enable"] {
+        side.ok(line);
+    }
+}
+
+#[test]
+fn commands_in_the_wrong_phase_change_nothing() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let assert_rejected = |commands: &[&str], reason: &str| {
+        let state = || [&old, &new].map(|side| (side.revision(), side.accepts_writes("")));
+        let before = state();
+        for options in commands {
+            clusters.migrate(options).exits(1, &[reason]);
+            assert_eq!(state(), before, "{options}");
+        }
+    };
+    assert_rejected(&["--reverse", "--reverse --switch"], "clients use the old cluster");
+    assert_rejected(&["--finish"], "no cutover is complete");
+
+    let service = clusters.migrate("").in_sync();
+    old.ok("put b 1");
+    clusters.migrate("--switch").exits(0, &[]);
+    service.exits(0, &["nothing is left to copy"]);
+    assert_rejected(&["", "--overwrite"], "clients have switched");
+
+    drop(clusters.migrate("--reverse").in_sync());
+    assert_rejected(&["", "--switch", "--overwrite"], "clients have switched");
+
+    clusters.migrate("--finish").exits(0, &[]);
+    assert_rejected(&["", "--reverse", "--switch", "--overwrite"], "this migration is finished");
+    clusters.migrate("--finish").exits(0, &[]);
+}
+
+#[test]
+fn lease_lives_in_both_clusters_until_its_client_stops() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let lease = grant(&old, 6);
+    let client = old.spawn(&format!("lease keep-alive {lease}"));
+    old.ok(&format!("put lock holder --lease={lease}"));
+    clusters.migrate("--switch").exits(1, &["nothing would keep them alive"]);
+    assert!(old.accepts_writes(""));
+
+    let service = clusters.migrate("").in_sync();
+    clusters.migrate("--switch").exits(0, &[]);
+    let timer = grant(&new, 15);
+    new.wait_for(&format!("lease timetolive {timer}"), "already expired");
+    assert_eq!(new.ok("get lock"), "lock\nholder\n");
+    drop(client);
+    service.exits(0, &["keeping leases alive in both clusters"]);
+    new.wait_for(&format!("lease timetolive {lease}"), "already expired");
+}
+
+#[test]
+fn keys_keep_the_order_of_their_creation() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let lease = grant(&old, 600);
+    for key in ["lock/c", "lock/a", "lock/b"] {
+        old.ok(&format!("put {key} 1 --lease={}", if key == "lock/c" { &lease } else { "0" }));
+    }
+    let list = "get lock/ --prefix --keys-only --sort-by=CREATE --order=ASCEND";
+    let service = clusters.migrate("").in_sync();
+    assert_eq!(new.ok(list), old.ok(list));
+    service.signal(Signal::TERM);
+    service.exits(5, &[]);
+
+    // The compaction hides that the key was created again.
+    for line in ["del lock/a", "put lock/a 1", "put other 1"] {
+        old.ok(line);
+    }
+    old.ok(&format!("compact {}", old.revision()));
+    let _service = clusters.migrate("").in_sync();
+    assert_eq!(new.ok(list), old.ok(list));
+}
+
+#[test]
+fn guest_role_of_etcd_gives_no_anonymous_access() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    for line in [
+        "put /app/key secret",
+        "role add guest",
+        "role grant-permission guest readwrite /app/ --prefix",
+        "user add visitor:pw",
+        "user grant-role visitor guest",
+    ] {
+        old.ok(line);
+    }
+    enable_auth(&old);
+    let switch = clusters.migrate("--switch --enable-auth --from-user=root:pw");
+    switch.exits(0, &["skips the permission checks"]);
+    let mut anonymous = Client::new(clusters.server.endpoint().parse().unwrap());
+    assert_eq!(anonymous.get("/v2/keys/app/key").unwrap().status(), 401);
+    assert_eq!(new.ok("get /app/key --user=visitor:pw"), "/app/key\nsecret\n");
+
+    let logins = "--from-user=root:pw --user=root:pw";
+    clusters.migrate(&format!("--verify {logins}")).exits(0, &[]);
+    clusters.migrate(&format!("--reverse --switch {logins}")).exits(0, &[]);
+    assert_eq!(old.ok("role list --user=root:pw"), "guest\nroot\n");
+}
+
+#[test]
+fn rollback_accepts_another_salt_but_no_deleted_user() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    for line in ["put a 1", "user add ann:pw", "user add bob:pw"] {
+        clusters.old().ok(line);
+    }
+    enable_auth(&clusters.old());
+    clusters.restore_snapshot("--user=root:pw");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let migrate =
+        |options| clusters.migrate(&format!("--from-user=root:pw --user=root:pw {options}"));
+    migrate("--switch").exits(0, &[]);
+    // This gives the same password another hash, as on another member of etcd 3.4.
+    old.ok_with_input("user passwd ann --interactive=false --user=root:pw", "pw\n");
+    new.ok("user delete bob --user=root:pw");
+    migrate("--reverse --switch").exits(1, &["user bob: only in the old cluster"]);
+    old.ok("user delete bob --user=root:pw");
+    migrate("--reverse --switch").exits(0, &[]);
+}
+
+#[test]
+fn users_that_cannot_be_read_are_not_a_success() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    for line in [
+        "put a 1",
+        "role add all",
+        "role grant-permission all readwrite \x01 --from-key",
+        "user add ann:pw",
+        "user grant-role ann all",
+    ] {
+        clusters.old().ok(line);
+    }
+    let everything = r#"{"name":"all","perm":{"permType":"READ","key":"AA==","range_end":"AA=="}}"#;
+    clusters.old().gateway("auth/role/grant", everything, "/header/revision");
+    enable_auth(&clusters.old());
+    clusters.restore_snapshot("--user=root:pw");
+    let line = format!("migrate --verify --from={} --user=root:pw", clusters.etcd.endpoint());
+    let output = clusters.new_side().run(&format!("{line} --from-user=ann:pw"), "");
+    assert!(output.status == 1 && output.stdout.contains("not compared: users"), "{output:?}");
+    clusters.new_side().ok(&format!("{line} --from-user=root:pw"));
+}
