@@ -3,6 +3,7 @@
 mod changes;
 mod clusters;
 mod phases;
+mod relocation;
 mod switch;
 mod users;
 mod verify;
