@@ -6,7 +6,6 @@ mod preflight;
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
-use sd_notify::NotifyState;
 use tokio::time::Instant;
 
 use self::late::Scout;
@@ -24,6 +23,7 @@ use crate::{
         etcd_dir::{EtcdLog, EtcdMember, EtcdPaths},
         mvcc::{State, codec},
     },
+    systemd,
     tls::Dialer,
     types::MemberId,
     wire::adoption::{AdoptionReport, DataSummary, Verdict},
@@ -378,8 +378,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 async fn extend_startup_timeout() -> Infallible {
     const INTERVAL: Duration = Duration::from_secs(10);
     loop {
-        let extension = NotifyState::ExtendTimeoutUsec(9 * INTERVAL.as_micros() as u32);
-        _ = sd_notify::notify(&[extension]); // fails if the process does not run under systemd
+        systemd::notify(&format!("EXTEND_TIMEOUT_USEC={}\n", 9 * INTERVAL.as_micros()));
         tokio::time::sleep(INTERVAL).await;
     }
 }
