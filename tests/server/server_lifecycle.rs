@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::{fs, thread};
 
@@ -513,4 +514,30 @@ fn the_service_unit_accepts_the_environment_of_an_etcd_unit() {
     let status = child.wait().unwrap();
     assert!(healthy.is_some() && status.success(), "{status}");
     assert!(data_dir.join("member").is_dir());
+}
+
+/// A failed liveness probe counts toward a restart.
+#[test]
+fn no_probe_fails_when_the_member_begins_to_serve() {
+    let [probes] = free_addrs();
+    let mut server = Server::prepare(&[&format!("--listen-metrics-urls=http://{probes}")]);
+    let probe = || Client::new(probes).get("/livez").map(|response| response.status());
+    for _ in 0..3 {
+        server.spawn();
+        poll(TIMEOUT, || probe().ok()).expect("the port opens");
+        let is_serving = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| {
+                    while !is_serving.load(Ordering::Relaxed) {
+                        assert_eq!(probe().unwrap(), 200);
+                    }
+                });
+            }
+            let is_ready = || Client::new(server.client_addr()).get("/readyz").ok();
+            poll(TIMEOUT, || is_ready().filter(|response| response.status() == 200));
+            is_serving.store(true, Ordering::Relaxed);
+        });
+        server.kill();
+    }
 }

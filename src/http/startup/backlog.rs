@@ -27,31 +27,29 @@ pub(super) struct Backlog<L: Listener> {
     events: UnixStream,
     /// When connections arrived. Several that arrive together may have only one entry.
     arrivals: VecDeque<Instant>,
-    /// Accepted connections that have waited too long.
-    expired: VecDeque<L::Stream>,
 }
 
 impl<L: Listener> Backlog<L> {
     /// Watches `listener`, of which `socket` is a duplicate.
     pub(super) fn new(listener: L, socket: OwnedFd) -> io::Result<Backlog<L>> {
         let events = UnixStream::from_std(socket.into())?;
-        Ok(Backlog { listener, events, arrivals: VecDeque::new(), expired: VecDeque::new() })
+        Ok(Backlog { listener, events, arrivals: VecDeque::new() })
     }
 
-    /// Returns the next connection that has waited for `wait`, which may change between arrivals.
-    pub(super) async fn next_expired(&mut self, wait: impl Fn() -> Duration) -> L::Stream {
-        loop {
-            if let Some(stream) = self.expired.pop_front() {
-                return stream;
-            }
-            self.wait_for_expiry(&wait).await;
-            // Once every recorded arrival has expired, the connections without an entry have too. They
-            // are all accepted before any gets a response, so that its retry is not among them.
-            while let Ok(Ok(stream)) = timeout(ACCEPT_TIMEOUT, self.listener.next()).await {
-                self.expired.push_back(stream);
-                if !self.arrivals.is_empty() || self.expired.len() >= ARRIVALS_MAX {
-                    break;
-                }
+    /// Passes the next connections that have waited for `wait`, which may change between arrivals, to
+    /// `on_expired`. It never holds a connection, so it loses none when it is dropped.
+    pub(super) async fn accept_expired(
+        &mut self,
+        wait: impl Fn() -> Duration,
+        mut on_expired: impl FnMut(L::Stream),
+    ) {
+        self.wait_for_expiry(wait).await;
+        // Once every recorded arrival has expired, the connections without an entry have too.
+        for _ in 0..ARRIVALS_MAX {
+            let Ok(Ok(stream)) = timeout(ACCEPT_TIMEOUT, self.listener.next()).await else { break };
+            on_expired(stream);
+            if !self.arrivals.is_empty() {
+                break;
             }
         }
     }

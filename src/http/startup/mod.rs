@@ -21,7 +21,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
-    sync::Semaphore,
+    sync::{Semaphore, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -127,13 +127,20 @@ async fn accept_all(
     responder: Rc<Responder>,
 ) {
     loop {
-        let socket = backlog.next_expired(|| responder.wait()).await;
-        let Ok(permit) = Arc::clone(&responder.connections).try_acquire_owned() else { continue };
-        let (security, responder) = (security.clone(), Rc::clone(&responder));
-        actix::spawn(async move {
-            _ = timeout(CONNECTION_TIMEOUT, responder.respond(socket, &security)).await;
-            drop(permit);
-        });
+        // The connections that expire together are all accepted before any gets a response, so that
+        // its retry is not among them.
+        let (_accepting, accepted) = watch::channel(());
+        let respond = |socket| {
+            let Ok(permit) = Arc::clone(&responder.connections).try_acquire_owned() else { return };
+            let (security, responder) = (security.clone(), Rc::clone(&responder));
+            let mut accepted = accepted.clone();
+            actix::spawn(async move {
+                _ = accepted.changed().await;
+                _ = timeout(CONNECTION_TIMEOUT, responder.respond(socket, &security)).await;
+                drop(permit);
+            });
+        };
+        backlog.accept_expired(|| responder.wait(), respond).await;
     }
 }
 
