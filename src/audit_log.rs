@@ -29,8 +29,6 @@ pub use operation::{AuditedKeys, AuditedOperation};
 
 /// The maximum number of queued lines.
 const LINES_MAX: usize = 16_384;
-/// The maximum total size of queued lines.
-const BYTES_MAX: usize = 16 << 20;
 /// How long closing waits for room in the queue, and then for the thread to exit. A hung disk must
 /// not block shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,6 +74,8 @@ enum AuditWriterCommand {
 #[derive(Debug)]
 pub struct AuditLog {
     queue: Sender<AuditWriterCommand>,
+    /// The maximum total size of queued lines.
+    bytes_max: usize,
     metrics: Arc<AuditMetrics>,
     thread: Mutex<Option<AuditWriterThread>>,
 }
@@ -88,9 +88,9 @@ struct AuditWriterThread {
 }
 
 impl AuditLog {
-    /// Opens or creates the file, and starts the writer thread.
-    pub fn open(config: &AuditLogConfig) -> io::Result<AuditLog> {
-        let (log, commands) = AuditLog::without_writer(LINES_MAX);
+    /// Opens or creates the file, and starts the writer thread. Up to `queued_bytes_max` wait for it.
+    pub fn open(config: &AuditLogConfig, queued_bytes_max: usize) -> io::Result<AuditLog> {
+        let (log, commands) = AuditLog::without_writer(LINES_MAX, queued_bytes_max);
         let mut writer = writer::AuditWriter::open(config.clone(), Arc::clone(&log.metrics))?;
         let (ends, ended) = crossbeam_channel::bounded(0);
         let thread = std::thread::Builder::new().name("audit-log".to_owned()).spawn(move || {
@@ -103,10 +103,13 @@ impl AuditLog {
     }
 
     /// Creates a log without a writer thread, and returns the receiving end of its queue.
-    fn without_writer(lines_max: usize) -> (AuditLog, Receiver<AuditWriterCommand>) {
+    fn without_writer(
+        lines_max: usize,
+        bytes_max: usize,
+    ) -> (AuditLog, Receiver<AuditWriterCommand>) {
         let (queue, commands) = crossbeam_channel::bounded(lines_max);
         let (metrics, thread) = (Arc::default(), Mutex::default());
-        (AuditLog { queue, metrics, thread }, commands)
+        (AuditLog { queue, bytes_max, metrics, thread }, commands)
     }
 
     pub fn metrics(&self) -> &AuditMetrics {
@@ -116,12 +119,12 @@ impl AuditLog {
     /// Queues an event for writing. Never blocks.
     pub fn record(&self, event: &AuditEvent<'_>) {
         let queued = &self.metrics.queued;
-        if self.queue.is_full() || queued.load(Ordering::Relaxed) >= BYTES_MAX {
+        if self.queue.is_full() || queued.load(Ordering::Relaxed) >= self.bytes_max {
             return self.metrics.count_dropped(1); // skip the cost of encoding
         }
         let line = line::encode(event);
         let len = line.len();
-        if queued.fetch_add(len, Ordering::Relaxed).saturating_add(len) > BYTES_MAX {
+        if queued.fetch_add(len, Ordering::Relaxed).saturating_add(len) > self.bytes_max {
             queued.fetch_sub(len, Ordering::Relaxed);
             return self.metrics.count_dropped(1);
         }
@@ -156,6 +159,8 @@ impl AuditLog {
 mod tests {
     use super::*;
 
+    const BYTES_MAX: usize = 16 << 20;
+
     fn config(dir: &std::path::Path, max_bytes: u64, max_files: u32) -> AuditLogConfig {
         AuditLogConfig { path: dir.join("audit.log"), max_bytes, max_files }
     }
@@ -172,7 +177,7 @@ mod tests {
     #[test]
     fn full_queue_drops_lines_and_reports_them() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, commands) = AuditLog::without_writer(4);
+        let (log, commands) = AuditLog::without_writer(4, BYTES_MAX);
         for number in 0..10 {
             let operation = AuditedOperation::of("put").key(format!("k{number}").as_bytes());
             log.record(&event(&operation));
@@ -195,7 +200,7 @@ mod tests {
 
     #[test]
     fn queued_bytes_are_bounded() {
-        let (log, commands) = AuditLog::without_writer(1 << 20);
+        let (log, commands) = AuditLog::without_writer(1 << 20, BYTES_MAX);
         let mut operation = AuditedOperation::of("txn");
         for _ in 0..operation::WRITES_MAX {
             operation.success_writes.push(AuditedKeys::new("put", &[0xff; 1000], b""));
@@ -213,7 +218,7 @@ mod tests {
     fn files_are_rotated_and_the_oldest_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), 4096, 2);
-        let log = AuditLog::open(&config).unwrap();
+        let log = AuditLog::open(&config, BYTES_MAX).unwrap();
         let operation = AuditedOperation::of("put").key(&[b'k'; 300]);
         (0..100).for_each(|_| log.record(&event(&operation)));
         log.close();
@@ -231,7 +236,7 @@ mod tests {
             assert!(!lines(&path).is_empty());
         }
         // After a restart, lines are appended to the same file.
-        let log = AuditLog::open(&config).unwrap();
+        let log = AuditLog::open(&config, BYTES_MAX).unwrap();
         let before = lines(&config.path).len();
         log.record(&event(&AuditedOperation::of("put").key(b"k")));
         log.close();
@@ -246,7 +251,7 @@ mod tests {
         let config = config(dir.path(), u64::MAX, 1);
         mknodat(CWD, &config.path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
         for many in [1000, LINES_MAX + 2000] {
-            let log = AuditLog::open(&config).unwrap();
+            let log = AuditLog::open(&config, BYTES_MAX).unwrap();
             let operation = AuditedOperation::of("put").key(&[b'k'; 300]);
             (0..many).for_each(|_| log.record(&event(&operation)));
             log.close_within(Duration::from_millis(100)); // the thread is not joined
@@ -257,13 +262,13 @@ mod tests {
     #[test]
     fn lines_that_cannot_be_written_are_counted() {
         let full = AuditLogConfig { path: "/dev/full".into(), max_bytes: u64::MAX, max_files: 1 };
-        let log = AuditLog::open(&full).unwrap();
+        let log = AuditLog::open(&full, BYTES_MAX).unwrap();
         (0..5).for_each(|_| log.record(&event(&AuditedOperation::of("put").key(b"k"))));
         log.close();
         assert_eq!(log.metrics.dropped.load(Ordering::Relaxed), 5);
         assert!(log.metrics.errors.load(Ordering::Relaxed) >= 1);
         assert_eq!(log.metrics.written.load(Ordering::Relaxed), 0);
         let nowhere = AuditLogConfig { path: "/nowhere/audit.log".into(), ..full };
-        assert!(AuditLog::open(&nowhere).is_err());
+        assert!(AuditLog::open(&nowhere, BYTES_MAX).is_err());
     }
 }

@@ -204,7 +204,7 @@ async fn serve(
     let audit = http_setup::open_audit_log(config)?;
     let certificate_metrics = ports.certificates.metrics(&dialer);
     backup::export_problems(&runtime.metrics);
-    let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings));
+    let backup = config.backup.as_ref().map(|settings| runtime.start_backup(config, settings));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let mut api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
     api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
@@ -252,6 +252,7 @@ async fn serve(
         })
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
+    boot::check_quota_fits(config);
     let guarded = Arc::clone(&api); // on Store's thread, whose heap holds the keys
     runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
     // A member without data that finds changes in the store may be replacing another.

@@ -16,7 +16,7 @@ use super::{
 use callboard_common::go_values::{parse_duration, parse_i64, parse_u64};
 
 /// The quota when `quota-backend-bytes` is 0, as in etcd.
-const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
+pub(super) const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
 /// Larger quotas cause a warning, as in etcd.
 const QUOTA_WARN_BYTES: u64 = 8 << 30;
 /// History does not make room under a smaller quota. etcd's tests set one to provoke NOSPACE by
@@ -263,7 +263,10 @@ fn limits(raw: &RawSettings) -> Result<ClientLimits, ConfigError> {
         reads: raw.size("max-requests-reads")?,
         large: raw.size("max-requests-large")?,
         held: raw.size("max-requests-held")?,
-        response_bytes: raw.count("max-response-bytes")?,
+        response_bytes: raw
+            .get("max-response-bytes")
+            .map(|_| raw.count("max-response-bytes"))
+            .transpose()?,
         watches: raw.size("max-watches-per-connection")?,
     })
 }

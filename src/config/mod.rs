@@ -17,6 +17,7 @@ mod error;
 pub mod file;
 pub mod flags;
 mod members;
+mod memory;
 mod raw;
 mod reload;
 mod rules;
@@ -35,6 +36,7 @@ use std::time::Duration;
 pub use self::auth_token::AuthToken;
 pub use self::error::{ConfigError, ExitStatus, ValueSource};
 pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
+pub use self::memory::MemoryTable;
 pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::services::DnsSettings;
@@ -438,8 +440,9 @@ pub struct ClientLimits {
     pub large: usize,
     /// Concurrent long polls and streams.
     pub held: usize,
-    /// Total bytes of large responses that wait to be read by clients.
-    pub response_bytes: u64,
+    /// Total bytes of large responses that wait to be read by clients. `None` for the
+    /// [`MemoryTable`]'s.
+    pub response_bytes: Option<u64>,
     /// v3 watches on one connection.
     pub watches: usize,
 }

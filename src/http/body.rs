@@ -5,14 +5,18 @@ use std::time::Duration;
 use actix_http::{Payload, RequestHead, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::service::activity::{
-    clients::Counter,
-    trace::{self, Stage},
+use crate::service::{
+    activity::{
+        clients::Counter,
+        trace::{self, Stage},
+    },
+    limits::{LimitExceeded, Limits, SMALL_WRITE_BYTES, attach},
 };
 
 /// How long a client may take to send a body.
-const BODY_SECONDS_MAX: u64 = 30;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An error reading a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,9 +27,12 @@ pub enum BodyError {
     /// The connection closed before the body was complete, or the framing is invalid.
     #[error("unexpected EOF")]
     Broken,
-    /// The body took longer than `BODY_SECONDS_MAX`.
+    /// The body took longer than `BODY_TIMEOUT`.
     #[error("i/o timeout")]
     Slow,
+    /// Too many large requests are waiting. The rest was not read.
+    #[error(transparent)]
+    Busy(#[from] LimitExceeded),
 }
 
 /// Returns the request's `Content-Length`, if it has one.
@@ -34,42 +41,54 @@ pub fn declared_len(head: &RequestHead) -> Option<u64> {
 }
 
 /// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A body
-/// that arrives in one chunk is not copied.
+/// that arrives in one chunk is not copied. With `limits`, a large body waits for its turn, which
+/// lasts as long as the result.
 pub async fn read(
-    payload: Payload,
+    mut payload: Payload,
     declared: Option<u64>,
     limit: usize,
+    limits: Option<&Limits>,
 ) -> Result<Bytes, BodyError> {
     if declared.is_some_and(|len| len > limit as u64) {
         return Err(BodyError::TooLarge);
     }
-    let body = collect(payload, declared.unwrap_or(0) as usize, limit);
     let _stage = Stage::Receive.start();
-    let body = tokio::time::timeout(Duration::from_secs(BODY_SECONDS_MAX), body).await;
-    let body = body.unwrap_or(Err(BodyError::Slow))?;
+    let mut deadline = Instant::now() + BODY_TIMEOUT;
+    let mut body = next_chunk(&mut payload, deadline, limit).await?.unwrap_or_default();
+    if let Some(mut chunk) = next_chunk(&mut payload, deadline, limit - body.len()).await? {
+        let (mut whole, mut turn) = (BytesMut::from(&body[..]), None);
+        loop {
+            if whole.len() + chunk.len() > SMALL_WRITE_BYTES as usize
+                && let (None, Some(limits)) = (&turn, limits)
+            {
+                let len = declared.map_or(limit, |len| len as usize);
+                turn = Some(Box::pin(limits.request_turn(len)).await?);
+                deadline = Instant::now() + BODY_TIMEOUT;
+                whole.reserve((declared.unwrap_or(0) as usize).saturating_sub(whole.len()));
+            }
+            whole.extend_from_slice(&chunk);
+            match next_chunk(&mut payload, deadline, limit - whole.len()).await? {
+                Some(next) => chunk = next,
+                None => break,
+            }
+        }
+        body = match turn {
+            Some(turn) => attach(whole.freeze(), turn),
+            None => whole.freeze(),
+        };
+    }
     trace::count(Counter::ReceivedBytes, body.len());
     Ok(body)
 }
 
-async fn collect(mut payload: Payload, declared: usize, limit: usize) -> Result<Bytes, BodyError> {
-    let Some(first) = payload.next().await else { return Ok(Bytes::new()) };
-    let first = first.map_err(|_| BodyError::Broken)?;
-    if first.len() > limit {
-        return Err(BodyError::TooLarge);
-    }
-    let Some(mut chunk) = payload.next().await else { return Ok(first) };
-    let mut whole = BytesMut::with_capacity(declared.max(first.len()));
-    whole.extend_from_slice(&first);
-    loop {
-        let bytes = chunk.map_err(|_| BodyError::Broken)?;
-        if whole.len() + bytes.len() > limit {
-            return Err(BodyError::TooLarge);
-        }
-        whole.extend_from_slice(&bytes);
-        match payload.next().await {
-            Some(next) => chunk = next,
-            None => return Ok(whole.freeze()),
-        }
+async fn next_chunk(
+    payload: &mut Payload,
+    deadline: Instant,
+    len_max: usize,
+) -> Result<Option<Bytes>, BodyError> {
+    match timeout_at(deadline, payload.next()).await.map_err(|_| BodyError::Slow)? {
+        Some(Ok(chunk)) if chunk.len() > len_max => Err(BodyError::TooLarge),
+        chunk => chunk.transpose().map_err(|_| BodyError::Broken),
     }
 }
 
@@ -91,5 +110,5 @@ pub async fn discard(mut payload: Payload, declared: Option<u64>) {
             }
         }
     };
-    _ = tokio::time::timeout(Duration::from_secs(BODY_SECONDS_MAX), drain).await;
+    _ = timeout(BODY_TIMEOUT, drain).await;
 }

@@ -33,7 +33,7 @@ pub fn handle(api: &Arc<ApiContext>, request: &mut Request) -> RouteOutcome {
     let payload = request.take_payload();
     RouteOutcome::later(async move {
         // Authorize after reading the body, because users may change in the meantime.
-        let body = body::read(payload, declared, BODY_BYTES_MAX).await;
+        let body = body::read(payload, declared, BODY_BYTES_MAX, None).await;
         if let Err(error) = credentials.authorize_root_or_token(&api).await {
             return unauthorized(error);
         }

@@ -49,6 +49,7 @@ impl BackupHandle {
     /// Starts BackupWriter. Does not access the destination.
     pub(super) fn start(
         settings: &BackupSettings,
+        pending_bytes_max: usize,
         disk: &Arc<dyn Disk>,
         data_dir: &DataDir,
         raft_node: Addr<RaftNode>,
@@ -86,7 +87,13 @@ impl BackupHandle {
             })
         };
         let (interval, full_interval) = (settings.interval, settings.full_interval);
-        let options = BackupOptions { cluster, interval, full_interval, backoff_max: BACKOFF_MAX };
+        let options = BackupOptions {
+            cluster,
+            interval,
+            full_interval,
+            backoff_max: BACKOFF_MAX,
+            pending_bytes_max,
+        };
         let writer = BackupWriter {
             driver: BackupDriver::new(options, Arc::clone(metrics)),
             log_lane: runner()?,
@@ -160,6 +167,8 @@ fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Resul
     let mut command = Command::new("/proc/self/exe");
     command.args(["backup", "verify", &format!("--from={}", settings.to)]);
     command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(scratch);
+    // By default, the allocator keeps freed memory for a second, which adds two thirds to the peak.
+    command.env("MIMALLOC_PURGE_DELAY", "0");
     // An empty value overrides the environment.
     command.arg("--key-file").arg(settings.key_file.clone().unwrap_or_default());
     let message = match command.stdin(Stdio::null()).output() {

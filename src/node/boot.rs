@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use callboard_common::sizes::{format_size, memory_for_quota};
 use raft::eraftpb;
 use slog::Drain;
 
@@ -31,8 +32,8 @@ use crate::{
     bootstrap::InitialMembership,
     clock::wall_clock,
     command::ProposalId,
-    config::{AutoCompaction, Config},
-    metrics::Metrics,
+    config::{AutoCompaction, Config, MemoryTable},
+    metrics::{Metrics, memory_limit},
     published::{MemberIdentity, PublishedState},
     storage::{
         data_dir::{DataDir, DataDirError},
@@ -314,8 +315,27 @@ fn log_recovery(recovered: &Recovered, wal_dir: &Path) {
     );
 }
 
-/// New proposals are rejected when the uncommitted entries in the log exceed this size.
-const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
+/// Returns the limits on this member's memory.
+pub(super) fn memory_table(config: &Config) -> MemoryTable {
+    config.memory_table(memory_limit())
+}
+
+/// Logs a warning if a full store does not fit in the memory.
+pub(super) fn check_quota_fits(config: &Config) {
+    let (Some(quota), Some(memory)) = (config.keyspace.quota_backend_bytes, memory_limit()) else {
+        return;
+    };
+    let (needed, fitting) =
+        (memory_for_quota(quota, config.backup.is_some()), memory_table(config).store);
+    if memory < needed && quota > fitting {
+        tracing::warn!(
+            "a full store can need {} of memory, but only {} is available; add memory or set \
+             quota-backend-bytes={fitting}",
+            format_size(needed),
+            format_size(memory),
+        );
+    }
+}
 
 /// Builds the Store, which starts from the published state.
 pub fn store_driver(
@@ -357,7 +377,9 @@ pub fn raft_driver(
         // Must not reuse an ID from an earlier run of this member.
         first_proposal: ProposalId::first_of(rand::random()),
     };
-    Ok(RaftDriver::new(RaftEngine::new(start, &raft_logger())?, driver_config))
+    let mut engine = RaftEngine::new(start, &raft_logger())?;
+    engine.retention_mut().memory_bytes = memory_table(config).raft_log;
+    Ok(RaftDriver::new(engine, driver_config))
 }
 
 fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> RaftStartState {
@@ -379,7 +401,8 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
         pre_vote: config.raft.pre_vote,
         promote_learners: config.membership.promote_learners,
         proposal_ticks: proposal_ticks(config),
-        uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(4 * config.serving.max_request_bytes),
+        uncommitted_bytes_max: (memory_table(config).raft_log as u64)
+            .max(4 * config.serving.max_request_bytes),
         catch_up_entries,
         keeps_log: config.backup.is_some(),
         seed: rand::random(),
@@ -455,11 +478,10 @@ impl ProgressLog {
 
 /// Returns the size at which history is compacted regardless of its retention.
 pub(super) fn history_limit(config: &Config) -> HistoryLimit {
-    let memory = crate::metrics::memory_limit().filter(|_| config.keyspace.is_history_default);
     HistoryLimit {
         bytes_max: config.keyspace.history_bytes_max,
         quota: config.history_quota(),
-        memory: memory.map(callboard_common::sizes::quota_for_memory),
+        memory: config.keyspace.is_history_default.then(|| memory_table(config).store),
     }
 }
 

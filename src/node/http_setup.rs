@@ -59,14 +59,16 @@ pub(super) fn open_audit_log(config: &Config) -> Result<Option<AuditLog>, RunErr
     };
     let url = path.display().to_string();
     let settings = AuditLogConfig { path, max_bytes, max_files };
-    let opened = AuditLog::open(&settings);
+    let opened = AuditLog::open(&settings, boot::memory_table(config).audit_log);
     opened.map(Some).map_err(|error| RunError::Listen { setting: "audit-log", url, error })
 }
 
 /// Returns the limits on concurrent requests.
 pub(super) fn limits(config: &Config) -> LimitsConfig {
     let ClientLimits { leases, writes, reads, large, held, watches, .. } = config.limits;
-    let response_bytes = usize::try_from(config.limits.response_bytes).unwrap_or(usize::MAX);
+    let memory = boot::memory_table(config);
+    let response_bytes = (config.limits.response_bytes)
+        .map_or(memory.responses, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     let (watch_events, queued_reads) = (config.mailbox.watch, config.mailbox.large_reads);
     // More threads would only take the cores from other requests.
     let large = large.min(std::thread::available_parallelism().map_or(1, usize::from));
@@ -78,6 +80,10 @@ pub(super) fn limits(config: &Config) -> LimitsConfig {
         queued_reads,
         held,
         response_bytes,
+        large_request_bytes: memory.large_requests,
+        large_write_bytes: memory.large_writes,
+        store_bytes: config.keyspace.quota_backend_bytes.map(|quota| quota.min(memory.store)),
+        compacted_bytes: memory.compacted_versions,
         watches,
         watch_events,
     }

@@ -19,7 +19,7 @@ use crate::{
         lease_keeper,
         mailbox::{Mailbox, MailboxLimiter},
         peer::{
-            LinkEvent, WAITING_BYTES_MAX,
+            LinkEvent,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
@@ -91,8 +91,9 @@ impl PeerRuntime {
         dialer: Arc<Dialer>,
         raft_arbiter: &Arbiter,
     ) -> PeerRuntime {
+        let bytes_max = super::boot::memory_table(config).peer_messages;
         let limiter = |name, capacity| {
-            let limiter = MailboxLimiter::of_bytes(name, capacity, WAITING_BYTES_MAX);
+            let limiter = MailboxLimiter::of_bytes(name, capacity, bytes_max);
             metrics.register_mailbox(Arc::clone(&limiter));
             limiter
         };

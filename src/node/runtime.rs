@@ -136,13 +136,16 @@ impl MemberRuntime {
         audit: Option<AuditLog>,
         peer_dialer: Arc<Dialer>,
     ) -> ApiContext {
+        let memory = boot::memory_table(config);
         let limits = service::limits::Limits::new(http_setup::limits(config));
         self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
         ApiContext {
             raft_node: self.actors.raft_node_handle(),
             limits,
             page_cache: Arc::default(),
-            history_index: Arc::default(),
+            history_index: Arc::new(service::history_index::HistoryIndex::new(
+                memory.history_index,
+            )),
             quota: service::quota::Quota::new(
                 config.keyspace.quota_auto_disarm,
                 boot::history_limit(config),
@@ -163,7 +166,7 @@ impl MemberRuntime {
                 v2_stats: Arc::clone(&self.stats),
                 certificates,
                 dns: None,
-                activity: service::activity::Activity::default(),
+                activity: service::activity::Activity::new(memory.absent_watchers),
                 audit,
                 telemetry: Some(telemetry),
                 cluster_state: tokio::sync::Mutex::default(),
@@ -177,10 +180,23 @@ impl MemberRuntime {
     }
 
     /// Starts the continuous backup.
-    pub(super) fn start_backup(&self, settings: &BackupSettings) -> std::io::Result<BackupHandle> {
+    pub(super) fn start_backup(
+        &self,
+        config: &Config,
+        settings: &BackupSettings,
+    ) -> std::io::Result<BackupHandle> {
         let (raft_node, published) = (self.actors.raft_node.clone(), &self.published);
         let (data_dir, disk) = (&self.locked.dir, &self.locked.shared_disk());
-        BackupHandle::start(settings, disk, data_dir, raft_node, published, &self.metrics)
+        let pending_bytes_max = boot::memory_table(config).backup_log;
+        BackupHandle::start(
+            settings,
+            pending_bytes_max,
+            disk,
+            data_dir,
+            raft_node,
+            published,
+            &self.metrics,
+        )
     }
 
     /// Waits until the member has to stop. Takes a snapshot on each SIGUSR1.

@@ -318,14 +318,16 @@ async fn read_request(
                 .try_acquire_many_owned(kib)
                 .map_err(|_| (local::message(StatusCode::SERVICE_UNAVAILABLE, busy), "busy"))?,
         );
-        bytes = body::read(payload, declared, proxy.body_bytes_max).await.map_err(|error| {
-            let status = match error {
-                BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-                BodyError::Broken => StatusCode::BAD_REQUEST,
-                BodyError::Slow => StatusCode::REQUEST_TIMEOUT,
-            };
-            (local::message(status, &error.to_string()), "body")
-        })?;
+        bytes =
+            body::read(payload, declared, proxy.body_bytes_max, None).await.map_err(|error| {
+                let status = match error {
+                    BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+                    BodyError::Broken => StatusCode::BAD_REQUEST,
+                    BodyError::Slow => StatusCode::REQUEST_TIMEOUT,
+                    BodyError::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
+                };
+                (local::message(status, &error.to_string()), "body")
+            })?;
     }
     Ok((UpstreamRequest { method, target, headers, body: bytes }, permit))
 }

@@ -124,7 +124,11 @@ impl Budget {
         });
         let number = number.ok_or(RequestError::LimitExceeded)?;
         let _queued = Queued { queue: self, client: &client, number };
-        granted.await.map_err(|_| RequestError::LimitExceeded)
+        tokio::select! {
+            biased;
+            turn = granted => turn.map_err(|_| RequestError::LimitExceeded),
+            () = trace::abandoned() => Err(RequestError::LimitExceeded),
+        }
     }
 
     /// Returns the number of running requests.

@@ -16,8 +16,6 @@ const BLOCK_REVISIONS: u64 = 1024;
 const READS_MIN: u32 = 4;
 /// A block whose keys take more is not indexed, because sorting them would delay other requests.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
-/// No further blocks are indexed beyond this size.
-const BYTES_MAX: usize = 16 << 20;
 /// Beyond this number of blocks, the compacted ones are not kept.
 const BLOCKS_MAX: usize = 4096;
 /// The memory of a key besides its bytes.
@@ -26,8 +24,11 @@ const KEY_BYTES: usize = 32;
 const IDLE_CHECKS_MAX: u32 = 100;
 
 /// The keys that blocks of revisions have changed.
-#[derive(Debug, Default)]
-pub struct HistoryIndex(Mutex<Blocks>);
+#[derive(Debug)]
+pub struct HistoryIndex {
+    blocks: Mutex<Blocks>,
+    bytes_max: usize,
+}
 
 #[derive(Debug, Default)]
 struct Blocks {
@@ -49,6 +50,11 @@ enum Block {
 }
 
 impl HistoryIndex {
+    /// Creates an index that adds no further blocks once it has `bytes_max`.
+    pub fn new(bytes_max: usize) -> HistoryIndex {
+        HistoryIndex { blocks: Mutex::default(), bytes_max }
+    }
+
     /// Returns a revision up to which `keys` have not changed since `from`, exclusive. The caller
     /// reads the history from there. `from` must not be compacted in `state`.
     pub fn skip(&self, state: &State, keys: &KeyRange, mut from: Revision) -> Revision {
@@ -59,7 +65,7 @@ impl HistoryIndex {
         let mut blocks = self.lock();
         blocks.idle_checks = 0;
         while end_of(from) <= state.revision {
-            let (number, has_room) = (from.0 / BLOCK_REVISIONS, blocks.bytes < BYTES_MAX);
+            let (number, has_room) = (from.0 / BLOCK_REVISIONS, blocks.bytes < self.bytes_max);
             match blocks.by_number.entry(number).or_insert(Block::Read(0)) {
                 Block::Indexed { first, keys: changed } if *first <= from => {
                     if overlaps(changed, keys) {
@@ -89,7 +95,7 @@ impl HistoryIndex {
         let mut blocks = self.lock();
         let Some((&oldest, _)) = blocks.by_number.first_key_value() else { return };
         blocks.idle_checks += 1;
-        let is_full = blocks.bytes >= BYTES_MAX || blocks.by_number.len() > BLOCKS_MAX;
+        let is_full = blocks.bytes >= self.bytes_max || blocks.by_number.len() > BLOCKS_MAX;
         if blocks.idle_checks > IDLE_CHECKS_MAX
             || (is_full && oldest < compacted.0 / BLOCK_REVISIONS)
         {
@@ -99,7 +105,7 @@ impl HistoryIndex {
     }
 
     fn lock(&self) -> MutexGuard<'_, Blocks> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -135,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_revisions_without_a_change_to_the_keys_are_skipped() {
-        let (mut store, index) = (TestStore::new(), HistoryIndex::default());
+        let (mut store, index) = (TestStore::new(), HistoryIndex::new(1 << 20));
         for revision in 2..5000 {
             store.put(if [1023, 3072].contains(&revision) { "quiet" } else { "busy" }, "v");
         }
@@ -167,7 +173,7 @@ mod tests {
         }
         // A block that was indexed after a compaction says nothing about the revisions before it.
         store.state.compact(Revision(3100)).unwrap();
-        let index = HistoryIndex::default();
+        let index = HistoryIndex::new(1 << 20);
         (0..10).for_each(|_| _ = index.skip(&store.state, &range("quiet", ""), Revision(3101)));
         assert_eq!(index.skip(&store.state, &range("quiet", ""), Revision(3101)), Revision(4096));
         assert_eq!(index.skip(&older, &range("quiet", ""), Revision(3072)), Revision(3072));

@@ -16,23 +16,27 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::timeout,
+};
 
 pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},
-    service::{activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics},
+    service::{
+        activity::{clients::Counter, trace},
+        budget::{Budget, BudgetClient},
+        limits::connections::ConnectionMetrics,
+    },
 };
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
-/// Writes up to this size do not wait for a turn.
+/// Writes and request bodies up to this size do not wait for a turn.
 pub const SMALL_WRITE_BYTES: u64 = 32 << 10;
-/// The size of the larger writes that a member has in flight. The leader accepts 64 MiB of
-/// uncommitted entries from all members, and holds several copies of each.
-const LARGE_WRITE_BYTES_MAX: usize = 12 << 20;
-/// The number of large writes that may wait.
+/// The number of large writes that may wait, and of large request bodies.
 const QUEUED_WRITES_MAX: usize = 16_384;
 
 /// The configured limits.
@@ -53,6 +57,14 @@ pub struct LimitsConfig {
     /// `--max-response-bytes`: the memory of unread responses. Large reads get one half, so that
     /// they never delay others.
     pub response_bytes: usize,
+    /// The memory of large request bodies.
+    pub large_request_bytes: usize,
+    /// The memory of the large writes that are in flight.
+    pub large_write_bytes: usize,
+    /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
+    pub store_bytes: Option<u64>,
+    /// The memory of compacted versions that are still in use, beyond an eighth of the store.
+    pub compacted_bytes: usize,
     /// `--max-watches-per-connection`.
     pub watches: usize,
     /// `--mailbox-watch`: how many events may be queued for a watcher before it has to catch up
@@ -70,6 +82,10 @@ impl Default for LimitsConfig {
             queued_reads: 16_384,
             held: 100_000,
             response_bytes: 128 << 20,
+            large_request_bytes: 24 << 20,
+            large_write_bytes: 12 << 20,
+            store_bytes: None,
+            compacted_bytes: 32 << 20,
             watches: 100_000,
             watch_events: 128,
         }
@@ -269,14 +285,26 @@ impl Drop for ScopedPermit<'_> {
     }
 }
 
+/// The right to receive and hold a large request body; see [`Limits::request_turn`].
+#[derive(Debug)]
+pub struct RequestTurn {
+    _guard: oneshot::Sender<()>,
+}
+
 /// The limiters of a member.
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
     pub large_reads: Arc<Budget>,
+    /// A large write gets a turn here before it is received, and then one in `large_writes`.
+    pub large_requests: Arc<Budget>,
     pub large_writes: Arc<Budget>,
-    /// The large writes that did not get their turn.
+    /// The large writes that did not get one of their turns.
     pub large_writes_rejected: AtomicU64,
+    /// See [`LimitsConfig::store_bytes`].
+    pub store_bytes_max: Option<u64>,
+    /// See [`LimitsConfig::compacted_bytes`].
+    pub compacted_bytes_max: u64,
     responses: Arc<Limiter>,
     watches: AtomicUsize,
     watch_events: AtomicUsize,
@@ -296,12 +324,18 @@ impl Limits {
         let large_reads =
             Budget::new("large-reads", settings.queued_reads, Some(Counter::QueuedReads));
         large_reads.set_limits(settings.large, settings.response_bytes / 2);
-        let large_writes = Budget::new("large-writes", QUEUED_WRITES_MAX, None);
-        large_writes.set_limits(usize::MAX, LARGE_WRITE_BYTES_MAX);
+        let of_bytes = |name, bytes_max| {
+            let budget = Budget::new(name, QUEUED_WRITES_MAX, None);
+            budget.set_limits(usize::MAX, bytes_max);
+            budget
+        };
         Limits {
             classes: settings.classes().map(Limiter::new),
             large_reads,
-            large_writes,
+            large_requests: of_bytes("large-requests", settings.large_request_bytes),
+            large_writes: of_bytes("large-writes", settings.large_write_bytes),
+            store_bytes_max: settings.store_bytes,
+            compacted_bytes_max: settings.compacted_bytes as u64,
             large_writes_rejected: AtomicU64::new(0),
             responses: Limiter::new(settings.response_bytes / 2),
             watches: settings.watches.into(),
@@ -351,6 +385,24 @@ impl Limits {
         let limiter = &self.classes[class as usize];
         limiter.count(1)?;
         Ok(ScopedPermit(limiter))
+    }
+
+    /// Waits until the current request may receive a body of `bytes`. The turn lasts until the result
+    /// is dropped, but only for a few seconds, so that slow senders do not hold the others up.
+    pub async fn request_turn(&self, bytes: usize) -> Result<RequestTurn, LimitExceeded> {
+        const TURN_MAX: Duration = Duration::from_secs(5);
+        let remote = trace::with(|figures| figures.connection.remote).flatten();
+        let client = BudgetClient::Address(remote.map(|remote| remote.ip()));
+        let Ok(turn) = self.large_requests.enter(client, bytes).await else {
+            self.large_writes_rejected.fetch_add(1, Ordering::Relaxed);
+            return Err(LimitExceeded);
+        };
+        let (guard, dropped) = oneshot::channel();
+        actix::spawn(async move {
+            _ = timeout(TURN_MAX, dropped).await;
+            drop(turn);
+        });
+        Ok(RequestTurn { _guard: guard })
     }
 
     /// Returns whether requests have to wait because clients have not read their responses.

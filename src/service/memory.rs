@@ -13,17 +13,13 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::sizes::{format_size, memory_for_quota, quota_for_memory};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
 use super::{ApiContext, error::RequestError};
 use crate::{
-    actors::store::RelocateKeys,
-    command::Command,
-    metrics::{memory_limit, resident_bytes},
-    storage::mvcc::{State, record::KeyRecord},
-    types::Revision,
+    actors::store::RelocateKeys, command::Command, metrics::resident_bytes,
+    storage::mvcc::record::KeyRecord, types::Revision,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,17 +44,14 @@ pub fn stall_limit() -> Option<Duration> {
     (millis != u64::MAX).then(|| Duration::from_millis(millis))
 }
 
-/// Returns how much memory all versions may take. The rest of the bound is left to the allocator's
-/// rounding, the Raft log and responses.
-fn versions_bytes_max(quota: u64, state: &State) -> u64 {
-    (quota.max(state.size_bytes()) / 8).saturating_mul(9).saturating_add(32 << 20)
-}
-
 fn has_too_many_versions(api: &ApiContext) -> bool {
     let allocated = KeyRecord::allocated_bytes();
-    api.settings.quota_backend_bytes.is_some_and(|quota| {
-        allocated > quota && allocated > versions_bytes_max(quota, &api.published.state.load())
-    })
+    let exceeds = |size: u64| {
+        allocated > (size / 8).saturating_mul(9).saturating_add(api.limits.compacted_bytes_max)
+    };
+    api.limits
+        .store_bytes_max
+        .is_some_and(|size| exceeds(size) && exceeds(api.published.state.load().size_bytes()))
 }
 
 /// Delays a write of `bytes` while there are too many versions, or too much history for the memory.
@@ -80,7 +73,6 @@ pub async fn throttle(api: &ApiContext, bytes: u64) {
 
 /// Watches the member's memory while it runs; see the module documentation.
 pub async fn guard(api: Arc<ApiContext>) {
-    warn_if_quota_does_not_fit(api.settings.quota_backend_bytes);
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut pressure_since, mut size_before, mut freed) = (None, 0_u64, 0_u64);
@@ -145,19 +137,6 @@ async fn return_freed_pages(api: Arc<ApiContext>) {
             rounds -= 1;
             (0..10_000).for_each(|_| drop(black_box(Vec::<u8>::with_capacity(2048))));
         }
-    }
-}
-
-fn warn_if_quota_does_not_fit(quota: Option<u64>) {
-    let (Some(quota), Some(memory)) = (quota, memory_limit()) else { return };
-    if memory < memory_for_quota(quota) {
-        warn!(
-            "a full store can need {} of memory, but only {} is available; add memory or set \
-             quota-backend-bytes={}",
-            format_size(memory_for_quota(quota)),
-            format_size(memory),
-            quota_for_memory(memory),
-        );
     }
 }
 

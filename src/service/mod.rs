@@ -40,7 +40,7 @@ pub mod caller;
 mod consensus;
 pub mod drain;
 pub(crate) mod error;
-mod history_index;
+pub mod history_index;
 pub mod limits;
 pub(crate) mod membership;
 pub(crate) mod memory;

@@ -59,7 +59,7 @@ fn followers_accept_what_a_leader_with_a_higher_request_limit_sends() {
 fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     let dir = tempfile::tempdir().unwrap();
     let meminfo = dir.path().join("meminfo");
-    fs::write(&meminfo, "MemTotal: 327680 kB\n").unwrap();
+    fs::write(&meminfo, "MemTotal: 262144 kB\n").unwrap();
     let on_small_machine = |program: &str| {
         let script = r#"mount --bind "$0" /proc/meminfo && exec "$@""#;
         ["-Urm", "sh", "-c", script, meminfo.to_str().unwrap(), program].map(str::to_owned).to_vec()
@@ -74,7 +74,7 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     members[2].set_binary(Path::new("unshare"));
     fixed_leader::start(&mut members);
     let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
-    for _ in 0..60 {
+    for _ in 0..80 {
         grpc.unary::<_, pb::PutResponse>(PUT, &put).unwrap();
     }
     let size = || {
@@ -82,6 +82,6 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
         let name = "etcd_mvcc_db_total_size_in_use_in_bytes ";
         page.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok()).unwrap()
     };
-    let has_shrunk = poll(SETTLE, || (10 * MIB..30 * MIB).contains(&size()).then_some(()));
+    let has_shrunk = poll(SETTLE, || (20 * MIB..56 * MIB).contains(&size()).then_some(()));
     assert!(has_shrunk.is_some(), "the store has {} MiB", size() / MIB);
 }

@@ -16,7 +16,7 @@ use callboard::{
     actors::{
         mailbox::MailboxLimiter,
         peer::{
-            InboundMessage, Network, OutboundMessage, WAITING_BYTES_MAX,
+            InboundMessage, Network, OutboundMessage,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
         },
@@ -60,6 +60,7 @@ use tokio::{
 use self::doubles::{Leases, Recorder, registry};
 use crate::snapshot_transfer::Arrivals;
 
+const WAITING_BYTES_MAX: usize = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const TIMEOUTS: SessionTimeouts = SessionTimeouts {

@@ -4,6 +4,7 @@
 //! The test starts itself again in a `sandbox`, where it runs `members` and their clients:
 //! `history`, `watchers`, `locks`, `services` and `kubernetes`. Each of these modules also has the
 //! checks of its clients. `faults` carries out the `schedule`, and `timeline` reports.
+//! `memory` is a separate run, with heavy load and tight limits.
 
 mod deployment;
 mod faults;
@@ -14,6 +15,7 @@ mod kubernetes;
 mod linearizable;
 mod locks;
 mod members;
+mod memory;
 mod resources;
 mod sandbox;
 mod schedule;
@@ -23,7 +25,12 @@ mod support;
 mod timeline;
 mod watchers;
 
-use std::{panic, path::PathBuf, process};
+use std::{
+    panic,
+    path::PathBuf,
+    process,
+    sync::{Mutex, PoisonError},
+};
 
 use deployment::Deployment;
 use schedule::Schedule;
@@ -45,18 +52,42 @@ const PROGRAMS: [&str; 10] = [
 #[test]
 fn the_deployment_survives_faults() {
     let schedule = Schedule::from_environment();
+    in_sandbox(&schedule.to_string(), || run(&schedule));
+}
+
+#[test]
+fn members_with_a_backup_fit_in_the_documented_memory() {
+    in_sandbox("memory with a backup", || memory::run(&memory::Limits::with_backup()));
+}
+
+#[test]
+fn members_with_default_flags_fit_in_a_small_container() {
+    in_sandbox("memory by default", || memory::run(&memory::Limits::by_default()));
+}
+
+/// Starts the current test again in a sandbox, where it calls `run`.
+fn in_sandbox(description: &str, run: impl FnOnce()) {
+    /// Each run needs the whole machine.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     if sandbox::is_inside() {
-        return run(&schedule);
+        // A panic in any thread ends the run, and with it everything in the sandbox.
+        panic::set_hook(Box::new(|panic| {
+            timeline::note(panic.to_string());
+            process::exit(1);
+        }));
+        run();
+        process::exit(i32::from(timeline::has_failed()));
     }
     let Some(previous) = check_requirements() else { return };
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let binary = path_in("CALLBOARD_BINARY").unwrap_or(env!("CARGO_BIN_EXE_callboard").into());
     let directory = tempfile::Builder::new().prefix("callboard-deployment-").tempdir().unwrap();
-    eprintln!("{schedule}\nlogs: {}", directory.path().display());
+    eprintln!("{description}\nlogs: {}", directory.path().display());
     let has_passed =
         sandbox::run(directory.path(), &[("callboard", &binary), ("previous", &previous)]);
     assert!(
         has_passed,
-        "failed: {schedule}\nthe timeline and logs are in {}",
+        "failed: {description}\nthe timeline and logs are in {}",
         directory.keep().display()
     );
 }
@@ -71,11 +102,6 @@ fn check_requirements() -> Option<PathBuf> {
 }
 
 fn run(schedule: &Schedule) {
-    // A panic in any thread ends the run, and with it everything in the sandbox.
-    panic::set_hook(Box::new(|panic| {
-        timeline::note(panic.to_string());
-        process::exit(1);
-    }));
     let mut deployment = Deployment::start();
     for step in schedule.steps() {
         timeline::note(format!("FAULT {step}"));
@@ -83,5 +109,4 @@ fn run(schedule: &Schedule) {
         deployment.settle();
     }
     deployment.finish();
-    process::exit(i32::from(timeline::has_failed()));
 }

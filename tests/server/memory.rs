@@ -1,7 +1,13 @@
 //! The memory bound as the kernel measures it, the size of the history, and the return of memory
 //! and disk space.
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{Shutdown, TcpStream},
+    path::Path,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_request::RequestUnion};
@@ -143,6 +149,68 @@ fn a_watch_is_told_if_the_compacted_revision_was_too_large_to_keep() {
     compact(&grpc, deleted);
     let resumed = pb::WatchCreateRequest { start_revision: deleted, ..Default::default() };
     assert_eq!(next(&mut watch(&grpc, resumed)).compact_revision, deleted + 1);
+}
+
+/// Together, the requests are larger than the bound.
+#[test]
+fn a_burst_of_large_writes_is_received_in_turns() {
+    const WRITES: usize = 200;
+    let (server, grpc) = start(32 * MIB);
+    let value = Bytes::from(vec![b'v'; MIB + MIB / 3]);
+    // They are rejected when they are applied, so they leave nothing behind.
+    let put =
+        pb::PutRequest { key: "k".into(), value: value.clone(), lease: 7, ..Default::default() };
+    let (put, mut calls) =
+        (framed(&put), [(); WRITES].map(|()| grpc.stream("/etcdserverpb.KV/Put")));
+    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    put_all(&grpc, ["small".to_owned()].into_iter(), 1);
+    for mut call in calls {
+        assert!(call.end().message.contains("lease not found"));
+    }
+    let put = Request::new("PUT", "/kv/k?lease=7").body(value);
+    let client = || Client::new(server.client_addr()).timeout(WAIT);
+    std::thread::scope(|scope| {
+        for _ in 0..WRITES {
+            scope
+                .spawn(|| assert!(client().send(&put).unwrap().text().contains("lease not found")));
+        }
+    });
+    let peak = memory(&server, "VmHWM:");
+    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}
+
+#[test]
+fn senders_that_stall_do_not_block_large_writes() {
+    let (server, grpc) = start(32 * MIB);
+    let put =
+        pb::PutRequest { key: "k".into(), value: vec![b'v'; MIB].into(), ..Default::default() };
+    let mut stalled = [(); 6].map(|()| grpc.stream("/etcdserverpb.KV/Put"));
+    stalled.iter_mut().for_each(|call| call.send_bytes(framed(&put).slice(..100), false));
+    let put = Request::new("PUT", "/kv/k").body(vec![b'v'; MIB]);
+    assert!(Client::new(server.client_addr()).timeout(WAIT).send(&put).unwrap().status() < 300);
+}
+
+#[test]
+fn a_waiting_read_is_dropped_when_its_http1_client_leaves() {
+    let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
+    let grpc = Grpc::connect(server.client_addr());
+    put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
+    let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let mut unread = [(); 20].map(|()| grpc.stream("/etcdserverpb.KV/Range"));
+    unread.iter_mut().for_each(|call| call.send_bytes(framed(&range), true));
+    let metrics = || Client::new(server.client_addr()).get("/metrics").unwrap().text();
+    let waiting = || -> usize {
+        let name = "callboard_mailbox_depth{mailbox=\"large-reads\"} ";
+        metrics().lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap()
+    };
+    poll(WAIT, || (waiting() > 10).then_some(())).expect("most of them wait");
+    let list = Request::new("POST", "/v3/kv/range").body(r#"{"key":"YS8=","range_end":"YTA="}"#);
+    let mut connection = TcpStream::connect(server.client_addr()).unwrap();
+    connection.write_all(&list.to_bytes("localhost")).unwrap();
+    connection.shutdown(Shutdown::Write).unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 429"), "{response:.100}");
 }
 
 #[test]

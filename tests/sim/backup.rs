@@ -200,7 +200,13 @@ impl World {
 
     fn start_backup(&self, m: usize, cluster: ClusterId) -> Writer {
         let (full_interval, backoff_max) = (FULL_INTERVAL, 2 * INTERVAL);
-        let options = BackupOptions { cluster, interval: INTERVAL, full_interval, backoff_max };
+        let options = BackupOptions {
+            cluster,
+            interval: INTERVAL,
+            full_interval,
+            backoff_max,
+            pending_bytes_max: 64 << 20,
+        };
         let is_current = Arc::new(AtomicBool::new(false));
         let (mut target, barrier) = (self.backups.destination.clone(), Arc::clone(&is_current));
         let runner = JobRunner {

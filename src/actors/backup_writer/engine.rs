@@ -34,9 +34,6 @@ use crate::{
     types::{Index, Term},
 };
 
-/// The limit on compressed bytes waiting for upload. Beyond it, the pending log is discarded and a
-/// new full backup is taken.
-const PENDING_BYTES_MAX: usize = 64 << 20;
 /// How much longer than the interval a change may take to reach the destination.
 const GRACE: Duration = Duration::from_secs(5);
 /// The shortest interval between checks of the destination.
@@ -246,7 +243,9 @@ impl BackupEngine {
                 let last_entry = entries.and_then(|mut entries| entries.pop());
                 self.start_on_log_lane(now, Job::Compare { listing, state, last_entry });
             }
-            (Phase::Writing(session), Some(entries)) if pending_bytes <= PENDING_BYTES_MAX => {
+            (Phase::Writing(session), Some(entries))
+                if pending_bytes <= self.options.pending_bytes_max =>
+            {
                 session.add(&entries, now);
             }
             (Phase::Writing(session), _) => {
@@ -256,7 +255,7 @@ impl BackupEngine {
                      points in time between the two will not be restorable"
                 );
                 self.pending.extend(session.seal());
-                if pending_bytes > PENDING_BYTES_MAX {
+                if pending_bytes > self.options.pending_bytes_max {
                     self.pending.truncate(1); // the first file may be in flight
                 }
                 session.skip_to(now.state.applied_index);

@@ -62,10 +62,6 @@ pub enum UploadOutcome {
     Invalid(Index),
 }
 
-/// The maximum bytes of queued messages per direction, across all peers. Further messages are
-/// dropped.
-pub const WAITING_BYTES_MAX: usize = 64 << 20;
-
 impl OutboundMessage {
     /// Converts the message to a frame for the peer's stream. Returns `None` for a snapshot, which
     /// uses a separate connection.

@@ -206,7 +206,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Clients, "max-requests-held", CAPACITY, "100000",
         "Maximum open long polls and streams; additional ones are rejected. Keep-alive streams have a separate limit of the same size.").not_in_etcd(),
     setting(Section::Clients, "max-response-bytes", Kind::Count(1_048_576, u64::MAX), "134217728",
-        "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait.").not_in_etcd(),
+        "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait. The default is lower with a lower quota or little memory.").not_in_etcd(),
     setting(Section::Clients, "max-watches-per-connection", CAPACITY, "100000",
         "Maximum v3 watches per client connection.").not_in_etcd(),
     setting(Section::Clients, "cors", Kind::Origins, "*",

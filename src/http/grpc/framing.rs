@@ -88,6 +88,17 @@ impl GrpcFrameDecoder {
         Ok(Some(Message { compressed, bytes }))
     }
 
+    /// Returns the length of the incomplete message, if its header has arrived.
+    pub fn announced_len(&self) -> Option<usize> {
+        self.head(self.partial.get(..HEAD_BYTES)?).ok().map(|(_, len)| len)
+    }
+
+    /// Allocates the memory for the rest of the incomplete message.
+    pub fn reserve(&mut self) {
+        let len = self.announced_len().map_or(0, |len| HEAD_BYTES + len);
+        self.partial.reserve(len.saturating_sub(self.partial.len()));
+    }
+
     /// Whether the input so far ends on a message boundary.
     pub fn is_between_messages(&self) -> bool {
         self.partial.is_empty() && self.chunk.is_empty()

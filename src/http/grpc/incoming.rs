@@ -1,11 +1,12 @@
 //! Reads the request messages of a call.
 //!
 //! Flow control capacity is released as soon as bytes are read. A handler that does not poll for
-//! messages applies backpressure to the client.
+//! messages applies backpressure to the client, and so does a large message that waits for its turn.
 
 use std::{
     future::poll_fn,
     io::Read as _,
+    mem,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, ready},
@@ -14,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
-use futures_util::Stream;
+use futures_util::{Stream, future::LocalBoxFuture};
 use h2::RecvStream;
 use tokio::time::timeout;
 
@@ -26,7 +27,10 @@ use super::{
 };
 use crate::{
     http::v3::error::{Code, RpcError},
-    service::activity::trace,
+    service::{
+        activity::trace,
+        limits::{LimitExceeded, RequestTurn, SMALL_WRITE_BYTES, attach},
+    },
 };
 
 /// The decoded and decompressed request messages of one call.
@@ -37,6 +41,16 @@ pub struct GrpcRequestStream {
     decoder: GrpcFrameDecoder,
     encoding: Encoding,
     has_ended: bool,
+    turn: MessageTurn,
+}
+
+/// The turn of the message that is being received.
+#[derive(Default)]
+enum MessageTurn {
+    #[default]
+    NotNeeded,
+    Waiting(LocalBoxFuture<'static, Result<RequestTurn, LimitExceeded>>),
+    Granted(RequestTurn),
 }
 
 impl GrpcRequestStream {
@@ -55,6 +69,7 @@ impl GrpcRequestStream {
             decoder,
             encoding,
             has_ended: false,
+            turn: MessageTurn::NotNeeded,
         }
     }
 
@@ -65,17 +80,23 @@ impl GrpcRequestStream {
                 return Poll::Ready(None);
             }
             match self.decoder.take() {
-                Ok(Some(message)) => {
+                Ok(Some(mut message)) => {
                     self.context
                         .api
                         .monitoring
                         .grpc
                         .received(self.method.index(), message.bytes.len());
                     trace::count_request(message.bytes.len());
+                    if let MessageTurn::Granted(turn) = mem::take(&mut self.turn) {
+                        message.bytes = attach(message.bytes, turn);
+                    }
                     return Poll::Ready(Some(self.decompressed(message)));
                 }
                 Ok(None) => {}
                 Err(error) => return self.fail(error.into()),
+            }
+            if let Err(error) = ready!(self.poll_turn(cx)) {
+                return self.fail(error.into());
             }
             match ready!(self.body.poll_data(cx)) {
                 Some(Ok(chunk)) => {
@@ -91,6 +112,23 @@ impl GrpcRequestStream {
                 None => return self.fail(RpcError::new(Code::Internal, "unexpected EOF")),
             }
         }
+    }
+
+    /// Ready when the rest of the incomplete message may be received.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LimitExceeded>> {
+        if matches!(self.turn, MessageTurn::NotNeeded)
+            && let Some(len) = self.decoder.announced_len()
+            && len > SMALL_WRITE_BYTES as usize
+        {
+            let context = Rc::clone(&self.context);
+            let turn = async move { context.api.limits.request_turn(len).await };
+            self.turn = MessageTurn::Waiting(Box::pin(turn));
+        }
+        if let MessageTurn::Waiting(turn) = &mut self.turn {
+            self.turn = MessageTurn::Granted(ready!(turn.as_mut().poll(cx))?);
+            self.decoder.reserve();
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Polls for the request message of an RPC that takes exactly one. A missing message is an
@@ -113,6 +151,7 @@ impl GrpcRequestStream {
     pub async fn finish(&mut self) {
         const BYTES_MAX: usize = 64 << 10;
         const TIME_MAX: Duration = Duration::from_secs(5);
+        self.turn = MessageTurn::NotNeeded;
         let discard = async {
             let mut discarded = 0;
             while let Some(Ok(chunk)) = poll_fn(|cx| self.body.poll_data(cx)).await {

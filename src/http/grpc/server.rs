@@ -29,9 +29,11 @@ use crate::service::{
 
 /// How long the client may take to send the connection preface and its settings.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Stream and connection flow control windows. They bound the unread data held in memory.
+/// The flow control window of a stream, which bounds its unread data.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
+/// As in grpc-go, the connection's window is no limit. Otherwise, the unread data of requests that
+/// wait for their turn would stop all others on the connection.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Maximum unsent data that h2 buffers per stream. Kept small because one write may notify a
 /// thousand watch streams simultaneously.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;

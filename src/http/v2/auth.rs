@@ -123,7 +123,7 @@ pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> Rout
         let is_public = resource == AuthResource::Enable && method == Method::GET;
         // The body may be slow to arrive, so authorize the client only after reading it.
         let limit = api.settings.max_request_bytes;
-        let body = body::read(payload, declared_len, limit).await;
+        let body = body::read(payload, declared_len, limit, None).await;
         let authorized = if is_public { Ok(None) } else { credentials.authorize_root(&api).await };
         let caller = match authorized {
             Ok(caller) => caller,

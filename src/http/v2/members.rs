@@ -63,7 +63,7 @@ pub fn handle(api: &Arc<ApiContext>, rest: &[u8], request: &mut Request) -> Rout
     let content_type_check = check_content_type(request.head().headers().get(header::CONTENT_TYPE));
     RouteOutcome::later(async move {
         // The body may be slow to arrive, so authorize the client only after reading it.
-        let body = body::read(payload, declared_len, api.settings.max_request_bytes).await;
+        let body = body::read(payload, declared_len, api.settings.max_request_bytes, None).await;
         if let Err(error) = credentials.authorize_root(&api).await {
             return unauthorized(error);
         }

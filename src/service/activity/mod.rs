@@ -59,19 +59,18 @@ pub struct Activity {
     scans: Arc<Semaphore>,
 }
 
-impl Default for Activity {
-    fn default() -> Activity {
+impl Activity {
+    /// Creates empty tables. The watchers without an open request take up to `absent_bytes_max`.
+    pub fn new(absent_bytes_max: usize) -> Activity {
         Activity {
             clients: Arc::default(),
-            watchers: Arc::default(),
+            watchers: Arc::new(watchers::WatcherTable::new(absent_bytes_max)),
             slow_log: slow_log::SlowLog::default(),
             requests: Semaphore::new(REQUESTS_MAX),
             scans: Arc::new(Semaphore::new(1)),
         }
     }
-}
 
-impl Activity {
     /// Samples the counters and forgets old entries until the member stops.
     pub fn maintain(&self) -> impl Future<Output = ()> + use<> {
         let (clients, watchers) = (Arc::clone(&self.clients), Arc::clone(&self.watchers));

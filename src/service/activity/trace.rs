@@ -14,10 +14,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    task::Poll,
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     clients::{Counter, Counts},
@@ -209,4 +210,13 @@ pub fn hand_over() {
             figures.connection.accept(&mut figures.receipts);
         }
     });
+}
+
+/// Completes a second after the current request's client has closed its side of an HTTP/1 connection.
+/// A few clients still read the response then, so a short wait must not fail them. This needs no
+/// wakeup for the closing, because the task that notices it polls the request next.
+pub async fn abandoned() {
+    let closed = || with(|figures| figures.connection.half_closed.get().copied()).flatten();
+    let closed = poll_fn(|_| closed().map_or(Poll::Pending, Poll::Ready)).await;
+    Box::pin(sleep_until(closed + Duration::from_secs(1))).await;
 }

@@ -35,8 +35,6 @@ pub const DASHBOARD_AGENT: &str = "callboard-dashboard";
 const OBSERVERS: [&str; 3] = [DASHBOARD_AGENT, REGISTER_AGENT, TOP_AGENT];
 /// How long a watcher without an open request is remembered.
 pub const RETENTION: Duration = Duration::from_mins(3);
-/// The memory for watchers without an open request.
-const ABSENT_BYTES_MAX: usize = 32 << 20;
 /// The approximate size of an entry without its keys.
 const ENTRY_BYTES: usize = 512;
 /// A poll that begins within this time of the end of another continues it.
@@ -155,7 +153,7 @@ pub struct Entry {
 }
 
 /// The watchers of a member.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WatcherTable(Mutex<Entries>);
 
 #[derive(Debug, Default)]
@@ -165,6 +163,7 @@ struct Entries {
     /// The IDs of the entries that have ended, oldest first.
     absent: BTreeSet<(Instant, u64)>,
     absent_bytes: usize,
+    absent_bytes_max: usize,
     /// The long polls among them, by fingerprint, position and ID.
     between_polls: BTreeSet<(u64, Revision, u64)>,
     /// The open long polls, by fingerprint, start and ID.
@@ -213,7 +212,7 @@ impl Entries {
         if watcher.interest.is_long_poll {
             self.between_polls.insert(watcher.poll_key());
         }
-        while self.absent_bytes > ABSENT_BYTES_MAX
+        while self.absent_bytes > self.absent_bytes_max
             && let Some(&(ended, id)) = self.absent.first()
         {
             self.forgotten = Some(ended);
@@ -223,6 +222,11 @@ impl Entries {
 }
 
 impl WatcherTable {
+    /// Creates a table that keeps `absent_bytes_max` of watchers without an open request.
+    pub fn new(absent_bytes_max: usize) -> WatcherTable {
+        WatcherTable(Mutex::new(Entries { absent_bytes_max, ..Entries::default() }))
+    }
+
     /// Adds a watcher of the current request, which needs the changes after revision `after`. If
     /// the client has named no revision, it continues from its previous poll, or else from `start`.
     pub fn register(
@@ -401,7 +405,7 @@ impl Drop for Registration {
             // A stream can end with many watches, which must not displace the long polls.
             !*is_complete
                 && !was_idle
-                && entries.absent_bytes + watcher.bytes() < ABSENT_BYTES_MAX / 2
+                && entries.absent_bytes + watcher.bytes() < entries.absent_bytes_max / 2
         };
         if is_remembered {
             entries.remember(watcher, watcher.abandoned().unwrap_or(now));
@@ -435,7 +439,7 @@ mod tests {
 
     #[test]
     fn a_poll_takes_over_only_its_own_entry() {
-        let table = Arc::new(WatcherTable::default());
+        let table = Arc::new(WatcherTable::new(32 << 20));
         for mut guard in [poll(&table, "/a", 5), poll(&table, "/a", 9)] {
             guard.complete();
         }
@@ -448,7 +452,7 @@ mod tests {
 
     #[test]
     fn an_abandoned_poll_is_remembered_unless_it_has_a_successor() {
-        let table = Arc::new(WatcherTable::default());
+        let table = Arc::new(WatcherTable::new(32 << 20));
         let first = poll(&table, "/a", 5);
         let second = poll(&table, "/a", 5);
         drop(first);
@@ -459,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_poll_ends_when_its_client_closes_the_connection() {
-        let table = Arc::new(WatcherTable::default());
+        let table = Arc::new(WatcherTable::new(32 << 20));
         let first = poll(&table, "/a", 5);
         let closed = *first.watcher().unwrap().half_closed.get_or_init(Instant::now);
         assert_eq!(listed(&table), [(1, 5, true)]);
@@ -473,7 +477,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_the_loss_is_reported() {
-        let table = Arc::new(WatcherTable::default());
+        let table = Arc::new(WatcherTable::new(32 << 20));
         assert!(!table.is_incomplete(Instant::now()));
         (0..40).for_each(|n| drop(poll(&table, &format!("{n:>50000}").repeat(20), 1)));
         assert_eq!(listed(&table).len(), 33);

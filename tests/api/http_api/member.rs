@@ -193,7 +193,7 @@ impl Member {
             },
             quota: Quota::new(true, HistoryLimit::default()),
             page_cache: Arc::default(),
-            history_index: Arc::default(),
+            history_index: Arc::new(callboard::service::history_index::HistoryIndex::new(16 << 20)),
             store: StoreHandle {
                 subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
                 subscribe_range: Mailbox::new(
@@ -215,7 +215,7 @@ impl Member {
                 v2_stats: stats,
                 certificates: Vec::new(),
                 dns: None,
-                activity: callboard::service::activity::Activity::default(),
+                activity: callboard::service::activity::Activity::new(32 << 20),
                 audit: None,
                 telemetry: None,
                 cluster_state: tokio::sync::Mutex::default(),

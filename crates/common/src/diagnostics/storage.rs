@@ -81,13 +81,15 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
 pub fn memory(state: &ClusterState) -> Vec<Problem> {
     let too_small = state.members.iter().filter_map(|member| {
         let memory = member.metrics.value("callboard_memory_limit_bytes")? as u64;
-        let needed = memory_for_quota(member.quota?);
-        (1..needed).contains(&memory).then_some((member, memory, needed))
+        let has_backup = member.metrics.value("callboard_backup_enabled") == Some(1.0);
+        let (quota, fitting) = (member.quota?, quota_for_memory(memory, has_backup));
+        let needed = memory_for_quota(quota, has_backup);
+        ((1..needed).contains(&memory) && quota > fitting)
+            .then_some((member, memory, needed, fitting))
     });
-    let Some((member, memory, needed)) = too_small.min_by_key(|(_, memory, _)| *memory) else {
+    let Some((member, memory, needed, quota)) = too_small.min_by_key(|it| it.3) else {
         return Vec::new();
     };
-    let quota = quota_for_memory(memory);
     let used = member.metrics.value("etcd_mvcc_db_total_size_in_bytes").unwrap_or(0.0) as u64;
     let severity = if used > quota / 2 { Severity::Warning } else { Severity::Advice };
     let (name, memory, needed) = (member.label(), format_size(memory), format_size(needed));

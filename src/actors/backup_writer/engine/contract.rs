@@ -25,6 +25,9 @@ pub struct BackupOptions {
     /// The longest delay between attempts at a full backup. A full backup that has failed
     /// verification for this long is replaced.
     pub backoff_max: Duration,
+    /// The limit on compressed bytes waiting for upload. Beyond it, the pending log is discarded and a
+    /// new full backup is taken.
+    pub pending_bytes_max: usize,
 }
 
 /// This member's role, as far as the backup is concerned.

@@ -42,6 +42,7 @@ const OPTIONS: BackupOptions = BackupOptions {
     interval: Duration::from_secs(1),
     full_interval: Duration::from_secs(10),
     backoff_max: Duration::from_mins(10),
+    pending_bytes_max: 64 << 20,
 };
 
 /// All committed entries, and the state after each.
