@@ -263,10 +263,13 @@ fn limits(raw: &RawSettings) -> Result<ClientLimits, ConfigError> {
         reads: raw.size("max-requests-reads")?,
         large: raw.size("max-requests-large")?,
         held: raw.size("max-requests-held")?,
-        response_bytes: raw
-            .get("max-response-bytes")
-            .map(|_| raw.count("max-response-bytes"))
-            .transpose()?,
+        response_bytes: match raw.count("max-response-bytes")? {
+            0 => None,
+            1..1_048_576 => {
+                return Err(raw.expected("max-response-bytes", "0, or at least 1048576"));
+            }
+            bytes => Some(bytes),
+        },
         watches: raw.size("max-watches-per-connection")?,
     })
 }

@@ -105,8 +105,9 @@ impl RecentEntries {
     }
 }
 
-/// The maximum size in bytes of the applied entries kept for lagging peers.
-const RECENT_BYTES: usize = 64 << 20;
+/// The maximum size in bytes of the applied entries kept for lagging peers. Even the smallest
+/// member has this much for its Raft log.
+const RECENT_BYTES: usize = 12 << 20;
 
 /// The data that a member starts with.
 pub struct Recovered {

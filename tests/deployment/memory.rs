@@ -70,10 +70,8 @@ pub fn run(limits: &Limits) {
     apply_load(Duration::from_secs(10));
 
     // Each member has to load what it could hold.
-    for daemon in &mut daemons {
-        check(daemon, limits);
-        daemon.kill();
-    }
+    daemons.iter_mut().for_each(|daemon| check(daemon, limits));
+    daemons.iter_mut().for_each(Daemon::kill);
     daemons.iter_mut().for_each(Daemon::restart);
     ALL.into_iter().for_each(members::wait_ready);
     expect_progress(&CLIENTS);
@@ -128,11 +126,11 @@ fn start_clients(member: usize) {
     };
     repeat_request(CLIENTS[0], 10, put("small", 100));
     for writer in 0..30 {
-        repeat_request(CLIENTS[1], 500, put(&format!("large/{}", writer % 4), 1_000_000));
+        repeat_request(CLIENTS[1], 6000, put(&format!("large/{}", writer % 4), 1_000_000));
     }
     for _ in 0..2 {
-        let list = Request::new("GET", "/v2/keys/data");
-        repeat_request(CLIENTS[2], 2000, list);
+        let list = Request::new("GET", "/kv/data/?prefix");
+        repeat_request(CLIENTS[2], 1000, list);
         let watch = Request::new("GET", "/kv/large/?prefix").header("Accept", "text/event-stream");
         repeat(Duration::from_millis(100), move || {
             let opened = StreamingResponse::open(address(member, 2379), &watch, TIMEOUT);

@@ -198,11 +198,16 @@ impl WalReplay {
         }
     }
 
-    /// Returns the next several hundred records, or all remaining ones. Empty at the end of the
+    /// Returns the next several hundred records, or fewer if they are large. Empty at the end of the
     /// log.
     pub(in crate::storage) fn next_records(&mut self) -> Result<VecDeque<Record>, WalError> {
         const RECORDS_MIN: usize = 512;
-        while !self.done && self.queue.len() < RECORDS_MIN {
+        const BYTES_MAX: u64 = 512 << 10;
+        let end = self.bytes_before + self.reader.offset + BYTES_MAX;
+        while !self.done
+            && self.queue.len() < RECORDS_MIN
+            && (self.queue.is_empty() || self.bytes_before + self.reader.offset < end)
+        {
             self.step()?;
         }
         Ok(std::mem::take(&mut self.queue))
