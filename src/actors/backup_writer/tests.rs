@@ -225,6 +225,18 @@ fn a_time_around_a_wrong_clock_is_ambiguous() {
 }
 
 #[test]
+fn a_time_is_ambiguous_if_the_leaders_clock_was_ahead_of_the_writers() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1));
+    for second in 2..6 {
+        backup.cluster.put(second);
+        assert!(backup.commit(0, second + 5));
+    }
+    let restored = backup.restore(RestorePoint::Time(UnixNanos(4_000_000_000)));
+    assert!(matches!(restored, Err(BackupError::AmbiguousTime(_))), "{restored:?}");
+}
+
+#[test]
 fn forward_clock_jump_neither_expires_recent_files_nor_stops_backups() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1) && backup.commit(1, 11) && backup.commit(1, 1_000_000));

@@ -117,9 +117,9 @@ impl Catalog {
             RestorePoint::Time(time) if time > end.time => {
                 Some(gap.map_or(Shortfall::AfterEnd, Shortfall::Gap))
             }
-            // The missing entries have changed no key, but possibly users or leases.
+            // The first missing entries may have changed users or leases, but no key.
             RestorePoint::Revision(revision) => {
-                gap.filter(|last| last.revision == revision).map(Shortfall::Gap)
+                gap.filter(|_| end.revision == revision).map(Shortfall::Gap)
             }
             RestorePoint::Time(_) | RestorePoint::Position(_) => None,
         };
@@ -247,7 +247,8 @@ mod tests {
             (whole, seconds(30), Some((20, None))),
             (whole, seconds(31), Some((20, Some(Shortfall::AfterEnd)))),
             (holed, RestorePoint::Latest, Some((3, gap))),
-            (holed, revision(6), Some((3, None))),
+            (holed, revision(5), Some((3, None))),
+            (holed, revision(6), Some((3, gap))),
             (holed, revision(9), None),
             (holed, seconds(6), Some((3, None))),
             (holed, seconds(7), Some((3, gap))),

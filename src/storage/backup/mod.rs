@@ -91,9 +91,9 @@ pub enum BackupError {
     OutOfRange,
     /// A clock was wrong around the requested time, which may mean either position or any between.
     #[error(
-        "the time is ambiguous, because a member's clock was wrong: it lies between positions \
-         {} and {} of the log. Compare them with `callboard backup verify --position`, and restore \
-         with --position or --revision",
+        "the time is ambiguous, because a member's clock was wrong or writes were delayed: it lies \
+         between positions {} and {} of the log. Compare them with `callboard backup verify \
+         --position`, and restore with --position or --revision",
         .0[0], .0[1]
     )]
     AmbiguousTime([LogPosition; 2]),

@@ -22,6 +22,9 @@ use crate::{
 /// The number of compacted revisions to free after each replayed entry.
 const FREE_BATCH: usize = 64;
 const BUFFER_BYTES: usize = 1 << 20;
+/// How far the log after a point in time is searched for earlier times, in nanoseconds. A wrong time
+/// zone is less than this.
+const CLOCK_ERROR_MAX: u64 = 24 * 3600 * 1_000_000_000;
 
 /// A restored state.
 #[derive(Debug)]
@@ -179,9 +182,16 @@ impl Replay {
         // A file is needed unless the one before it is already past the restore point.
         let predecessor = |at: usize| at.checked_sub(1).map_or(&chain.full, |at| &chain.logs[at]);
         let last = (0..chain.logs.len()).rfind(|&at| self.may_continue_after(predecessor(at)));
-        let logs = last.map_or(&[][..], |last| &chain.logs[..=last]);
-        target.prefetch(logs.iter().map(FileName::to_string).collect());
-        logs.iter().try_for_each(|log| self.read_file(target, log))
+        let (logs, later) = chain.logs.split_at(last.map_or(0, |last| last + 1));
+        // Files have the leader's time. If that was ahead, later ones have entries before the point.
+        let limit = logs.last().filter(|_| self.timeline.is_some()).map(|last| last.time.0);
+        let is_near = |log: &&FileName| limit.is_some_and(|it| log.time.0 < it + CLOCK_ERROR_MAX);
+        let later = later.iter().take_while(is_near);
+        target.prefetch(logs.iter().chain(later.clone()).map(FileName::to_string).collect());
+        logs.iter().try_for_each(|log| self.read_file(target, log))?;
+        // The restore point does not depend on these files, so they may be unreadable.
+        _ = { later }.try_for_each(|log| self.read_file(target, log));
+        Ok(())
     }
 
     fn may_continue_after(&self, file: &FileName) -> bool {
