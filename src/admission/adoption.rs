@@ -24,7 +24,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     storage::{etcd_dir::EtcdLog, mvcc::State},
     types::{Index, MemberId},
-    wire::{adoption::AdoptionReport, report::ClusterView},
+    wire::{
+        adoption::{AdoptionReport, Verdict},
+        report::ClusterView,
+    },
 };
 
 /// What is known about a peer. It may be out of date.
@@ -68,7 +71,8 @@ pub enum JoinError {
     /// The directory is an old copy of one that was adopted.
     #[error(
         "member {0:x} has already run in the adopted cluster, so this directory is an old copy; \
-         replace the member with `callboard member replace`, and start it with an empty directory"
+         replace the member with `callboard member replace`, and start it with an empty directory. \
+         If the adoption was reverted, stop and revert the members that still run it instead"
     )]
     AlreadyStarted(MemberId),
     /// The cluster does not list the member.
@@ -134,6 +138,23 @@ pub fn decide<'a>(
         sources.contains(&Some(other.log.member)) && agreement::should_catch_up(own, other)
     });
     Ok(source.map_or(step, |source| Step::CatchUp(source.log.member)))
+}
+
+/// Returns whether the claim of the member `own` would rest on members that cannot compare their data,
+/// while a voter that could confirm or dispute it has not reported.
+pub fn lacks_confirmation<'a>(
+    own: &'a AdoptionReport,
+    peers: impl IntoIterator<Item = &'a Peer>,
+) -> bool {
+    let waiting = peers.into_iter().filter_map(|peer| match peer {
+        Peer::Waiting(report) if report.log.cluster == own.log.cluster => Some(report),
+        _ => None,
+    });
+    let reports: Vec<&AdoptionReport> = waiting.chain([own]).collect();
+    let verdict = |report: &AdoptionReport| agreement::verdict(report, own);
+    let has_judged = |id| reports.iter().any(|it| it.log.member == id && verdict(it).is_some());
+    !has_quorum(&own.log, &reports, |it| verdict(it) == Some(Verdict::Same))
+        && !own.log.voter_sets.iter().flatten().all(|id| has_judged(*id))
 }
 
 fn rank(report: &AdoptionReport) -> impl Ord + use<> {

@@ -31,6 +31,8 @@ use crate::{
 
 /// How often an unchanged reason for waiting is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a member waits for further voters if the present ones cannot confirm its data.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(3);
 /// How often etcd's kept files are measured.
 const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -127,6 +129,7 @@ impl Adoption<'_> {
         let mut states = BTreeMap::from([(data.digest, state.clone())]);
         let mut probe = AdoptionProbe::new(Arc::clone(dialer));
         let (is_forced, mut logged) = (self.config.bootstrap.force_new_cluster, None);
+        let mut electable_at = None;
         let (digest, is_source) = loop {
             self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
             match adoption::decide(&own, probe.peers(), is_forced)? {
@@ -151,6 +154,14 @@ impl Adoption<'_> {
                         result = Some(summary);
                     }
                     own.comparisons.extend(agreement::compare(&own, other, result.as_ref()));
+                }
+                Step::Pledge(member)
+                    if (member, own.pledge, is_forced) == (own.log.member, None, false)
+                        && adoption::lacks_confirmation(&own, probe.peers())
+                        && electable_at.get_or_insert_with(Instant::now).elapsed()
+                            < CONFIRMATION_WAIT =>
+                {
+                    probe.next().await;
                 }
                 Step::Pledge(member) => {
                     files = self.pledge(files, member).await?;

@@ -10,7 +10,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::disk::{Disk, DiskError, Operation};
+use super::{
+    data_dir::parent_of,
+    disk::{Disk, DiskError, Operation},
+};
 
 /// Why files are set aside, which determines the name of their subdirectory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +109,7 @@ pub(super) fn move_files(
     names.retain(|name| is_selected(name));
     if !names.is_empty() {
         disk.create_dir(to)?;
-        disk.sync_dir(to.parent().unwrap_or(to))?;
+        disk.sync_dir(parent_of(to))?;
     }
     for name in &names {
         let target = to.join(name);

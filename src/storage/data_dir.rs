@@ -489,7 +489,8 @@ fn ensure_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-fn parent_of(dir: &Path) -> &Path {
+/// Returns the directory that lists `dir`, also if that is a relative path of one component.
+pub(super) fn parent_of(dir: &Path) -> &Path {
     match dir.parent() {
         None => dir, // `/` has no parent
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),

@@ -40,8 +40,11 @@ pub struct DataSummary {
     /// The digest of the whole state. It can differ between healthy members, for example because each
     /// member of etcd 3.4 salts passwords by itself.
     pub digest: u32,
-    /// The hash of the keys, which is the same on all healthy members that have applied `index`.
+    /// The hash of the keys, the lease IDs and the access rules. It is the same on all healthy members
+    /// that have applied `index`.
     pub keys_hash: u32,
+    /// The auth revision, and the hash of the users' roles and the roles' permissions.
+    pub accounts: (u64, u32),
     /// Whether the v2 store is in use. Its history and metadata depend on the member's snapshots.
     pub has_v2_data: bool,
 }
@@ -54,6 +57,7 @@ impl DataSummary {
             revision: state.revision,
             digest: codec::digest(state),
             keys_hash: codec::keys_hash(state, !has_v2_data),
+            accounts: (state.auth().revision(), codec::accounts_hash(state)),
             has_v2_data,
         }
     }
@@ -116,8 +120,8 @@ mod tests {
             r#""members":[]},"pledge":null,"client_urls":[]"#
         );
         let added = concat!(
-            r#","data":{"index":7,"revision":3,"digest":11,"keys_hash":12,"has_v2_data":false},"#,
-            r#""comparisons":[{"member":2,"digest":13,"verdict":"same"}]"#
+            r#","data":{"index":7,"revision":3,"digest":11,"keys_hash":12,"accounts":[1,14],"#,
+            r#""has_v2_data":false},"comparisons":[{"member":2,"digest":13,"verdict":"same"}]"#
         );
         let parse = |json: &str| serde_json::from_str::<AdoptionReport>(json).unwrap();
         assert_eq!(parse(&format!("{old}}}")).data, None);

@@ -519,25 +519,30 @@ fn the_service_unit_accepts_the_environment_of_an_etcd_unit() {
 /// A failed liveness probe counts toward a restart.
 #[test]
 fn no_probe_fails_when_the_member_begins_to_serve() {
-    let [probes] = free_addrs();
-    let mut server = Server::prepare(&[&format!("--listen-metrics-urls=http://{probes}")]);
+    let [probes, absent] = free_addrs();
+    let metrics = format!("--listen-metrics-urls=http://{probes}");
+    let mut server =
+        Server::start(&[&metrics, "--heartbeat-interval=10", "--election-timeout=100"]);
+    // Without a quorum, the startup lasts for ten election timeouts.
+    let member = format!(r#"{{"peerURLs":["http://{absent}"]}}"#);
+    let add = Request::new("POST", "/v3/cluster/member/add").body(member);
+    assert_eq!(Client::new(server.client_addr()).send(&add).unwrap().status(), 200);
     let probe = || Client::new(probes).get("/livez").map(|response| response.status());
-    for _ in 0..3 {
+    for starts in 1..=3 {
+        server.kill();
         server.spawn();
         poll(TIMEOUT, || probe().ok()).expect("the port opens");
         let is_serving = AtomicBool::new(false);
         thread::scope(|scope| {
-            for _ in 0..3 {
-                scope.spawn(|| {
-                    while !is_serving.load(Ordering::Relaxed) {
-                        assert_eq!(probe().unwrap(), 200);
-                    }
-                });
-            }
-            let is_ready = || Client::new(server.client_addr()).get("/readyz").ok();
-            poll(TIMEOUT, || is_ready().filter(|response| response.status() == 200));
+            scope.spawn(|| {
+                while !is_serving.load(Ordering::Relaxed) {
+                    assert_eq!(probe().unwrap(), 200);
+                }
+            });
+            let served = || server.log().matches("no quorum; serving").count();
+            let has_started = poll(TIMEOUT, || (served() == starts).then_some(()));
             is_serving.store(true, Ordering::Relaxed);
+            assert!(has_started.is_some());
         });
-        server.kill();
     }
 }

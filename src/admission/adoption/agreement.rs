@@ -19,7 +19,11 @@ pub fn compare(
     let is_prefix = ours.index <= theirs.index
         && (own.log.end.0 == other.log.end.0 || own.log.committed >= ours.index);
     let is_comparable = is_prefix && !ours.has_v2_data && !theirs.has_v2_data;
+    // Catching up replaces the users and roles, so they can be compared only if they have not changed.
+    let has_other_accounts =
+        ours.accounts.0 == theirs.accounts.0 && ours.accounts != theirs.accounts;
     let verdict = match caught_up {
+        _ if is_comparable && has_other_accounts => Verdict::Different,
         Some(result) if result.keys_hash == theirs.keys_hash => Verdict::Same,
         Some(_) if is_comparable => Verdict::Different,
         None if is_comparable && ours.revision > theirs.revision => Verdict::Different,

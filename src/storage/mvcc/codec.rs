@@ -14,7 +14,7 @@ mod parts;
 #[cfg(test)]
 mod tests;
 
-pub use delta::{apply_delta, encode_delta, keys_hash};
+pub use delta::{accounts_hash, apply_delta, encode_delta, keys_hash};
 pub use extras::{ExtrasLoader, RevisionExtras, encode_extras};
 pub use loader::Loader;
 

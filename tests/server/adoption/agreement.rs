@@ -85,9 +85,24 @@ fn a_member_that_is_behind_fetches_only_what_it_lacks() {
 }
 
 #[test]
-fn data_that_differs_from_the_majority_is_never_chosen() {
+fn keys_that_differ_from_the_majority_are_never_chosen() {
+    check_minority_loses(|member| _ = put(member, "key", "the right value"));
+}
+
+#[test]
+fn permissions_that_differ_from_the_majority_are_never_chosen() {
+    check_minority_loses(|member| {
+        retry(member, "auth/role/add", json!({"name": "reader"}));
+        let permission = json!({"permType": "READ", "key": b64("the right value")});
+        retry(member, "auth/role/grant", json!({"name": "reader", "perm": permission}));
+        put(member, "key", "value");
+    });
+}
+
+/// `write` stores "the right value", which is then changed on the member that would be chosen.
+fn check_minority_loses(write: impl FnOnce(&Member)) {
     let Some(mut members) = start_cluster(3, &[]) else { return };
-    put(&members[0], "key", "the right value");
+    write(&members[0]);
     let expected = keys(&members[0]);
     // Among equal logs, the highest ID is preferred.
     let id = |member: &Member| {

@@ -136,10 +136,24 @@ pub fn apply_delta(state: &mut State, page: &[u8]) -> Result<bool, CodecError> {
     Ok(true)
 }
 
-/// Returns a CRC-32C over the current keys and values. With `has_metadata`, it also covers their
-/// revisions, versions and leases, and the current revision.
+/// Returns a CRC-32C over the users' roles and the roles' permissions. It omits the passwords, which
+/// each member of etcd 3.4 salts by itself.
+pub fn accounts_hash(state: &State) -> u32 {
+    let users: Vec<_> = state.auth.users().iter().map(|(name, user)| (name, &user.roles)).collect();
+    crc32c::crc32c(
+        &rmp_serde::to_vec(&(users, state.auth.roles())).expect("plain data into memory"),
+    )
+}
+
+/// Returns a CRC-32C over the current keys and values, the IDs of v3 leases and the access rules. With
+/// `has_metadata`, it also covers the keys' revisions, versions and leases, and the current revision.
 pub fn keys_hash(state: &State, has_metadata: bool) -> u32 {
     let mut crc = if has_metadata { crc32c::crc32c(&state.revision.0.to_le_bytes()) } else { 0 };
+    crc = crc32c::crc32c_append(crc, &accounts_hash(state).to_le_bytes());
+    crc = crc32c::crc32c_append(crc, &[state.auth.enabled().into()]);
+    for lease in state.leases.iter().filter(|lease| lease.is_v3()) {
+        crc = crc32c::crc32c_append(crc, &lease.id.0.to_le_bytes());
+    }
     for key in &state.keys {
         let (created, modified) = (key.create_revision.0, key.mod_revision.0);
         let (key_len, len) = (key.key().len() as u64, key.len() as u64);
