@@ -170,6 +170,46 @@ fn other_data_is_not_overwritten() {
 }
 
 #[test]
+fn other_data_with_a_lower_index_is_not_overwritten() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&new, "set /d/a new");
+    for line in ["set /b old", "rm /b", "set /d/a old"] {
+        v2(&old, line);
+    }
+    let output = run(&new, &["migrate-v2", "--from", &old.endpoint()]);
+    assert!(output.stderr.contains("contains keys that differ"), "{}", output.stderr);
+}
+
+#[test]
+fn a_migration_of_an_earlier_release_is_resumed() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /a 2");
+    let address = old.endpoint().parse().unwrap();
+    let response = crate::support::http::Client::new(address).get("/v2/keys/a").unwrap();
+    v2(
+        &new,
+        &format!("set /_callboard_migration {}", response.header("x-etcd-cluster-id").unwrap()),
+    );
+    v2(&new, "set /a 1");
+    let _migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /a", "2\n");
+}
+
+#[test]
+fn a_forward_process_copies_nothing_once_the_direction_is_reversed() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /a 1");
+    let mut migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /a", "1\n");
+    v2(&old, "set /a 2");
+    expect(&new, "get /a", "2\n");
+    v2(&new, "set /_callboard_migration reversed");
+    v2(&old, "set /a 3");
+    assert_eq!(migration.0.wait().unwrap().code(), Some(1));
+    assert_eq!(v2(&new, "get /a").stdout, "2\n");
+}
+
+#[test]
 fn writes_of_clients_that_have_moved_are_kept() {
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     for line in ["set /changed old", "set /deleted old", "set /_signal 0"] {

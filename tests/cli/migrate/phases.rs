@@ -57,6 +57,10 @@ fn lease_lives_in_both_clusters_until_its_client_stops() {
     clusters.migrate("--switch").exits(1, &["nothing would keep them alive"]);
     assert!(old.accepts_writes(""));
 
+    // The lease by which a process shows that it is running outlasts it.
+    drop(clusters.migrate("").in_sync());
+    clusters.migrate("--switch").exits(1, &["nothing would keep them alive"]);
+
     let service = clusters.migrate("").in_sync();
     clusters.migrate("--switch").exits(0, &[]);
     let timer = grant(&new, 15);
@@ -65,6 +69,16 @@ fn lease_lives_in_both_clusters_until_its_client_stops() {
     drop(client);
     service.exits(0, &["keeping leases alive in both clusters"]);
     new.wait_for(&format!("lease timetolive {lease}"), "already expired");
+}
+
+#[test]
+fn leases_that_no_client_renews_need_no_running_process() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok(&format!("put event 1 --lease={}", grant(&old, 3600)));
+    old.ok(&format!("put stopped 1 --lease={}", grant(&old, 20)));
+    clusters.migrate("--switch").exits(0, &["must move within 3600 seconds"]);
+    assert_eq!(new.ok("get event --print-value-only"), "1\n");
 }
 
 #[test]

@@ -529,7 +529,10 @@ impl Client {
                 }
                 Ok(None)
             }
-            Err(RpcError::Rejected { endpoint, code, message }) if code != Code::Unavailable => {
+            // etcd 3.4 gives no code to its own timeouts.
+            Err(RpcError::Rejected { endpoint, code, message })
+                if code != Code::Unavailable && message != "context deadline exceeded" =>
+            {
                 Err(RpcError::Login { endpoint, message })
             }
             Err(error) => Err(error),

@@ -187,7 +187,7 @@ fn is_temporary(error: &RpcError) -> bool {
     // etcd gives no code to timeouts in the Alarm RPC of 3.4, nor to those of Raft and the lessor.
     let is_unclassified = error.code() == Some(Code::Unknown)
         && matches!(error.server_error(), None | Some(ServerErrorKind::NoLeader));
-    error.is_temporary() || is_unclassified || error.is(ServerErrorKind::TooManyRequests)
+    error.is_temporary() || is_unclassified
 }
 
 impl From<RpcError> for Error {

@@ -179,6 +179,9 @@ impl contract::Cluster for Remote<'_> {
     }
 
     async fn renew(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error> {
+        if ids.is_empty() {
+            return Ok(Vec::new()); // a server sends no headers before its first response
+        }
         let client = self.cluster.client();
         let endpoint = client.current_endpoint();
         let stalled = |_| self.cluster.timed_out(RENEWAL_TIMEOUT);

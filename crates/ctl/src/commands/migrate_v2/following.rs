@@ -34,7 +34,7 @@ const COMPARISON_SHARE: u32 = 20;
 /// The maximum number of writes used to advance the index. More would take too long.
 const RISE_MAX: u64 = 200_000;
 /// How many seconds later than the original a copy can expire.
-const LATE_TTL: i64 = 3;
+const LATE_TTL: i64 = 2;
 /// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
@@ -101,6 +101,8 @@ impl Migration<'_> {
 
     /// Applies one change to the target at the same index.
     async fn copy_change(&self, change: &Response) -> Result<(), V2Error> {
+        // Otherwise, this process and one with `--reverse` would copy each other's copies.
+        self.check_phase().await?;
         let (node, target) = (&change.node, self.target);
         self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
         // A client that has moved may be refreshing the key at the target.

@@ -169,17 +169,27 @@ impl Migration<'_> {
         let source = Tree::read(self.source, self.hidden).await?;
         let target = self.read_target(&source).await?;
         let marker = self.target.get(MARKER).await?.map(|marker| marker.node);
-        let stored = marker.and_then(|marker| {
-            let index = marker.value.strip_prefix(&self.source.id())?.trim();
-            // Earlier versions store no index. While the indexes match, the target's is more recent.
-            Some(index.parse().ok().filter(|&index| index < marker.modified_index))
-        });
-        let is_same = source.differences(&target).is_empty();
+        let (id, marker) = (self.source.id(), marker.unwrap_or_default());
+        // While the indexes match, the target's is more recent than the stored one.
+        let stored = marker.value.strip_prefix(&id).and_then(|index| index.trim().parse().ok());
         let position = match stored {
-            _ if is_same => Some(source.index),
-            Some(Some(index)) if index <= source.index => Some(index),
+            _ if source.differences(&target).is_empty() => Some(source.index),
+            Some(index) if index < marker.modified_index && index <= source.index => Some(index),
             _ if is_earlier_state(&source, &target) => Some(target.index),
             _ if target.nodes.is_empty() || self.may_overwrite.get() => None,
+            // Versions before 0.4.0 store only the ID.
+            _ if !id.is_empty() && marker.value == id => None,
+            _ if self.is_reverse => {
+                return Err(CommandError::failure(
+                    "the clusters differ, and both have changed, so no keys were copied",
+                )
+                .with_hint(
+                    "run `migrate-v2` without --reverse until the new cluster has all changes",
+                )
+                .with_hint(
+                    "then `--reverse --overwrite` makes the old cluster match the new one",
+                ));
+            }
             _ => return Err(unproven_copy(&self.source.name, &self.target.name).into()),
         };
         if self.is_reverse {
@@ -262,12 +272,17 @@ impl Migration<'_> {
 }
 
 /// Whether the target has every visible node that the source has not changed since the target's
-/// index. Replication from there deletes only what the source's history says.
+/// index, with the same creation index. Replication from there deletes only what the source's history
+/// says. Unless one such node shows that the trees are related, it must not replace any value either.
 fn is_earlier_state(source: &Tree, target: &Tree) -> bool {
+    let visible = || source.nodes.iter().filter(|(path, _)| !is_hidden(path));
+    let shared = || visible().filter_map(|(path, node)| Some((node, target.nodes.get(path)?)));
+    let is_related = shared().any(|(node, copy)| node.created == copy.created);
     let is_explained = |(path, difference): (&str, NodeDifference)| {
         difference == NodeDifference::Expiration
             || is_hidden(path)
-            || source.nodes.get(path).is_none_or(|node| node.modified > target.index)
+            || (source.nodes.get(path).is_none_or(|node| node.modified > target.index)
+                && (is_related || difference != NodeDifference::Content))
     };
     !target.nodes.is_empty()
         && target.index <= source.index

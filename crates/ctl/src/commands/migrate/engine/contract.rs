@@ -11,6 +11,8 @@ pub const ANY_REVISION: i64 = -1;
 pub const FOLLOWER_LEASE: i64 = 0x63_616c_6c62_6f70;
 /// The lease that a process with `--switch` renews at its target.
 pub const CUTOVER_LEASE: i64 = 0x63_616c_6c62_6f71;
+/// The lease that a forward process renews in the new cluster each time that the phase rejects it.
+pub const REJECTION_LEASE: i64 = 0x63_616c_6c62_6f72;
 
 /// The value and the lease of a key, or `None` if the key does not exist.
 pub type Content = Option<(Bytes, i64)>;
@@ -210,7 +212,8 @@ pub trait Cluster {
 
     /// Lists the leases other than the migration's own.
     async fn client_leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
-        Ok(self.leases().await?.map(|ids| &ids - &[FOLLOWER_LEASE, CUTOVER_LEASE].into()))
+        let own = [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE].into();
+        Ok(self.leases().await?.map(|ids| &ids - &own))
     }
 
     /// Whether a lease exists and has not expired.

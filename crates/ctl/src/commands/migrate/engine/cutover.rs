@@ -5,9 +5,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{
-    AccountSync, Engine, Stage, TICK,
+    AccountSync, Engine, Stage,
     comparison::{Clusters, Comparison},
-    contract::{Access, Cluster, Error, FOLLOWER_LEASE, Host, Operation, content_of},
+    contract::{Access, Cluster, Error, Host, Operation, content_of},
     pairs::Pair,
     phase::State,
     position::{Cursor, Stored, mark},
@@ -128,7 +128,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         self.waiting_for.set("the comparison of the v2 store");
         check(&self.accounts.recheck(false).await?)?;
-        self.check_follower().await?;
+        self.check_leases_are_kept().await?;
         if !self.renew_leases(cursor, merged_at).await? {
             return Ok(false);
         }
@@ -164,7 +164,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         );
         check(&comparison)?;
         self.check_target().await?;
-        self.check_follower().await?;
+        self.check_leases_are_kept().await?;
         self.leases.sync(0, true).await?;
         self.accounts.activate().await?;
         if !state.is_confirmed {
@@ -181,27 +181,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 .note("warning: etcd 3.2 cannot block writes; keep its clients stopped".into());
         }
         self.host.note(format!("{result}; point the clients at {}", self.target.identity().name));
-    }
-
-    /// Fails if the source has leases, and no process stays to keep them alive after the cutover.
-    /// A blocked cluster still confirms renewals, so a lock could otherwise get a second holder.
-    pub(super) async fn check_follower(&self) -> Result<(), Error> {
-        // It may have been started at the same time as this process.
-        for _ in 0..8 {
-            let mut is_needed = false;
-            for id in self.source.client_leases().await?.unwrap_or_default() {
-                is_needed = is_needed || self.source.is_alive(id).await?;
-            }
-            if !is_needed || self.target.is_alive(FOLLOWER_LEASE).await? {
-                return Ok(());
-            }
-            self.host.sleep(TICK).await;
-        }
-        Err(Error::Failed(format!(
-            "cannot switch: {} has leases, and nothing would keep them alive while clients move\n\
-             run this command without --switch, leave it running, and switch once it is up to date",
-            self.source.identity().name
-        )))
     }
 
     /// Gives every lease its full TTL at the target, so that its client has time to get there.

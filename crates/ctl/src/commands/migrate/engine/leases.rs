@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The number of leases that are granted concurrently.
-const PARALLEL: usize = 32;
+pub(super) const PARALLEL: usize = 32;
 /// The TTL for a lease that has ended at the source while changes that use it are being copied.
 const ENDED_LEASE_TTL: i64 = 60;
 /// The precision with which servers report a TTL.

@@ -305,7 +305,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Whether a key may have been deleted with a lease that is still alive at the source.
-    pub(super) async fn has_lapsed(
+    async fn has_lapsed(
         &self,
         ClientWrite { change, revision, .. }: &ClientWrite,
     ) -> Result<bool, Error> {

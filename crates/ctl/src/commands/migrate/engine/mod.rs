@@ -11,6 +11,7 @@ pub mod comparison;
 pub mod contract;
 mod cutover;
 pub mod finishing;
+mod lease_safety;
 mod leases;
 mod merging;
 mod order;
@@ -288,12 +289,17 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     /// Shows other processes that this one is running. A lease does so without taking a revision.
     async fn send_heartbeat(&self) -> Result<(), Error> {
         let id = if self.is_follower() { FOLLOWER_LEASE } else { CUTOVER_LEASE };
+        self.keep_alive(id, HEARTBEAT_TTL).await
+    }
+
+    /// Renews or grants one of the migration's own leases at the target.
+    async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), Error> {
         match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => return self.target.renew(&[id]).await.map(drop),
             Some(_) => _ = self.target.revoke(id).await?,
             None => {}
         }
-        self.target.grant(id, HEARTBEAT_TTL).await
+        self.target.grant(id, ttl).await
     }
 
     /// Ends a cutover that takes too long, and says what a stalled migration is waiting for.

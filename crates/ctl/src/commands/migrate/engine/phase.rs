@@ -89,7 +89,8 @@ pub fn unproven_copy(source: &str, target: &str) -> Error {
         "{target} contains keys that differ from those in {source}, and no record shows that they \
          are copies\n\
          no keys were changed\n\
-         start with an empty cluster, or restore a recent copy of the source\n\
+         start with an empty cluster, or restore a copy that is later than the source's last \
+         compaction\n\
          --overwrite deletes or replaces all keys that differ"
     ))
 }

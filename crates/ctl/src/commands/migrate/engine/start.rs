@@ -6,6 +6,7 @@ use super::{
     AccountSync, Engine, Stage, TICK,
     contract::{
         Access, CUTOVER_LEASE, Change, Cluster, Entry, Error, FOLLOWER_LEASE, Host, Operation,
+        REJECTION_LEASE,
     },
     leases::LeaseMode,
     merging::HISTORY_WAIT,
@@ -13,6 +14,9 @@ use super::{
     phase::{State, unproven_copy},
     position::{Cursor, MARK_KEY, Phase, Position, Stored, mark},
 };
+
+/// How long a rejection is remembered, in seconds. Kubernetes restarts a process within five minutes.
+const REJECTION_TTL: i64 = 600;
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Reads the positions of the target and the source, and the phase. Alarms, which are slow to
@@ -42,6 +46,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     pub(super) async fn admit(&self, state: State) -> Result<Option<bool>, Error> {
         let is_reverse = self.options.is_reverse;
         let is_empty = is_reverse && state.is_new_active.is_none() && !self.has_v3_keys().await?;
+        if !is_reverse && self.is_follower() && !self.is_admitted.get() {
+            self.check_not_supervised(state).await?;
+        }
         if let Err(error) = state.check_start(is_reverse, is_empty) {
             let is_switched = state.phase == Phase::Switched && state.is_blocked;
             if is_switched && self.is_follower() {
@@ -69,6 +76,25 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             return Ok(Some(false));
         }
         Ok(None)
+    }
+
+    /// Keeps a forward process that a supervisor restarts from unblocking the new cluster as soon as a
+    /// rollback is complete. Its attempts during the rollback tell it from an operator's command.
+    async fn check_not_supervised(&self, state: State) -> Result<(), Error> {
+        let is_rolled_back = state.phase == Phase::Switched && state.is_blocked;
+        if state.is_new_active == Some(true) && state.phase != Phase::Finished {
+            _ = self.keep_alive(REJECTION_LEASE, REJECTION_TTL).await; // a full cluster grants none
+        } else if is_rolled_back && self.target.is_alive(REJECTION_LEASE).await? {
+            self.target.renew(&[REJECTION_LEASE]).await?;
+            return Err(Error::Failed(format!(
+                "a rollback has blocked {}, and this command was also started before that, as by a \
+                 supervisor\n\
+                 to migrate again once all clients have returned, run `callboard alarm disarm` there\n\
+                 nothing was changed",
+                self.target.identity().name
+            )));
+        }
+        Ok(())
     }
 
     /// Passes renewals on after a cutover, until the source has no clients or is unblocked.
@@ -275,7 +301,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             return Ok(());
         }
         if !self.is_follower() {
-            self.check_follower().await?;
+            self.check_leases_are_kept().await?;
         }
         if state.is_blocked && state.is_new_active == Some(self.options.is_reverse) {
             self.reverse_roles(cursor, state, opposite).await?;
@@ -331,8 +357,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.leases.ensure(&leases, true).await.map(drop)
     }
 
-    /// Whether the target has every client write and every leased key of a source that is marked
-    /// as switched. A cancellation can race with that mark, and version 0.2.0 sets it at the start.
+    /// Whether the target has received every client write of a source that is marked as switched. A
+    /// cancellation can race with that mark, and version 0.2.0 sets it at the start.
     async fn is_cut_over(&self, cursor: &Cursor) -> Result<bool, Error> {
         let mut revision = cursor.revision;
         if !(1..=cursor.target_revision).contains(&revision) {
@@ -349,11 +375,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                     return Ok(false);
                 }
                 revision = next.number;
-            }
-        }
-        for write in self.client_writes(cursor).await?.0.values() {
-            if self.has_lapsed(write).await? {
-                return Ok(false);
             }
         }
         Ok(true)

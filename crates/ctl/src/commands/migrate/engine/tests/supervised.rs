@@ -13,7 +13,7 @@ use super::{
 };
 use crate::commands::migrate::engine::{
     Options,
-    contract::{Access, Operation},
+    contract::{Access, Operation, REJECTION_LEASE},
 };
 
 const LOCK_TTL: i64 = 12;
@@ -88,6 +88,10 @@ impl Site {
         let waiters = self.lockers.iter_mut().filter(|locker| !locker.is_holder);
         waiters.for_each(|locker| locker.side = self.world.active);
         self.is_switched = false;
+        if self.world.active == 0 {
+            // An earlier forward process may have been rejected, so the operator waits that out.
+            self.world.model(1).leases.remove(&REJECTION_LEASE);
+        }
         self.service = Some(self.world.start(self.world.replicate()));
     }
 
@@ -218,7 +222,7 @@ fn supervisors_and_operators_break_no_rule() {
             if round == 0 && network.one_in(2) {
                 // The copies of the leases expire. A cutover must not go ahead without the service.
                 site.stop_service();
-                site.run_for(20_000);
+                site.run_for([0, 20_000][network.below(2) as usize]);
                 if network.one_in(2) && site.run(site.world.switch()) == Some(true) {
                     site.run_for(30_000);
                     break;
@@ -243,6 +247,24 @@ fn supervisors_and_operators_break_no_rule() {
             assert!(model.entries().all(|it| it.lease == 0), "rule 4: an unused lease lives on");
         }
     }
+}
+
+#[test]
+fn a_restarted_forward_process_does_not_undo_a_rollback() {
+    let mut world = quiet(true);
+    let forward = world.replicate();
+    assert_eq!(world.run(world.switch()), "");
+    assert!(world.run(forward).contains("clients have switched"));
+    assert_eq!(world.run(world.switch()), "");
+    for _ in 0..3 {
+        assert!(world.run(forward).contains("alarm disarm"));
+        assert!(!world.model(1).accepts_writes(), "rule 1: a completed cutover was undone");
+        world.run_for(300_000);
+    }
+    world.model(1).set_alarm(Access::Switched, false);
+    let process = world.start(forward);
+    world.run_for(5000);
+    assert!(!world.exits.contains_key(&process.number));
 }
 
 #[test]

@@ -17,6 +17,7 @@ use super::{
 use crate::commands::migrate::engine::{
     Options,
     contract::{Access, Content, Error, FOLLOWER_LEASE, Operation},
+    position,
 };
 
 pub const LEASE_TTL: i64 = 3;
@@ -175,6 +176,9 @@ impl World {
         if let Some((side, guard, operations)) = late {
             let result = self.model(side).commit(Some(&guard), &operations);
             network.record(format!("late transaction at {side}: {result:?}"));
+            // One that has no room for a position can be applied again after its retry.
+            let has_position = operations.iter().any(|it| position::is_own_key(&it.key));
+            self.may_renumber |= matches!(result, Ok(Some(_))) && !has_position;
         }
     }
 
