@@ -112,8 +112,12 @@ fn verify(
     let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
     let mut compare = vec!["backup-compare".into(), cluster.into(), revision.into()];
     match warning {
-        Some(Warning { text, after_end: None }) => return Err(CommandError::Shortfall(text)),
-        Some(Warning { text, after_end: Some(time) }) => {
+        Some(Warning { text, has_keys: true, .. }) => {
+            streams.print_error(format_args!("warning: {text}"));
+            return Ok(0);
+        }
+        Some(Warning { text, after_end: None, .. }) => return Err(CommandError::Shortfall(text)),
+        Some(Warning { text, after_end: Some(time), .. }) => {
             streams.print_error(format_args!("warning: {text}"));
             compare.push(format!("--until={time}").into());
         }
@@ -138,7 +142,7 @@ fn restore(
                 "revision {wanted} cannot be restored: one log entry takes the cluster from \
                  revision {found} past it"
             );
-            Some(Warning { text, after_end: None })
+            Some(Warning { text, after_end: None, has_keys: false })
         }
         _ => warning,
     };
@@ -200,7 +204,7 @@ fn restore_prefix(
     let mut command = vec!["backup-restore-prefix".into(), path.into()];
     let flags = ["yes", "dry-run"].into_iter().filter(|flag| args.get_flag(flag));
     command.extend(flags.map(|flag| format!("--{flag}").into()));
-    if let Some(warning) = warning.filter(|_| !args.get_flag("accept-earlier")) {
+    if let Some(warning) = warning.filter(|it| !it.has_keys && !args.get_flag("accept-earlier")) {
         command.push("--unconfirmed-earlier".into());
         if let Some(time) = warning.after_end {
             command.push(format!("--until={time}").into());

@@ -196,7 +196,7 @@ fn missing_log_file_fails_verification() {
     let expected = "up to revision 5, cannot be restored";
     let output = backup(&["verify", &from], &[]);
     assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
-    succeed(&["verify", &from, "--revision=2"]);
+    assert!(succeed(&["verify", &from, "--revision=2"]).contains("users, roles or leases"));
     let said = succeed(&["restore", &from, &format!("--data-dir={}/data", dir.path().display())]);
     assert!(said.contains(expected) && said.starts_with("revision 2 "), "{said}");
 }

@@ -14,6 +14,8 @@ pub(super) struct Warning {
     /// The requested time, if it is after the end of a backup without a gap. Only the running
     /// cluster can then tell whether anything is missing.
     pub(super) after_end: Option<jiff::Timestamp>,
+    /// Whether the keys are the requested ones, so that only users, roles or leases may be earlier.
+    pub(super) has_keys: bool,
 }
 
 /// Returns the chain that restores `point`, and a warning if the result may be an earlier state.
@@ -26,7 +28,12 @@ pub(super) fn resolve(
         error => error.into(),
     })?;
     let (revision, time) = (chain.end().revision, format_time(chain.end().time));
+    let has_keys = matches!(point, RestorePoint::Revision(_));
     let text = shortfall.map(|shortfall| match shortfall {
+        Shortfall::Gap(_) if has_keys => format!(
+            "a file is missing after {time}, or a full backup is still in progress, so changes to \
+             users, roles or leases at revision {revision} may be missing"
+        ),
         Shortfall::Gap(last) if last.revision == revision => format!(
             "the changes after {time}, which affect no key but possibly users, roles or leases, \
              cannot be restored: a file is missing, or a full backup is still in progress"
@@ -46,7 +53,7 @@ pub(super) fn resolve(
         (RestorePoint::Time(time), Some(Shortfall::AfterEnd)) => Some(timestamp(time)),
         _ => None,
     };
-    Ok((chain, text.map(|text| Warning { text, after_end })))
+    Ok((chain, text.map(|text| Warning { text, after_end, has_keys })))
 }
 
 fn out_of_range(catalog: &Catalog, point: RestorePoint) -> CommandError {
