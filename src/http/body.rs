@@ -5,14 +5,16 @@ use std::time::Duration;
 use actix_http::{Payload, RequestHead, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::service::{
+    ApiContext,
     activity::{
         clients::Counter,
         trace::{self, Stage},
     },
-    limits::{LimitExceeded, Limits, SMALL_WRITE_BYTES, attach},
+    error::RequestError,
+    write_turns::SMALL_WRITE_BYTES,
 };
 
 /// How long a client may take to send a body.
@@ -30,9 +32,9 @@ pub enum BodyError {
     /// The body took longer than `BODY_TIMEOUT`.
     #[error("i/o timeout")]
     Slow,
-    /// Too many large requests are waiting. The rest was not read.
+    /// The body did not get its turn.
     #[error(transparent)]
-    Busy(#[from] LimitExceeded),
+    NoTurn(#[from] RequestError),
 }
 
 /// Returns the request's `Content-Length`, if it has one.
@@ -41,13 +43,13 @@ pub fn declared_len(head: &RequestHead) -> Option<u64> {
 }
 
 /// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A body
-/// that arrives in one chunk is not copied. With `limits`, a large body waits for its turn, which
+/// that arrives in one chunk is not copied. With `api`, a large body waits for its turn, which
 /// lasts as long as the result.
 pub async fn read(
     mut payload: Payload,
     declared: Option<u64>,
     limit: usize,
-    limits: Option<&Limits>,
+    api: Option<&ApiContext>,
 ) -> Result<Bytes, BodyError> {
     if declared.is_some_and(|len| len > limit as u64) {
         return Err(BodyError::TooLarge);
@@ -57,23 +59,33 @@ pub async fn read(
     let mut body = next_chunk(&mut payload, deadline, limit).await?.unwrap_or_default();
     if let Some(mut chunk) = next_chunk(&mut payload, deadline, limit - body.len()).await? {
         let (mut whole, mut turn) = (BytesMut::from(&body[..]), None);
+        let mut waited = Duration::ZERO;
         loop {
-            if whole.len() + chunk.len() > SMALL_WRITE_BYTES as usize
-                && let (None, Some(limits)) = (&turn, limits)
+            if whole.len() + chunk.len() > SMALL_WRITE_BYTES
+                && let (None, Some(api)) = (&turn, api)
             {
-                let len = declared.map_or(limit, |len| len as usize);
-                turn = Some(Box::pin(limits.request_turn(len)).await?);
-                deadline = Instant::now() + BODY_TIMEOUT;
+                let (len, started) = (declared.map_or(limit, |len| len as usize), Instant::now());
+                turn = Some(Box::pin(api.body_turn(len)).await?);
+                waited = started.elapsed();
+                deadline += waited;
                 whole.reserve((declared.unwrap_or(0) as usize).saturating_sub(whole.len()));
             }
             whole.extend_from_slice(&chunk);
+            turn.iter().for_each(|turn| turn.count_received(chunk.len()));
             match next_chunk(&mut payload, deadline, limit - whole.len()).await? {
                 Some(next) => chunk = next,
                 None => break,
             }
         }
+        if waited > trace::HALF_CLOSE_GRACE {
+            // If the client has left meanwhile, that shows only behind the body.
+            Box::pin(sleep(Duration::from_millis(5))).await;
+            if trace::half_closed_at().is_some() {
+                return Err(RequestError::LimitExceeded.into());
+            }
+        }
         body = match turn {
-            Some(turn) => attach(whole.freeze(), turn),
+            Some(turn) => turn.attach_to(whole.freeze()),
             None => whole.freeze(),
         };
     }

@@ -8,7 +8,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -35,6 +35,8 @@ pub enum BudgetClient {
     User(String),
     /// An address, or `None` for a Unix socket.
     Address(Option<IpAddr>),
+    /// One connection, or `None` for a Unix socket.
+    Connection(Option<SocketAddr>),
 }
 
 /// The queue of large requests; see the module documentation.

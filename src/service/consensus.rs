@@ -3,14 +3,13 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     ApiContext,
     activity::trace::Stage,
-    budget::{BudgetClient, Turn},
     error::{RequestError, TimeoutCause},
-    limits::{RequestClass, SMALL_WRITE_BYTES, ScopedPermit},
+    limits::{RequestClass, ScopedPermit},
 };
 use crate::{
     actors::{
@@ -54,25 +53,6 @@ impl ApiContext {
                 Err(_) => Err(self.timed_out(started)),
             }
         }
-    }
-
-    /// Waits for the turn of a write of `bytes`, if it is large. The turn must last until the write
-    /// has been applied. Fails at the request timeout.
-    pub async fn write_turn(
-        &self,
-        client: impl FnOnce() -> BudgetClient,
-        bytes: u64,
-    ) -> Result<Option<Turn>, RequestError> {
-        if bytes <= SMALL_WRITE_BYTES {
-            return Ok(None);
-        }
-        let turn = self.limits.large_writes.enter(client(), bytes as usize);
-        // Boxed, so that it does not enlarge the future of every write.
-        let Ok(Ok(turn)) = Box::pin(timeout(self.settings.request_timeout, turn)).await else {
-            self.limits.large_writes_rejected.fetch_add(1, Ordering::Relaxed);
-            return Err(RequestError::LimitExceeded);
-        };
-        Ok(Some(turn))
     }
 
     fn send_proposal(

@@ -16,28 +16,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::{Notify, oneshot},
-    time::timeout,
-};
+use tokio::{sync::Notify, time::timeout};
 
 pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},
-    service::{
-        activity::{clients::Counter, trace},
-        budget::{Budget, BudgetClient},
-        limits::connections::ConnectionMetrics,
-    },
+    service::{activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics},
 };
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
-/// Writes and request bodies up to this size do not wait for a turn.
-pub const SMALL_WRITE_BYTES: u64 = 32 << 10;
-/// The number of large writes that may wait, and of large request bodies.
-const QUEUED_WRITES_MAX: usize = 16_384;
+/// The unread data that the transport holds for a large request while it waits.
+const WAITING_REQUEST_BYTES: usize = 128 << 10;
 
 /// The configured limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +52,9 @@ pub struct LimitsConfig {
     pub large_request_bytes: usize,
     /// The memory of the large writes that are in flight.
     pub large_write_bytes: usize,
+    /// The memory of the large writes that wait. The small ones in flight may take as much, because
+    /// each is held twice.
+    pub queued_write_bytes: usize,
     /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
     pub store_bytes: Option<u64>,
     /// The memory of compacted versions that are still in use, beyond an eighth of the store.
@@ -84,6 +78,7 @@ impl Default for LimitsConfig {
             response_bytes: 128 << 20,
             large_request_bytes: 24 << 20,
             large_write_bytes: 12 << 20,
+            queued_write_bytes: 256 << 20,
             store_bytes: None,
             compacted_bytes: 32 << 20,
             watches: 100_000,
@@ -216,12 +211,31 @@ impl Limiter {
         self.used() >= self.max()
     }
 
+    /// Returns whether events must wait. They leave a quarter of the permits to other responses, so
+    /// that slow watchers delay no reads.
+    pub fn is_full_for_events(&self) -> bool {
+        self.used() >= self.events_max()
+    }
+
+    fn events_max(&self) -> usize {
+        self.max() - self.max() / 4
+    }
+
     /// Waits until a response of `len` bytes may be encoded.
     pub async fn wait_for_room(&self, len: usize) {
+        self.wait_while(len, Limiter::is_full).await;
+    }
+
+    /// Waits until events of `len` bytes may be encoded for a watcher.
+    pub async fn wait_for_event_room(&self, len: usize) {
+        self.wait_while(len, Limiter::is_full_for_events).await;
+    }
+
+    async fn wait_while(&self, len: usize, is_full: fn(&Limiter) -> bool) {
         const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
-        if len > SHORT_BYTES && self.is_full() {
+        if len > SHORT_BYTES && is_full(self) {
             Box::pin(async {
-                while self.is_full() {
+                while is_full(self) {
                     // A stream that is blocked by its client does not pass a notification on.
                     _ = timeout(RECHECK_INTERVAL, self.has_room.notified()).await;
                 }
@@ -269,7 +283,8 @@ pub struct Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let before = self.limiter.in_use.fetch_sub(self.amount, Ordering::Relaxed);
-        if (before - self.amount + 1..=before).contains(&self.limiter.max()) {
+        let freed = before - self.amount + 1..=before;
+        if freed.contains(&self.limiter.max()) || freed.contains(&self.limiter.events_max()) {
             self.limiter.has_room.notify_one();
         }
     }
@@ -285,12 +300,6 @@ impl Drop for ScopedPermit<'_> {
     }
 }
 
-/// The right to receive and hold a large request body; see [`Limits::request_turn`].
-#[derive(Debug)]
-pub struct RequestTurn {
-    _guard: oneshot::Sender<()>,
-}
-
 /// The limiters of a member.
 #[derive(Debug)]
 pub struct Limits {
@@ -299,7 +308,9 @@ pub struct Limits {
     /// A large write gets a turn here before it is received, and then one in `large_writes`.
     pub large_requests: Arc<Budget>,
     pub large_writes: Arc<Budget>,
-    /// The large writes that did not get one of their turns.
+    /// The bytes of the smaller writes that are in flight.
+    pub small_writes: Arc<Limiter>,
+    /// The writes that did not get one of their turns, or no memory.
     pub large_writes_rejected: AtomicU64,
     /// See [`LimitsConfig::store_bytes`].
     pub store_bytes_max: Option<u64>,
@@ -325,7 +336,8 @@ impl Limits {
             Budget::new("large-reads", settings.queued_reads, Some(Counter::QueuedReads));
         large_reads.set_limits(settings.large, settings.response_bytes / 2);
         let of_bytes = |name, bytes_max| {
-            let budget = Budget::new(name, QUEUED_WRITES_MAX, None);
+            let budget =
+                Budget::new(name, settings.queued_write_bytes / WAITING_REQUEST_BYTES, None);
             budget.set_limits(usize::MAX, bytes_max);
             budget
         };
@@ -334,6 +346,7 @@ impl Limits {
             large_reads,
             large_requests: of_bytes("large-requests", settings.large_request_bytes),
             large_writes: of_bytes("large-writes", settings.large_write_bytes),
+            small_writes: Limiter::new(settings.queued_write_bytes / 2),
             store_bytes_max: settings.store_bytes,
             compacted_bytes_max: settings.compacted_bytes as u64,
             large_writes_rejected: AtomicU64::new(0),
@@ -387,27 +400,9 @@ impl Limits {
         Ok(ScopedPermit(limiter))
     }
 
-    /// Waits until the current request may receive a body of `bytes`. The turn lasts until the result
-    /// is dropped, but only for a few seconds, so that slow senders do not hold the others up.
-    pub async fn request_turn(&self, bytes: usize) -> Result<RequestTurn, LimitExceeded> {
-        const TURN_MAX: Duration = Duration::from_secs(5);
-        let remote = trace::with(|figures| figures.connection.remote).flatten();
-        let client = BudgetClient::Address(remote.map(|remote| remote.ip()));
-        let Ok(turn) = self.large_requests.enter(client, bytes).await else {
-            self.large_writes_rejected.fetch_add(1, Ordering::Relaxed);
-            return Err(LimitExceeded);
-        };
-        let (guard, dropped) = oneshot::channel();
-        actix::spawn(async move {
-            _ = timeout(TURN_MAX, dropped).await;
-            drop(turn);
-        });
-        Ok(RequestTurn { _guard: guard })
-    }
-
     /// Returns whether requests have to wait because clients have not read their responses.
     pub fn is_short_of_response_memory(&self) -> bool {
-        self.responses.is_full() || self.large_reads.is_waiting_for_memory()
+        self.responses.is_full_for_events() || self.large_reads.is_waiting_for_memory()
     }
 }
 
@@ -465,6 +460,15 @@ mod tests {
         drop(piece);
         assert_eq!(limiter.used(), 0);
         assert!(waiting.into_iter().all(|wait| wait.now_or_never().is_some()));
+    }
+
+    #[actix::test]
+    async fn events_leave_memory_for_other_responses() {
+        use futures_util::FutureExt as _;
+        let limiter = Limiter::new(200_000);
+        let _unread = limiter.track_response(Bytes::from(vec![7; 150_000]));
+        assert!(limiter.wait_for_event_room(10_000).now_or_never().is_none());
+        assert!(limiter.wait_for_room(10_000).now_or_never().is_some());
     }
 
     #[test]

@@ -50,6 +50,7 @@ pub mod quota;
 pub mod rpc_metrics;
 pub(crate) mod subscription;
 pub(crate) mod v2_access;
+pub mod write_turns;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {

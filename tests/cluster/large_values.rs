@@ -9,7 +9,7 @@ use crate::{
     support::{
         clock::poll,
         cluster::SETTLE,
-        grpc::{Call, Grpc},
+        grpc::{Call, Grpc, framed},
         programs::skip,
         server::{Server, free_addrs},
     },
@@ -84,4 +84,18 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     };
     let has_shrunk = poll(SETTLE, || (20 * MIB..56 * MIB).contains(&size()).then_some(()));
     assert!(has_shrunk.is_some(), "the store has {} MiB", size() / MIB);
+}
+
+#[test]
+fn large_writes_that_wait_fail_when_the_leader_is_lost() {
+    let mut members = prepare(|_| Vec::new());
+    fixed_leader::start(&mut members);
+    members[1..].iter_mut().for_each(Server::kill);
+    let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
+    let mut calls = [(); 40].map(|()| grpc.stream(PUT));
+    calls.iter_mut().for_each(|call| call.send_bytes(framed(&put), true));
+    for mut call in calls {
+        let status = call.end();
+        assert!(!status.message.contains("too many requests"), "{status:?}");
+    }
 }

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 use crate::support::{
     clock::poll,
-    grpc::{Call, Grpc, framed},
+    grpc::{Call, Grpc, frame, framed},
     http::{Client, Request, StreamingResponse},
     server::Server,
 };
@@ -184,10 +184,30 @@ fn senders_that_stall_do_not_block_large_writes() {
     let (server, grpc) = start(32 * MIB);
     let put =
         pb::PutRequest { key: "k".into(), value: vec![b'v'; MIB].into(), ..Default::default() };
-    let mut stalled = [(); 6].map(|()| grpc.stream("/etcdserverpb.KV/Put"));
+    let mut stalled = [(); 200].map(|()| grpc.stream("/etcdserverpb.KV/Put"));
     stalled.iter_mut().for_each(|call| call.send_bytes(framed(&put).slice(..100), false));
-    let put = Request::new("PUT", "/kv/k").body(vec![b'v'; MIB]);
-    assert!(Client::new(server.client_addr()).timeout(WAIT).send(&put).unwrap().status() < 300);
+    put_all(&grpc, ["behind them".to_owned()].into_iter(), 1);
+    Grpc::connect(server.client_addr())
+        .unary::<_, pb::PutResponse>("/etcdserverpb.KV/Put", &put)
+        .unwrap();
+}
+
+#[test]
+fn compressed_writes_are_decompressed_in_turns() {
+    let (server, grpc) = start(32 * MIB);
+    let value = vec![b'v'; MIB + MIB / 3].into();
+    let put = pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() };
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+    encoder.write_all(&framed(&put)[5..]).unwrap();
+    let put = frame(1, &encoder.finish().unwrap());
+    let open = |()| grpc.stream_with(&[("grpc-encoding", "gzip")], "/etcdserverpb.KV/Put");
+    let mut calls = [(); 200].map(open);
+    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    for mut call in calls {
+        assert!(call.end().message.contains("lease not found"));
+    }
+    let peak = memory(&server, "VmHWM:");
+    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
 
 #[test]

@@ -167,11 +167,11 @@ async fn read_message(
     declared: Option<u64>,
 ) -> Result<bytes::Bytes, RpcError> {
     let limit = message_bytes_max(api);
-    body::read(payload, declared, limit, Some(&api.limits)).await.map_err(|error| match error {
+    body::read(payload, declared, limit, Some(api)).await.map_err(|error| match error {
         BodyError::TooLarge => objects::too_large(limit),
         BodyError::Broken => RpcError::new(Code::InvalidArgument, "unexpected EOF"),
         BodyError::Slow => DEADLINE_EXCEEDED,
-        BodyError::Busy(error) => error.into(),
+        BodyError::NoTurn(error) => error.into(),
     })
 }
 

@@ -29,7 +29,8 @@ use crate::{
     http::v3::error::{Code, RpcError},
     service::{
         activity::trace,
-        limits::{LimitExceeded, RequestTurn, SMALL_WRITE_BYTES, attach},
+        error::RequestError,
+        write_turns::{BodyTurn, SMALL_WRITE_BYTES},
     },
 };
 
@@ -42,6 +43,8 @@ pub struct GrpcRequestStream {
     encoding: Encoding,
     has_ended: bool,
     turn: MessageTurn,
+    /// A complete message that waits for the turn to be decompressed.
+    compressed: Option<Bytes>,
 }
 
 /// The turn of the message that is being received.
@@ -49,8 +52,8 @@ pub struct GrpcRequestStream {
 enum MessageTurn {
     #[default]
     NotNeeded,
-    Waiting(LocalBoxFuture<'static, Result<RequestTurn, LimitExceeded>>),
-    Granted(RequestTurn),
+    Waiting(LocalBoxFuture<'static, Result<BodyTurn, RequestError>>),
+    Granted(BodyTurn),
 }
 
 impl GrpcRequestStream {
@@ -70,6 +73,7 @@ impl GrpcRequestStream {
             encoding,
             has_ended: false,
             turn: MessageTurn::NotNeeded,
+            compressed: None,
         }
     }
 
@@ -79,29 +83,35 @@ impl GrpcRequestStream {
             if self.has_ended {
                 return Poll::Ready(None);
             }
+            if let Some(len) = self.compressed.as_deref().map(inflated_len) {
+                ready!(self.poll_turn(len.min(self.decoder.limit()), cx))?;
+                let compressed = self.compressed.take().unwrap_or_default();
+                return match self.decompress(&compressed) {
+                    Ok(bytes) => Poll::Ready(Some(Ok(self.with_turn(bytes)))),
+                    Err(error) => self.fail(error),
+                };
+            }
             match self.decoder.take() {
-                Ok(Some(mut message)) => {
-                    self.context
-                        .api
-                        .monitoring
-                        .grpc
-                        .received(self.method.index(), message.bytes.len());
-                    trace::count_request(message.bytes.len());
-                    if let MessageTurn::Granted(turn) = mem::take(&mut self.turn) {
-                        message.bytes = attach(message.bytes, turn);
+                Ok(Some(Message { compressed, bytes })) => {
+                    self.context.api.monitoring.grpc.received(self.method.index(), bytes.len());
+                    trace::count_request(bytes.len());
+                    if !compressed {
+                        return Poll::Ready(Some(Ok(self.with_turn(bytes))));
                     }
-                    return Poll::Ready(Some(self.decompressed(message)));
+                    (self.compressed, self.turn) = (Some(bytes), MessageTurn::NotNeeded);
+                    continue;
                 }
                 Ok(None) => {}
                 Err(error) => return self.fail(error.into()),
             }
-            if let Err(error) = ready!(self.poll_turn(cx)) {
-                return self.fail(error.into());
-            }
+            ready!(self.poll_turn(self.decoder.announced_len().unwrap_or(0), cx))?;
             match ready!(self.body.poll_data(cx)) {
                 Some(Ok(chunk)) => {
                     // Fails only if the stream was reset, which the next `poll_data` reports too.
                     _ = self.body.flow_control().release_capacity(chunk.len());
+                    if let MessageTurn::Granted(turn) = &self.turn {
+                        turn.count_received(chunk.len());
+                    }
                     self.decoder.push(chunk);
                 }
                 Some(Err(error)) => {
@@ -114,21 +124,28 @@ impl GrpcRequestStream {
         }
     }
 
-    /// Ready when the rest of the incomplete message may be received.
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LimitExceeded>> {
-        if matches!(self.turn, MessageTurn::NotNeeded)
-            && let Some(len) = self.decoder.announced_len()
-            && len > SMALL_WRITE_BYTES as usize
-        {
+    /// Ready when a message of `len` bytes may be held in memory.
+    fn poll_turn(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
+        if len > SMALL_WRITE_BYTES && matches!(self.turn, MessageTurn::NotNeeded) {
             let context = Rc::clone(&self.context);
-            let turn = async move { context.api.limits.request_turn(len).await };
+            let turn = async move { context.api.body_turn(len).await };
             self.turn = MessageTurn::Waiting(Box::pin(turn));
         }
         if let MessageTurn::Waiting(turn) = &mut self.turn {
-            self.turn = MessageTurn::Granted(ready!(turn.as_mut().poll(cx))?);
+            let turn = ready!(turn.as_mut().poll(cx));
+            self.has_ended = turn.is_err();
+            self.turn = MessageTurn::Granted(turn?);
             self.decoder.reserve();
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Passes the turn, if there is one, to the complete message.
+    fn with_turn(&mut self, message: Bytes) -> Bytes {
+        match mem::take(&mut self.turn) {
+            MessageTurn::Granted(turn) => turn.attach_to(message),
+            _ => message,
+        }
     }
 
     /// Polls for the request message of an RPC that takes exactly one. A missing message is an
@@ -165,26 +182,25 @@ impl GrpcRequestStream {
         _ = timeout(TIME_MAX, discard).await;
     }
 
-    fn decompressed(&mut self, message: Message) -> Result<Bytes, RpcError> {
-        let Message { compressed, bytes } = message;
-        if !compressed {
-            return Ok(bytes);
-        }
-        let decompressed = match self.encoding {
-            Encoding::Gzip => gunzip(&bytes, self.decoder.limit()),
+    fn decompress(&self, bytes: &[u8]) -> Result<Bytes, RpcError> {
+        match self.encoding {
+            Encoding::Gzip => gunzip(bytes, self.decoder.limit()),
             Encoding::Identity => Err(RpcError::new(
                 Code::Internal,
                 "grpc: compressed flag set with identity or empty encoding",
             )),
-        };
-        self.has_ended |= decompressed.is_err();
-        decompressed
+        }
     }
 
     fn fail(&mut self, error: RpcError) -> Poll<Option<Result<Bytes, RpcError>>> {
         self.has_ended = true;
         Poll::Ready(Some(Err(error)))
     }
+}
+
+/// Returns the decompressed size that the trailer of gzip data declares.
+fn inflated_len(bytes: &[u8]) -> usize {
+    bytes.last_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize)
 }
 
 /// Decompresses a message. Fails if the output exceeds `limit` bytes, so that a small message

@@ -127,7 +127,7 @@ impl From<BodyError> for RestError {
         match error {
             BodyError::TooLarge => REQUEST_TOO_LARGE.into(),
             BodyError::Broken => RestError::bad("the request body is incomplete"),
-            BodyError::Busy(error) => error.into(),
+            BodyError::NoTurn(error) => RpcError::from(error).into(),
             BodyError::Slow => {
                 RestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
             }
@@ -268,13 +268,9 @@ impl RestRequest {
         }
         let api = Arc::clone(&self.api);
         if verb == Verb::Put {
-            let value = body::read(
-                payload,
-                declared_len,
-                api.settings.max_request_bytes,
-                Some(&api.limits),
-            )
-            .await?;
+            let value =
+                body::read(payload, declared_len, api.settings.max_request_bytes, Some(&api))
+                    .await?;
             return availability::write(&api, pin!(self.put(value))).await;
         }
         body::discard(payload, declared_len).await;

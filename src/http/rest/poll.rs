@@ -116,7 +116,7 @@ impl RestRequest {
             } else {
                 written.map(KeyRecord::len).sum()
             };
-            api.limits.responses().wait_for_room(len).await;
+            api.limits.responses().wait_for_event_room(len).await;
         }
         let body = change.bodies[values as usize].get_or_init(|| {
             api.limits.responses().track_response(events_json(&change.record, &keys, values))

@@ -110,7 +110,7 @@ impl Feed {
         let (key, readable) = (Arc::clone(&self.key), Arc::clone(&self.readable));
         let encode = move || render(&catalog, &readable, &key.1);
         let rendered = if is_large {
-            api.limits.responses().wait_for_room(usize::MAX).await;
+            api.limits.responses().wait_for_event_room(usize::MAX).await;
 
             run_blocking(encode).await.ok_or(STOPPED)?
         } else {

@@ -216,12 +216,12 @@ async fn form_body(
     let is_form = media_type::is_form(content_type);
     let limit = api.settings.max_request_bytes;
     let bad_form = |cause: String| invalid_request(RequestCode::InvalidForm, cause);
-    let read = body::read(payload, declared_len, limit, Some(&api.limits)).await;
+    let read = body::read(payload, declared_len, limit, Some(api)).await;
     let is_form = is_form.map_err(|error| bad_form(error.to_string()))?;
     match read {
         Ok(bytes) if is_form => Ok(bytes),
         Ok(_) => Ok(Bytes::new()),
-        Err(BodyError::Busy(error)) => Err(error.into()),
+        Err(BodyError::NoTurn(error)) => Err(error.into()),
         Err(error @ (BodyError::TooLarge | BodyError::Broken | BodyError::Slow)) => {
             Err(bad_form(error.to_string()))
         }

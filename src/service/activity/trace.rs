@@ -26,6 +26,10 @@ use super::{
     progress::Receipt,
 };
 
+/// How long a request may wait after its client has closed its side of the connection. A few clients
+/// still read the response then.
+pub const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
 thread_local! {
     static CURRENT: RefCell<Option<Figures>> = const { RefCell::new(None) };
 }
@@ -212,11 +216,14 @@ pub fn hand_over() {
     });
 }
 
-/// Completes a second after the current request's client has closed its side of an HTTP/1 connection.
-/// A few clients still read the response then, so a short wait must not fail them. This needs no
-/// wakeup for the closing, because the task that notices it polls the request next.
+/// Returns when the current request's client closed its side of an HTTP/1 connection, if it has.
+pub fn half_closed_at() -> Option<Instant> {
+    with(|figures| figures.connection.half_closed.get().copied()).flatten()
+}
+
+/// Completes when the current request has waited for [`HALF_CLOSE_GRACE`] after that. The closing needs
+/// no wakeup, because the task that notices it polls the request next.
 pub async fn abandoned() {
-    let closed = || with(|figures| figures.connection.half_closed.get().copied()).flatten();
-    let closed = poll_fn(|_| closed().map_or(Poll::Pending, Poll::Ready)).await;
-    Box::pin(sleep_until(closed + Duration::from_secs(1))).await;
+    let closed = poll_fn(|_| half_closed_at().map_or(Poll::Pending, Poll::Ready)).await;
+    Box::pin(sleep_until(closed + HALF_CLOSE_GRACE)).await;
 }

@@ -94,10 +94,10 @@ impl ResponseSender {
 
     /// Waits until `--max-response-bytes` allows a response of `len` bytes.
     pub async fn wait_for_memory(&self, len: usize) {
-        if self.0.borrow().limiter().is_full() {
+        if self.0.borrow().limiter().is_full_for_events() {
             trace::set_blocked();
             let limiter = Arc::clone(self.0.borrow().limiter());
-            limiter.wait_for_room(len).await;
+            limiter.wait_for_event_room(len).await;
         }
     }
 

@@ -1,0 +1,135 @@
+//! Limits the memory of writes. A large one waits for a turn before its body is received, and for
+//! another before it is proposed. A small one is in memory at once, so it cannot gain by waiting.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
+
+use super::{
+    ApiContext,
+    activity::trace,
+    budget::{Budget, BudgetClient, Turn},
+    error::RequestError,
+    limits::{Permit, attach},
+};
+
+/// Writes and request bodies up to this size do not wait for a turn.
+pub const SMALL_WRITE_BYTES: usize = 32 << 10;
+/// The limit on the number of writes is enough for those up to this size.
+const UNCOUNTED_BYTES: usize = 1 << 10;
+/// The longest turn of a request's body.
+const BODY_TURN_MAX: Duration = Duration::from_secs(5);
+/// A body loses its turn if less than [`SMALL_WRITE_BYTES`] arrive in this time, twice in a row. Once
+/// could be due to this member being busy.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The right to receive and hold a large request body. It ends when it is dropped, and earlier if the
+/// sender is slow, so that others are not held up.
+#[derive(Debug)]
+pub struct BodyTurn {
+    /// The bytes so far, or `usize::MAX` once the body is complete.
+    received: Arc<AtomicUsize>,
+    _guard: oneshot::Sender<()>,
+}
+
+/// The memory of a write, until it is dropped.
+#[derive(Debug, Default)]
+pub struct WriteTurn {
+    _large: Option<Turn>,
+    _small: Option<Permit>,
+}
+
+impl BodyTurn {
+    pub fn count_received(&self, bytes: usize) {
+        self.received.fetch_add(bytes, Relaxed);
+    }
+
+    /// Makes the turn last as long as the complete body.
+    pub fn attach_to(self, body: Bytes) -> Bytes {
+        self.received.store(usize::MAX, Relaxed);
+        attach(body, self)
+    }
+}
+
+impl ApiContext {
+    /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
+    /// many clients can share an address, so connections take turns.
+    pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
+        let remote = trace::with(|figures| figures.connection.remote).flatten();
+        let client = BudgetClient::Connection(remote);
+        let turn = self.enter(&self.limits.large_requests, client, bytes).await?;
+        let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
+        actix::spawn(hold_while_progressing(turn, Arc::clone(&received), dropped));
+        Ok(BodyTurn { received, _guard: guard })
+    }
+
+    /// Reserves the memory for a write of `bytes`. The result must last until the write has been
+    /// applied. A large write waits, until the request timeout.
+    pub async fn write_turn(
+        &self,
+        client: impl FnOnce() -> BudgetClient,
+        bytes: u64,
+    ) -> Result<WriteTurn, RequestError> {
+        let (bytes, limits) = (bytes as usize, &self.limits);
+        if bytes <= UNCOUNTED_BYTES {
+            return Ok(WriteTurn::default());
+        }
+        if bytes <= SMALL_WRITE_BYTES {
+            let permit = limits.small_writes.acquire(bytes).map_err(|_| self.reject_write())?;
+            return Ok(WriteTurn { _large: None, _small: Some(permit) });
+        }
+        let turn = self.enter(&limits.large_writes, client(), bytes);
+        // Boxed, so that it does not enlarge the future of every write.
+        let turn = Box::pin(timeout(self.settings.request_timeout, turn)).await;
+        match turn {
+            Ok(turn) => Ok(WriteTurn { _large: Some(turn?), _small: None }),
+            Err(_) if self.has_no_leader() => Err(RequestError::NoLeader),
+            Err(_) => Err(self.reject_write()),
+        }
+    }
+
+    /// Waits for a turn, unless the leader is lost. Clients must then be able to try another member.
+    async fn enter(
+        &self,
+        budget: &Arc<Budget>,
+        client: BudgetClient,
+        bytes: usize,
+    ) -> Result<Turn, RequestError> {
+        tokio::select! {
+            biased;
+            turn = budget.enter(client, bytes) => turn.map_err(|_| self.reject_write()),
+            () = self.leader_lost() => Err(RequestError::NoLeader),
+        }
+    }
+
+    fn reject_write(&self) -> RequestError {
+        self.limits.large_writes_rejected.fetch_add(1, Relaxed);
+        RequestError::LimitExceeded
+    }
+}
+
+async fn hold_while_progressing(
+    _turn: Turn,
+    received: Arc<AtomicUsize>,
+    mut dropped: oneshot::Receiver<()>,
+) {
+    let (end, mut before, mut stalls) = (Instant::now() + BODY_TURN_MAX, 0, 0);
+    while stalls < 2
+        && Instant::now() < end
+        && timeout(PROGRESS_INTERVAL, &mut dropped).await.is_err()
+    {
+        let now = received.load(Relaxed);
+        let has_stalled = now != usize::MAX && now - before < SMALL_WRITE_BYTES;
+        (before, stalls) = (now, if has_stalled { stalls + 1 } else { 0 });
+    }
+}
