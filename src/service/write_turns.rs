@@ -2,6 +2,7 @@
 //! another before it is proposed. A small one is in memory at once, so it cannot gain by waiting.
 
 use std::{
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -17,7 +18,7 @@ use tokio::{
 
 use super::{
     ApiContext,
-    activity::trace,
+    activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, Turn},
     error::RequestError,
     limits::{Permit, attach},
@@ -65,8 +66,9 @@ impl ApiContext {
     /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections take turns.
     pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
-        let remote = trace::with(|figures| figures.connection.remote).flatten();
-        let client = BudgetClient::Connection(remote);
+        let connection = trace::with(|figures| Rc::clone(&figures.connection));
+        let _waiting = connection.as_ref().map(WaitingBody::new);
+        let client = BudgetClient::Connection(connection.and_then(|it| it.remote));
         let turn = self.enter(&self.limits.large_requests, client, bytes).await?;
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         actix::spawn(hold_while_progressing(turn, Arc::clone(&received), dropped));

@@ -192,6 +192,21 @@ fn senders_that_stall_do_not_block_large_writes() {
         .unwrap();
 }
 
+/// h2 closes a connection on which too many streams are reset, and with it the client's leases.
+#[test]
+fn a_connection_outlasts_the_rejection_of_many_large_writes() {
+    let (_server, grpc) = start(32 * MIB);
+    let value = vec![b'v'; 200_000].into();
+    let put = framed(&pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() });
+    let mut calls: Vec<_> = (0..2500).map(|_| grpc.stream("/etcdserverpb.KV/Put")).collect();
+    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    for mut call in calls {
+        let message = call.end().message;
+        assert!(message.contains("lease not found") || message.contains("too many"), "{message}");
+    }
+    put_all(&grpc, ["afterward".to_owned()].into_iter(), 1);
+}
+
 #[test]
 fn compressed_writes_are_decompressed_in_turns() {
     let (server, grpc) = start(32 * MIB);

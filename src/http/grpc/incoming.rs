@@ -54,6 +54,7 @@ enum MessageTurn {
     NotNeeded,
     Waiting(LocalBoxFuture<'static, Result<BodyTurn, RequestError>>),
     Granted(BodyTurn),
+    Rejected,
 }
 
 impl GrpcRequestStream {
@@ -80,7 +81,7 @@ impl GrpcRequestStream {
     /// Polls for the next decompressed message. Returns `None` after the client's last message.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RpcError>>> {
         loop {
-            if self.has_ended {
+            if self.has_ended || matches!(self.turn, MessageTurn::Rejected) {
                 return Poll::Ready(None);
             }
             if let Some(len) = self.compressed.as_deref().map(inflated_len) {
@@ -133,7 +134,7 @@ impl GrpcRequestStream {
         }
         if let MessageTurn::Waiting(turn) = &mut self.turn {
             let turn = ready!(turn.as_mut().poll(cx));
-            self.has_ended = turn.is_err();
+            self.turn = MessageTurn::Rejected;
             self.turn = MessageTurn::Granted(turn?);
             self.decoder.reserve();
         }
@@ -169,12 +170,13 @@ impl GrpcRequestStream {
         const BYTES_MAX: usize = 64 << 10;
         const TIME_MAX: Duration = Duration::from_secs(5);
         self.turn = MessageTurn::NotNeeded;
+        let bytes_max = BYTES_MAX + self.decoder.announced_len().unwrap_or(0);
         let discard = async {
             let mut discarded = 0;
             while let Some(Ok(chunk)) = poll_fn(|cx| self.body.poll_data(cx)).await {
                 _ = self.body.flow_control().release_capacity(chunk.len());
                 discarded += chunk.len();
-                if discarded > BYTES_MAX {
+                if discarded > bytes_max {
                     break;
                 }
             }

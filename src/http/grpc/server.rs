@@ -6,6 +6,7 @@
 use std::{
     cell::Cell,
     future::poll_fn,
+    mem,
     pin::pin,
     rc::Rc,
     task::{Poll, ready},
@@ -31,9 +32,9 @@ use crate::service::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow control window of a stream, which bounds its unread data.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-/// As in grpc-go, the connection's window is no limit. Otherwise, the unread data of requests that
-/// wait for their turn would stop all others on the connection.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// The window of a connection. It grows by a stream's for each request that waits for its turn, whose
+/// unread data would otherwise stop all others.
+const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Maximum unsent data that h2 buffers per stream. Kept small because one write may notify a
 /// thousand watch streams simultaneously.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
@@ -120,7 +121,7 @@ async fn accept_requests<S>(
     let mut drained = pin!(context.drained());
     let mut is_draining = false;
     from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
-    let mut client_version = None;
+    let (mut client_version, mut waiting_bodies) = (None, 0);
     poll_fn(|cx| {
         if !is_draining && drained.as_mut().poll(cx).is_ready() {
             is_draining = true;
@@ -128,6 +129,11 @@ async fn accept_requests<S>(
         }
         if keepalive.poll(cx).is_ready() {
             return Poll::Ready(());
+        }
+        let waiting = tracked.poll_waiting_bodies(cx);
+        if mem::replace(&mut waiting_bodies, waiting) != waiting {
+            connection
+                .set_target_window_size(CONNECTION_WINDOW_BYTES + waiting * STREAM_WINDOW_BYTES);
         }
         loop {
             let accepted = connection.poll_accept(cx);

@@ -6,8 +6,10 @@ use std::{
     net::SocketAddr,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    task::Context,
 };
 
+use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
 use super::{
@@ -51,15 +53,44 @@ pub struct TrackedConnection {
     compacted_len: Cell<usize>,
     /// When the client finished sending, which most do only to leave.
     pub half_closed: Arc<OnceLock<Instant>>,
+    /// The number of requests whose bodies wait for their turn.
+    waiting_bodies: Cell<u32>,
+    /// Wakes the transport when that number rises.
+    transport: AtomicWaker,
+}
+
+/// Counts a request body as waiting until it is dropped.
+pub struct WaitingBody(Rc<TrackedConnection>);
+
+impl WaitingBody {
+    pub fn new(connection: &Rc<TrackedConnection>) -> WaitingBody {
+        connection.waiting_bodies.update(|count| count + 1);
+        connection.transport.wake();
+        WaitingBody(Rc::clone(connection))
+    }
+}
+
+impl Drop for WaitingBody {
+    fn drop(&mut self) {
+        self.0.waiting_bodies.update(|count| count - 1);
+    }
 }
 
 impl TrackedConnection {
+    /// Returns the number of [`WaitingBody`] values, and wakes the task when there is another.
+    pub fn poll_waiting_bodies(&self, cx: &Context<'_>) -> u32 {
+        self.transport.register(cx.waker());
+        self.waiting_bodies.get()
+    }
+
     /// Counts a new connection.
     pub fn open(table: &Arc<ClientTable>, remote: Option<SocketAddr>) -> Rc<TrackedConnection> {
         let key = ClientKey { address: remote.map(|remote| remote.ip()), ..ClientKey::default() };
         let client = TrackedClient::new(table, key);
         client.counters.connections.fetch_add(1, Relaxed);
         Rc::new(TrackedConnection {
+            waiting_bodies: Cell::new(0),
+            transport: AtomicWaker::new(),
             table: Arc::clone(table),
             remote,
             anonymous: RefCell::new(Rc::clone(&client)),
