@@ -10,10 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    data_dir::parent_of,
-    disk::{Disk, DiskError, Operation},
-};
+use super::disk::{Disk, DiskError, Operation, parent_of};
 
 /// Why files are set aside, which determines the name of their subdirectory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 pub use self::error::{DataDirError, DataDirWarning};
 use super::adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE};
 use super::aside::AsideKind;
-use super::disk::{Disk, DiskError, DiskLock, LockError};
+use super::disk::{Disk, DiskError, DiskLock, LockError, parent_of};
 use super::snapshot::{SnapshotError, SnapshotName, SnapshotReader};
 
 /// The layout version that this release reads and writes. Any later version must also be written to
@@ -487,13 +487,4 @@ fn ensure_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
         disk.sync_dir(parent_of(dir))?;
     }
     Ok(())
-}
-
-/// Returns the directory that lists `dir`, also if that is a relative path of one component.
-pub(super) fn parent_of(dir: &Path) -> &Path {
-    match dir.parent() {
-        None => dir, // `/` has no parent
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-    }
 }

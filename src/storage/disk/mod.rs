@@ -198,3 +198,12 @@ pub trait DiskLock: Send {
         true
     }
 }
+
+/// Returns the directory that lists `dir`, also if that is a relative path of one component.
+pub(super) fn parent_of(dir: &Path) -> &Path {
+    match dir.parent() {
+        None => dir, // `/` has no parent
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
+    }
+}
