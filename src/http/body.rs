@@ -71,7 +71,9 @@ pub async fn read(
                 whole.reserve((declared.unwrap_or(0) as usize).saturating_sub(whole.len()));
             }
             whole.extend_from_slice(&chunk);
-            turn.iter().for_each(|turn| turn.count_received(chunk.len()));
+            if let Some(turn) = &turn {
+                turn.count_received(chunk.len());
+            }
             match next_chunk(&mut payload, deadline, limit - whole.len()).await? {
                 Some(next) => chunk = next,
                 None => break,

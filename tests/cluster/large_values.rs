@@ -93,7 +93,9 @@ fn large_writes_that_wait_fail_when_the_leader_is_lost() {
     members[1..].iter_mut().for_each(Server::kill);
     let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
     let mut calls = [(); 40].map(|()| grpc.stream(PUT));
-    calls.iter_mut().for_each(|call| call.send_bytes(framed(&put), true));
+    for call in &mut calls {
+        call.send_bytes(framed(&put), true);
+    }
     for mut call in calls {
         let status = call.end();
         assert!(!status.message.contains("too many requests"), "{status:?}");

@@ -70,12 +70,16 @@ pub fn run(limits: &Limits) {
     apply_load(Duration::from_secs(10));
 
     // Each member has to load what it could hold.
-    daemons.iter_mut().for_each(|daemon| check(daemon, limits));
+    for daemon in &mut daemons {
+        check(daemon, limits);
+    }
     daemons.iter_mut().for_each(Daemon::kill);
     daemons.iter_mut().for_each(Daemon::restart);
     ALL.into_iter().for_each(members::wait_ready);
     expect_progress(&CLIENTS);
-    daemons.iter_mut().for_each(|daemon| check(daemon, limits));
+    for daemon in &mut daemons {
+        check(daemon, limits);
+    }
 }
 
 fn start(member: usize, flags: &str) -> Daemon {

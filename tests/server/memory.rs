@@ -162,7 +162,9 @@ fn a_burst_of_large_writes_is_received_in_turns() {
         pb::PutRequest { key: "k".into(), value: value.clone(), lease: 7, ..Default::default() };
     let (put, mut calls) =
         (framed(&put), [(); WRITES].map(|()| grpc.stream("/etcdserverpb.KV/Put")));
-    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    for call in &mut calls {
+        call.send_bytes(put.clone(), true);
+    }
     put_all(&grpc, ["small".to_owned()].into_iter(), 1);
     for mut call in calls {
         assert!(call.end().message.contains("lease not found"));
@@ -185,7 +187,9 @@ fn senders_that_stall_do_not_block_large_writes() {
     let put =
         pb::PutRequest { key: "k".into(), value: vec![b'v'; MIB].into(), ..Default::default() };
     let mut stalled = [(); 200].map(|()| grpc.stream("/etcdserverpb.KV/Put"));
-    stalled.iter_mut().for_each(|call| call.send_bytes(framed(&put).slice(..100), false));
+    for call in &mut stalled {
+        call.send_bytes(framed(&put).slice(..100), false);
+    }
     put_all(&grpc, ["behind them".to_owned()].into_iter(), 1);
     Grpc::connect(server.client_addr())
         .unary::<_, pb::PutResponse>("/etcdserverpb.KV/Put", &put)
@@ -199,7 +203,9 @@ fn a_connection_outlasts_the_rejection_of_many_large_writes() {
     let value = vec![b'v'; 200_000].into();
     let put = framed(&pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() });
     let mut calls: Vec<_> = (0..2500).map(|_| grpc.stream("/etcdserverpb.KV/Put")).collect();
-    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    for call in &mut calls {
+        call.send_bytes(put.clone(), true);
+    }
     for mut call in calls {
         let message = call.end().message;
         assert!(message.contains("lease not found") || message.contains("too many"), "{message}");
@@ -217,7 +223,9 @@ fn compressed_writes_are_decompressed_in_turns() {
     let put = frame(1, &encoder.finish().unwrap());
     let open = |()| grpc.stream_with(&[("grpc-encoding", "gzip")], "/etcdserverpb.KV/Put");
     let mut calls = [(); 200].map(open);
-    calls.iter_mut().for_each(|call| call.send_bytes(put.clone(), true));
+    for call in &mut calls {
+        call.send_bytes(put.clone(), true);
+    }
     for mut call in calls {
         assert!(call.end().message.contains("lease not found"));
     }
@@ -232,7 +240,9 @@ fn a_waiting_read_is_dropped_when_its_http1_client_leaves() {
     put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
     let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
     let mut unread = [(); 20].map(|()| grpc.stream("/etcdserverpb.KV/Range"));
-    unread.iter_mut().for_each(|call| call.send_bytes(framed(&range), true));
+    for call in &mut unread {
+        call.send_bytes(framed(&range), true);
+    }
     let metrics = || Client::new(server.client_addr()).get("/metrics").unwrap().text();
     let waiting = || -> usize {
         let name = "callboard_mailbox_depth{mailbox=\"large-reads\"} ";

@@ -45,7 +45,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                     found => watched = found,
                 },
             }
-            is_used |= (now - started).as_secs() > LONG_TTL as u64; // new ones keep being granted
+            is_used |= now.saturating_sub(started).as_secs() > LONG_TTL as u64; // new ones keep being granted
             if is_used && now > started + FOLLOWER_WAIT {
                 return Err(Error::Failed(format!(
                     "cannot switch: clients renew leases in {source}, and nothing would keep them \
@@ -63,7 +63,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Whether a replicating process has renewed its lease since this process started. The lease
     /// outlasts one that was just stopped.
     async fn has_follower(&self) -> Result<bool, Error> {
-        let running_for = self.host.now() - self.current_at.get();
+        let running_for = self.host.now().saturating_sub(self.current_at.get());
         let lease = self.target.lease(FOLLOWER_LEASE, false).await?.filter(|lease| lease.ttl >= 0);
         Ok(lease.is_some_and(|lease| HEARTBEAT_TTL - lease.ttl <= running_for.as_secs() as i64))
     }
