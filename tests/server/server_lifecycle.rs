@@ -528,7 +528,7 @@ fn no_probe_fails_when_the_member_begins_to_serve() {
     let add = Request::new("POST", "/v3/cluster/member/add").body(member);
     assert_eq!(Client::new(server.client_addr()).send(&add).unwrap().status(), 200);
     let probe = || Client::new(probes).get("/livez").map(|response| response.status());
-    for starts in 1..=3 {
+    for starts in 1..=12 {
         server.kill();
         server.spawn();
         poll(TIMEOUT, || probe().ok()).expect("the port opens");
