@@ -1,5 +1,5 @@
 //! Limits the memory of writes. A large one waits for a turn before its body is received, and for
-//! another before it is proposed. A small one is in memory at once, so it cannot gain by waiting.
+//! another before it is proposed. A small one is already in memory, so waiting would save none.
 
 use std::{
     rc::Rc,

@@ -66,7 +66,7 @@ impl DataSummary {
 /// The result of bringing one member's state up to that of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// The other member.
+    /// The member whose state was the goal.
     pub member: MemberId,
     /// Its [`DataSummary::digest`] at the time.
     pub digest: u32,
@@ -78,7 +78,7 @@ pub struct Comparison {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// They agree.
+    /// Both members have the same data.
     Same,
     /// They differ, although the same entries have been applied.
     Different,

@@ -166,7 +166,7 @@ impl JobRunner {
     /// Deletes expired files. `overdue` is how long the next full backup may have been delayed.
     fn prune(&mut self, now: UnixNanos, overdue: Duration) -> Result<(), BackupError> {
         let Listing { mut catalog, markers } = self.list(Index(0))?;
-        // Only a verified full backup can take the place of earlier files.
+        // Only a verified full backup can replace earlier files.
         let is_verified = |chain: &Chain| markers.contains(&chain.full.verified_marker());
         catalog
             .chains
