@@ -136,6 +136,18 @@ pub enum AdmissionError {
         /// The ID of its cluster.
         cluster: ClusterId,
     },
+    /// The running cluster expects a founder at this member's peer URLs, but with another token.
+    #[error(
+        "{url} belongs to the running cluster {cluster:x}, which was founded with a different \
+         initial-cluster-token or initial-cluster. Correct them, or set \
+         initial-cluster-state=existing to join it"
+    )]
+    OtherToken {
+        /// The peer URL that responded.
+        url: String,
+        /// The ID of its cluster.
+        cluster: ClusterId,
+    },
     /// `initial-cluster` does not have as many members as the cluster to join.
     #[error(
         "error validating peerURLs: member count is unequal: initial-cluster names {configured}, \
@@ -164,9 +176,9 @@ pub enum AdmissionError {
 /// Returns whether two lists of peer URLs name the same addresses.
 pub type IsSameAddress<'a> = &'a dyn Fn(&[String], &[String]) -> bool;
 
-/// Returns whether the member `own` has founded its cluster alone and is still its only voter. If a
-/// member of another history calls it, it has lost the data of its real cluster and must stop
-/// serving.
+/// Returns whether the member `own` has recently founded its cluster alone and is still its only
+/// voter. If a member of another history calls it, it has lost the data of its real cluster and must
+/// stop serving.
 pub fn is_lone_founder(
     history: &RosterRecord,
     cluster: ClusterId,
@@ -174,7 +186,7 @@ pub fn is_lone_founder(
     membership: &Membership,
 ) -> bool {
     history.stage == HistoryStage::Started
-        && history.roster.is_founded()
+        && history.is_provisional
         && cluster == cluster_id(&[own])
         && membership.voters().eq([own])
 }
@@ -247,7 +259,8 @@ impl Admission {
     pub fn may_pass(&self, error: &AdmissionError) -> bool {
         let cluster = match *error {
             AdmissionError::AlreadyBootstrapped { id, .. } => self.cluster_of(id),
-            AdmissionError::NotAMember { cluster, .. } => Some(cluster),
+            AdmissionError::NotAMember { cluster, .. }
+            | AdmissionError::OtherToken { cluster, .. } => Some(cluster),
             _ => None,
         };
         self.applicant.is_new && cluster.is_some_and(|id| id != self.new_cluster_id())
@@ -298,6 +311,11 @@ impl Admission {
             // The reporters may be behind.
             Err(_) => return Ok(Decision::Wait(Awaited::Confirmation, awaited)),
         };
+        // Only founders have a name before they start. Their IDs are derived from the token.
+        let is_other_founder = !entry.name.is_empty() && entry.id != own.id;
+        if *is_new && is_other_founder && view.cluster != self.new_cluster_id() {
+            return Err(AdmissionError::OtherToken { url: url.clone(), cluster: view.cluster });
+        }
         let is_witness = |voter: &&Member| {
             self.views_of(view.cluster).any(|it| it.reporter == Some(voter.id) && it.is_settled)
         };

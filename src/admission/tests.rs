@@ -172,6 +172,24 @@ fn a_cluster_with_another_token_is_waited_out() {
 }
 
 #[test]
+fn a_founder_with_another_token_stays_out_but_an_added_member_joins() {
+    let (own, cluster) = (MemberId(7), ClusterId(5));
+    for (is_new, name, may_join) in [(true, "m1", false), (true, "", true), (false, "m1", true)] {
+        let mut admission = applicant(3, is_new);
+        for id in 2..=3 {
+            report(&mut admission, id, |view| {
+                (view.cluster, view.members[0].id) = (cluster, own);
+                view.members[0].name = name.to_owned();
+            });
+        }
+        match decide(&mut admission) {
+            Ok(decision) => assert!(may_join && decision == Decision::Join { own, cluster }),
+            Err(error) => assert!(!may_join && admission.may_pass(&error), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn the_history_with_a_quorum_decides() {
     let mut admission = applicant(5, false);
     report(&mut admission, 2, |view| {

@@ -260,6 +260,8 @@ impl PeerRuntime {
             let api = Arc::clone(&api);
             self.streams_arbiter.spawn_fn(move || log_error(server::serve_local(&api, listener)));
         }
+        let shared = Arc::clone(&api);
+        self.arbiter.spawn(async move { shared.registry.end_provisional_period().await });
         _ = self.api.set(api);
         _ = self.socket_files.set(files);
         Ok(thread)

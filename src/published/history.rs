@@ -111,8 +111,8 @@ impl PublishedState {
             let own = StoreSummary::of(&state);
             tracing::error!(
                 peer = format!("{peer:x}"), peer_store = %theirs, store = %own,
-                "a peer has a different history under the same cluster ID, so the two exchange no \
-                 messages; keep both data directories, and run `callboard doctor`"
+                "a peer has a different history, so the two exchange no messages; \
+                 keep both data directories, and run `callboard doctor`"
             );
         }
     }

@@ -35,7 +35,8 @@ pub struct KnownPeers {
 /// Starts the roster of a new member, in place of that of an earlier one.
 pub fn init_roster(disk: &dyn Disk, dir: &DataDir, roster: Roster) -> Result<(), DiskError> {
     create_dir(disk, &dir.peers())?;
-    RosterRecord { stage: HistoryStage::New, roster }.write(disk, &dir.peers().join(ROSTER_FILE))
+    let record = RosterRecord { stage: HistoryStage::New, roster, ..RosterRecord::default() };
+    record.write(disk, &dir.peers().join(ROSTER_FILE))
 }
 
 /// Returns whether the data directory `root` was initialized, and no member has started on it since.
@@ -79,9 +80,11 @@ impl KnownPeers {
         if self.history.stage != HistoryStage::New {
             return Ok(());
         }
-        let mut roster = self.history.roster.clone();
-        roster.add(own, random);
-        self.store(RosterRecord { stage: HistoryStage::Started, roster })
+        self.update(|history| {
+            history.roster.add(own, random);
+            history.stage = HistoryStage::Started;
+            history.is_provisional = history.roster.is_founded();
+        })
     }
 
     /// Returns why the stored roster was ignored, if it was.
@@ -99,18 +102,25 @@ impl KnownPeers {
         if roster.size() <= self.history.roster.size() {
             return Ok(());
         }
-        self.store(RosterRecord { stage: self.history.stage.clone(), roster: roster.clone() })
+        self.update(|history| history.roster.clone_from(roster))
     }
 
     /// Stores the stage durably.
     pub fn set_stage(&mut self, stage: HistoryStage) -> Result<(), DiskError> {
-        if stage == self.history.stage {
-            return Ok(());
-        }
-        self.store(RosterRecord { stage, roster: self.history.roster.clone() })
+        self.update(|history| history.stage = stage)
     }
 
-    fn store(&mut self, history: RosterRecord) -> Result<(), DiskError> {
+    /// Stores that the member has served for long enough to keep its cluster in any conflict.
+    pub fn end_provisional_period(&mut self) -> Result<(), DiskError> {
+        self.update(|history| history.is_provisional = false)
+    }
+
+    fn update(&mut self, change: impl FnOnce(&mut RosterRecord)) -> Result<(), DiskError> {
+        let mut history = self.history.clone();
+        change(&mut history);
+        if history == self.history {
+            return Ok(());
+        }
         if self.versions.is_empty() {
             create_dir(&*self.disk, &self.dir)?;
         }
@@ -178,6 +188,19 @@ mod tests {
         sim.corrupt(Path::new("/data/member/peers/roster"), |bytes| bytes[50] ^= 1);
         let peers = open(&sim);
         assert!(peers.warning().is_some() && *peers.history() == RosterRecord::default());
+    }
+
+    #[test]
+    fn only_a_founder_is_provisional_and_not_for_good() {
+        for (roster, is_provisional) in [(Roster::founded(), true), (Roster::default(), false)] {
+            let sim = SimDisk::new();
+            init_roster(&sim, &DataDir::open(&sim, Path::new("/data"), None).unwrap(), roster)
+                .unwrap();
+            open(&sim).identify(MemberId(0xa), DirectoryId(7)).unwrap();
+            assert_eq!(open(&sim).history().is_provisional, is_provisional);
+            open(&sim).end_provisional_period().unwrap();
+            assert!(!open(&sim).history().is_provisional);
+        }
     }
 
     /// The first process is interrupted at each possible step, and the second records the peer

@@ -89,6 +89,12 @@ fn survivor_can_be_chosen_while_the_other_history_is_running() {
 
 /// Grows a cluster as kubeadm does, and wipes the member whose configuration lists only itself.
 fn grown_with_wiped_first_member() -> Cluster {
+    let mut cluster = grown();
+    cluster.wipe(0);
+    cluster
+}
+
+fn grown() -> Cluster {
     let mut cluster = Cluster::start(1, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
     for _ in 0..2 {
         let added = cluster.join(0, "");
@@ -96,7 +102,6 @@ fn grown_with_wiped_first_member() -> Cluster {
     }
     cluster.put(0, "/old", "1");
     cluster.agree();
-    cluster.wipe(0);
     cluster
 }
 
@@ -137,4 +142,27 @@ fn wiped_first_member_rejoins() {
         let metrics = cluster.client(n).get("/metrics").unwrap().text();
         assert!(metrics.contains("\ncallboard_history_conflicts 0\n"));
     }
+}
+
+/// After `kubeadm upgrade`, each member lists only itself, so a wiped one derives another cluster ID.
+#[test]
+fn wiped_member_that_lists_only_itself_stops_and_can_rejoin() {
+    let mut cluster = grown();
+    let listed = cluster.members_at(0).into_iter().find(|member| member.name == "n2").unwrap();
+    let alone = format!("--initial-cluster=n2={}", listed.peer_url);
+    let flags = [alone.as_str(), "--initial-cluster-state=new"];
+    cluster.wipe(2);
+    cluster.member(2).spawn_with(&flags);
+    cluster.member(2).wait_for_log("so it does not serve");
+    assert_eq!(cluster.eventually(2, |client| client.get("/v2/keys/old").ok()).status(), 503);
+    cluster.member(2).kill();
+    cluster.member(2).spawn_with(&[&flags[..], &["--auto-rejoin"]].concat());
+    cluster.member(2).wait_for_log("promoted");
+    assert_eq!(cluster.get(2, "/old").as_deref(), Some("1"));
+
+    // A member whose operator has chosen its data only reports the other cluster.
+    cluster.wipe(2);
+    cluster.member(2).spawn_with(&[&flags[..], &["--force-new-cluster"]].concat());
+    wait_for_metric(&cluster, 2, "callboard_history_conflicts 2");
+    cluster.put(2, "/new", "2");
 }

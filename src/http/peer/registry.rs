@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
 use super::{PeerResponse, json};
 use crate::{
@@ -18,6 +21,7 @@ use crate::{
         known_peers::KnownPeers,
         roster::{Caller, HistoryStage, Roster},
     },
+    tls::PeerAddress,
     types::{Index, MemberId, Version},
     wire::{
         Hello, HelloError,
@@ -29,6 +33,9 @@ use crate::{
 
 /// How long a report waits for a quorum to confirm that it is current.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a member that has founded a cluster alone gives way to another that calls it.
+const PROVISIONAL_PERIOD: Duration = Duration::from_hours(1);
 
 /// The peers that have connected to this member.
 pub struct PeerRegistry {
@@ -44,28 +51,37 @@ pub struct PeerRegistry {
 }
 
 impl PeerRegistry {
-    /// Rejects a caller that has this member's cluster ID but a different history. This precedes
-    /// the other checks, because the two may disagree about who is a member.
+    /// Rejects a caller that has a different history. This precedes the other checks, because the two
+    /// may disagree about who is a member. `host` is the address that the caller has dialed.
     pub(super) async fn check_history(
         &self,
         hello: &Hello,
+        host: Option<&str>,
         published: &PublishedState,
     ) -> Result<(), HelloError> {
         let (identity, from) = (&published.identity, hello.from);
-        if (hello.protocol, hello.cluster) != (PROTOCOL, identity.cluster_id)
-            || from == identity.member_id
-        {
-            return Ok(());
-        }
-        match published.compare_history(from, hello.introduction.as_ref()) {
+        let (cluster, own) = (identity.cluster_id, identity.member_id);
+        let membership = Arc::clone(published.state.load().membership());
+        let is_own_cluster = hello.cluster == cluster;
+        // The only voter may have lost the data of a cluster that still lists its peer URL.
+        let is_listed_elsewhere = || {
+            let urls = membership.member(own).into_iter().flat_map(|it| &it.peer_urls);
+            let mut addresses = urls.filter_map(|url| PeerAddress::parse(url));
+            membership.voters().eq([own]) && addresses.any(|it| Some(&*it.host_header()) == host)
+        };
+        let kinship = match is_own_cluster {
+            _ if hello.protocol != PROTOCOL => Kinship::Same,
+            true if from != own => published.compare_history(from, hello.introduction.as_ref()),
+            false if is_listed_elsewhere() => Kinship::Different,
+            _ => Kinship::Same,
+        };
+        match kinship {
             Kinship::Same => return Ok(()),
             Kinship::Unknown => return Err(HelloError::Starting),
             Kinship::Different => {}
         }
         let store = hello.introduction.as_ref().map(|theirs| theirs.store).unwrap_or_default();
         published.report_conflict(from, store);
-        let (cluster, own) = (identity.cluster_id, identity.member_id);
-        let membership = Arc::clone(published.state.load().membership());
         let caller = Caller { member: from, peer_urls: hello.peer_urls.clone(), store };
         let stored = self.with_known(move |known| {
             (!membership.has_listed(from)
@@ -77,6 +93,9 @@ impl PeerRegistry {
         }
         // Earlier releases know no histories, and get the response that they expect.
         Err(match hello.introduction {
+            _ if !is_own_cluster => {
+                HelloError::WrongCluster { own: cluster, theirs: hello.cluster }
+            }
             Some(_) => HelloError::DifferentHistory,
             None => HelloError::UnknownMember { from },
         })
@@ -106,6 +125,14 @@ impl PeerRegistry {
         let roster = published.history.roster();
         let recorded = self.with_known(move |known| known.record_roster(&roster)).await;
         check_recorded(recorded, peer, published)
+    }
+
+    /// Ends a founder's provisional period once it has served for that long.
+    pub async fn end_provisional_period(&self) {
+        sleep(PROVISIONAL_PERIOD).await;
+        while self.with_known(KnownPeers::end_provisional_period).await.is_err() {
+            sleep(Duration::from_mins(1)).await; // the disk may be full
+        }
     }
 
     /// Responds to a member without data.

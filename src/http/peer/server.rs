@@ -268,7 +268,8 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
 async fn accepted(api: &PeerApiContext, headers: &HeaderMap) -> Result<Hello, HelloError> {
     let hello = Hello::parse(|name| headers.get(name)?.to_str().ok())?;
     let (published, identity) = (&api.published, &api.published.identity);
-    api.registry.check_history(&hello, published).await?;
+    let host = headers.get(header::HOST).and_then(|value| value.to_str().ok());
+    api.registry.check_history(&hello, host, published).await?;
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     api.registry.record(&hello, published).await?;
     if !api.knows(hello.from) {

@@ -145,7 +145,8 @@ impl Startup<'_> {
         let status = std::rc::Rc::clone(&self.ports.status);
         status.borrow_mut().conflict = Some((introduction, caller));
         let usual_reason = std::mem::replace(&mut status.borrow_mut().reason, reason);
-        let (cluster, mut locked) = (Some(opened.identity.cluster_id), opened.locked);
+        // The caller's cluster may have another ID.
+        let (cluster, mut locked) = (None, opened.locked);
         drop((opened.recovered, opened.wal));
         let mut initial = None;
         if self.config.membership.auto_rejoin {
