@@ -159,6 +159,8 @@ pub const ROUND_TRIP_BOUNDS: [f64; 16] = [
 pub struct PeerStatus {
     /// When the peer became active, as Unix time in nanoseconds, or 0 while it is not responding.
     pub active_since: AtomicU64,
+    /// Whether the peer has opened the stream to itself, because this member cannot reach it.
+    pub is_reversed: AtomicBool,
     /// The number of times it stopped responding.
     pub disconnects: AtomicU64,
     pub sent_bytes: AtomicU64,

@@ -19,7 +19,7 @@ use crate::{
         lease_keeper,
         mailbox::{Mailbox, MailboxLimiter},
         peer::{
-            LinkEvent,
+            LinkEvent, ReverseStreams,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
@@ -38,7 +38,7 @@ use crate::{
     http::{
         peer::{
             MetricsPage, PeerApiContext, Rejections, Streams, registry::PeerRegistry,
-            rejoin::RejoinHandler, server,
+            rejoin::RejoinHandler, reverse, server,
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
@@ -47,16 +47,15 @@ use crate::{
     service::{ApiContext, drain::DrainSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
     tls::Dialer,
-    types::MemberId,
-    wire::{self, Hello, hello::PROTOCOL},
+    wire,
 };
 
 /// The size of the entries that peers may send, whatever the local `max-request-bytes` is: theirs may
 /// be higher, or have been when the entry was written. etcd accepts as much.
 const PEER_ENTRY_BYTES_MAX: usize = 512 << 20;
 
-/// The idle timeout of a peer connection. Peers ping several times a second.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The idle timeout of a peer's stream. Peers ping at least every two seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Everything that communicates with other members.
 pub(super) struct PeerRuntime {
@@ -68,6 +67,9 @@ pub(super) struct PeerRuntime {
     snapshots: SnapshotDir,
     dialer: Arc<Dialer>,
     origin: SourceCheck,
+    /// Whether peers must authenticate with a certificate.
+    requires_tls: bool,
+    reverse_streams: ReverseStreams,
     published: Arc<PublishedState>,
     /// Limits the messages queued for the peers' tasks.
     outbox: Arc<MailboxLimiter>,
@@ -108,6 +110,8 @@ impl PeerRuntime {
             snapshots,
             dialer,
             origin: source_check(config),
+            requires_tls: config.peer_tls.port.serving.client_cert_auth,
+            reverse_streams: ReverseStreams::default(),
             published: Arc::clone(published),
             outbox: limiter("peer", config.mailbox.peer),
             inbox: limiter("peer-inbox", config.mailbox.peer_inbox),
@@ -155,7 +159,7 @@ impl PeerRuntime {
         let sender = SnapshotSender::new(snapshot_sender::SnapshotSenderDeps {
             dir: self.snapshots.clone(),
             dialer: Arc::clone(&self.dialer),
-            hello: Box::new(move |to| hello(&published, to)),
+            hello: Box::new(move |to| published.hello(to)),
             sent: Box::new(sent),
             progress: Box::new(progress),
             config: snapshot_sender::UploadConfig::default(),
@@ -175,6 +179,7 @@ impl PeerRuntime {
             mailbox_limiter: Arc::clone(&self.outbox),
             timeouts: self.timeouts,
             dialer: Arc::clone(&self.dialer),
+            reverse_streams: self.reverse_streams.clone(),
             seed: wall_clock().0 ^ own.0,
             unreachable: Arc::new(unreachable),
             refused: Arc::new(refused),
@@ -239,6 +244,7 @@ impl PeerRuntime {
             source_check: self.origin,
             drain: DrainSignal::default(),
             streams: Streams::default(),
+            reverse_streams: self.reverse_streams.clone(),
             rejections: Rejections::default(),
             metrics_page: OnceLock::new(),
             client_api: OnceLock::new(),
@@ -260,6 +266,9 @@ impl PeerRuntime {
             let api = Arc::clone(&api);
             self.streams_arbiter.spawn_fn(move || log_error(server::serve_local(&api, listener)));
         }
+        let (shared, dialer) = (Arc::clone(&api), Arc::clone(&self.dialer));
+        let requires_tls = self.requires_tls;
+        self.streams_arbiter.spawn_fn(move || reverse::start(shared, dialer, requires_tls));
         let shared = Arc::clone(&api);
         self.arbiter.spawn(async move { shared.registry.end_provisional_period().await });
         _ = self.api.set(api);
@@ -315,19 +324,4 @@ impl PeerRuntime {
 /// Returns whether a peer's certificate must match its address.
 pub(super) fn source_check(config: &Config) -> SourceCheck {
     if config.peer_tls.checks_address { SourceCheck::OfCertificate } else { SourceCheck::Any }
-}
-
-/// Builds the handshake that identifies this member to a peer.
-fn hello(published: &PublishedState, to: MemberId) -> Hello {
-    let (state, identity) = (published.state.load(), &published.identity);
-    let own = state.membership().member(identity.member_id);
-    Hello {
-        cluster: identity.cluster_id,
-        from: identity.member_id,
-        to,
-        protocol: PROTOCOL,
-        server_version: env!("CARGO_PKG_VERSION").to_owned(),
-        peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
-        introduction: Some(published.introduce()),
-    }
 }

@@ -16,7 +16,11 @@ use super::PublishedState;
 use crate::{
     storage::roster::{HistoryConflict, Roster, StoreSummary},
     types::MemberId,
-    wire::introduction::{Acquaintances, Introduction, Kinship},
+    wire::{
+        Hello,
+        hello::PROTOCOL,
+        introduction::{Acquaintances, Introduction, Kinship},
+    },
 };
 
 /// How long a conflict is reported after it was last seen. A rejected peer retries sooner.
@@ -78,6 +82,21 @@ impl PublishedState {
     pub fn introduce(&self) -> Introduction {
         let state = self.state.load();
         self.history.update(|it| it.introduce(&state))
+    }
+
+    /// Returns the handshake that identifies this member to a peer.
+    pub fn hello(&self, to: MemberId) -> Hello {
+        let (state, from) = (self.state.load(), self.identity.member_id);
+        let own = state.membership().member(from);
+        Hello {
+            cluster: self.identity.cluster_id,
+            from,
+            to,
+            protocol: PROTOCOL,
+            server_version: env!("CARGO_PKG_VERSION").to_owned(),
+            peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            introduction: Some(self.introduce()),
+        }
     }
 
     /// Compares a caller's history with this member's.

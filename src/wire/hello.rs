@@ -9,6 +9,10 @@ pub const PROTOCOL: u32 = 1;
 /// The value of the `Upgrade` header.
 pub const UPGRADE: &str = "callboard-peer";
 pub const STREAM_PATH: &str = "/raft/stream";
+/// Opens a stream on which the accepting member sends, because it cannot connect to the caller.
+pub const REVERSE_STREAM_PATH: &str = "/raft/reverse-stream";
+/// Present in the request for a reverse stream if the caller has recorded the accepting member.
+pub const RECORDED: &str = "X-Callboard-Recorded";
 
 /// The cluster id, in lower-case hex.
 pub const CLUSTER_ID: &str = "X-Callboard-Cluster-ID";

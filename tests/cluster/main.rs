@@ -16,6 +16,7 @@ mod large_values;
 mod lost_data;
 mod members_v3;
 mod no_quorum;
+mod one_way_links;
 mod operator_access;
 mod packaging;
 mod peer_stream;

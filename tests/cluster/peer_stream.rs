@@ -3,6 +3,7 @@
 
 mod doubles;
 mod histories;
+mod slow_link;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -119,7 +120,9 @@ fn start_member(
     let (to_leases, leases) = unbounded_channel();
     let recorder = Recorder { received: sender, keeps_permits: capacity < 100, permits: vec![] };
     let recorder = recorder.start();
+    let reverse_streams = callboard::actors::peer::ReverseStreams::default();
     let api = Arc::new(PeerApiContext {
+        reverse_streams: reverse_streams.clone(),
         published: Arc::clone(&published),
         inbox: recorder.clone().recipient(),
         registry: registry(recorder),
@@ -149,6 +152,7 @@ fn start_member(
         mailbox_limiter: Arc::clone(&limiter),
         timeouts: TIMEOUTS,
         dialer: Dialer::with_system_roots(),
+        reverse_streams,
         seed: id,
         unreachable: Arc::new(move |id| _ = unreachable.send(id)),
         refused: Arc::new(|_| {}),

@@ -3,6 +3,9 @@
 //! Only this task waits on the network; RaftNode never does. Messages that the socket cannot accept
 //! are buffered up to a limit and dropped beyond it.
 //!
+//! If the peer cannot be reached but can reach this member, it opens a reverse stream. The task sends
+//! on that until its own attempts succeed.
+//!
 //! It is a task rather than an actix actor because a single loop waits on four sources: commands,
 //! socket writability, incoming data and timers. Its commands hold permits, like mailbox requests.
 
@@ -17,14 +20,14 @@ use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
-    sync::mpsc::UnboundedReceiver,
-    time::{Instant, MissedTickBehavior, interval, sleep_until},
+    sync::mpsc::{Receiver, UnboundedReceiver},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
 };
 use tracing::{info, warn};
 
 use super::{
     OutboundMessage,
-    dial::{self, Connected},
+    dial::{Connected, Direction, dial},
     engine::{ConnectFailure, PeerEffect, PeerInput, PeerSession},
 };
 use crate::{
@@ -33,11 +36,11 @@ use crate::{
     published::{PeerStatus, PublishedState},
     tls::Dialer,
     types::MemberId,
-    wire::{self, Decoder, Hello, PeerFrame},
+    wire::{self, Decoder, PeerFrame},
 };
 
-/// The timeout for connecting, including the handshake.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay between attempts to replace a reverse stream.
+const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Raft messages are dropped while the send buffer exceeds this size.
 const RAFT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Other messages, which a client may be waiting on, are dropped while the send buffer exceeds this
@@ -61,7 +64,7 @@ pub(super) enum PeerCommand {
 pub(super) struct PeerTask {
     pub(super) id: MemberId,
     pub(super) urls: Vec<String>,
-    pub(super) hello: Hello,
+    pub(super) reverse_streams: Receiver<Connected>,
     pub(super) published: Arc<PublishedState>,
     pub(super) dialer: Arc<Dialer>,
     pub(super) commands: UnboundedReceiver<PeerCommand>,
@@ -75,58 +78,31 @@ pub(super) struct PeerTask {
 enum DisconnectReason {
     /// The command sender was dropped.
     Closed,
+    /// The peer has become reachable, so this connection replaces its reverse stream.
+    Replaced(Connected),
     Failed(String),
 }
 
 /// Maintains a connection to the peer until the command sender is dropped.
 pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
     let start = Instant::now();
-    loop {
-        let due = start + session.dial_at().unwrap_or_default();
-        if due > Instant::now() {
-            tokio::select! {
-                biased;
-                () = sleep_until(due) => {}
-                () = task.status.has_connected.notified() => session.retry_now(start.elapsed()),
-                command = task.commands.recv() => match command {
-                    Some(command) => task.handle_offline(command, &mut session, start),
-                    None => break,
-                },
-            }
-            continue;
-        }
-        let url = task.urls.get(session.next_url(task.urls.len())).cloned().unwrap_or_default();
-        let connected = {
-            let (dialer, hello) = (Arc::clone(&task.dialer), task.hello.clone());
-            let published = Arc::clone(&task.published);
-            let attempt = async move {
-                let attempt = dial::dial(&dialer, &url, hello, &published);
-                let timed_out =
-                    |_| Err(ConnectFailure::Unreachable(format!("{url}: connection timed out")));
-                tokio::time::timeout(DIAL_TIMEOUT, attempt).await.unwrap_or_else(timed_out)
+    'sessions: while let Some(mut attempt) = task.connect(&mut session, start).await {
+        let failure = loop {
+            let (connected, is_reversed) = match attempt {
+                Ok(connected) => connected,
+                Err(failure) => break failure,
             };
-            tokio::pin!(attempt);
-            loop {
-                tokio::select! {
-                    biased;
-                    connected = &mut attempt => break Some(connected),
-                    command = task.commands.recv() => match command {
-                        Some(command) => task.handle_offline(command, &mut session, start),
-                        None => break None,
-                    },
+            task.status.is_reversed.store(is_reversed, Ordering::Relaxed);
+            attempt = match task.run_connection(connected, is_reversed, &mut session, start).await {
+                DisconnectReason::Closed => break 'sessions,
+                DisconnectReason::Failed(reason) => Err(ConnectFailure::Unreachable(reason)),
+                DisconnectReason::Replaced(connected) => {
+                    task.message_dropped(&mut session, start); // those that were in flight
+                    Ok((connected, false))
                 }
-            }
+            };
         };
-        let failure = match connected {
-            None => break,
-            Some(Err(failure)) => failure,
-            Some(Ok(connected)) => {
-                match task.run_connection(connected, &mut session, start).await {
-                    DisconnectReason::Closed => break,
-                    DisconnectReason::Failed(reason) => ConnectFailure::Unreachable(reason),
-                }
-            }
-        };
+        task.status.is_reversed.store(false, Ordering::Relaxed);
         task.status.sent_failures.fetch_add(1, Ordering::Relaxed);
         let effects = session.handle(start.elapsed(), PeerInput::Failed(failure));
         task.perform(effects, &mut Vec::new());
@@ -135,6 +111,57 @@ pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
 }
 
 impl PeerTask {
+    /// Makes the next connection attempt when it is due, unless the peer opens a reverse stream first.
+    /// Returns the connection and whether it is such a stream, or `None` if the task must end.
+    async fn connect(
+        &mut self,
+        session: &mut PeerSession,
+        start: Instant,
+    ) -> Option<Result<(Connected, bool), ConnectFailure>> {
+        loop {
+            let due = start + session.dial_at().unwrap_or_default();
+            if due <= Instant::now() {
+                break;
+            }
+            tokio::select! {
+                biased;
+                Some(stream) = self.reverse_streams.recv() => return Some(Ok((stream, true))),
+                () = sleep_until(due) => {}
+                () = self.status.has_connected.notified() => session.retry_now(start.elapsed()),
+                command = self.commands.recv() => self.handle_offline(command?, session, start),
+            }
+        }
+        let url = self.urls.get(session.next_url(self.urls.len())).cloned().unwrap_or_default();
+        let (dialer, published) = (Arc::clone(&self.dialer), Arc::clone(&self.published));
+        let attempt = dial(&dialer, (self.id, &url), Direction::Forward, &published);
+        tokio::pin!(attempt);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut attempt => return Some(result.map(|(stream, _)| (stream, false))),
+                Some(stream) = self.reverse_streams.recv() => return Some(Ok((stream, true))),
+                command = self.commands.recv() => self.handle_offline(command?, session, start),
+            }
+        }
+    }
+
+    /// Tries the peer's URLs until one accepts a stream.
+    fn redial(&self) -> impl Future<Output = Connected> + use<> {
+        let (dialer, published) = (Arc::clone(&self.dialer), Arc::clone(&self.published));
+        let (id, urls) = (self.id, self.urls.clone());
+        async move {
+            for url in urls.iter().cycle() {
+                sleep(REDIAL_DELAY).await;
+                if let Ok((stream, _)) =
+                    dial(&dialer, (id, url), Direction::Forward, &published).await
+                {
+                    return stream;
+                }
+            }
+            pending().await
+        }
+    }
+
     /// Handles a command while there is no connection.
     fn handle_offline(&mut self, command: PeerCommand, session: &mut PeerSession, start: Instant) {
         match command {
@@ -191,9 +218,18 @@ impl PeerTask {
     async fn run_connection(
         &mut self,
         connected: Connected,
+        is_reversed: bool,
         session: &mut PeerSession,
         start: Instant,
     ) -> DisconnectReason {
+        if is_reversed {
+            warn!(
+                peer = format!("{:x}", self.id),
+                "cannot reach the peer's URL; sending on a stream that it has opened. It cannot \
+                 receive snapshots this way: check the firewall, or run `callboard member update`"
+            );
+        }
+        let mut redial = Box::pin(self.redial());
         let Connected { io, read_already, mut roster_size } = connected;
         let mut out = SendBuffer { needs_flush: io.is_secure(), ..SendBuffer::default() };
         let (mut from_peer, mut to_peer) = split(io);
@@ -216,7 +252,10 @@ impl PeerTask {
                         match command {
                             // A peer moves only after the change is announced, so the connection is
                             // still usable.
-                            PeerCommand::Moved(urls) => self.urls = urls,
+                            PeerCommand::Moved(urls) => {
+                                self.urls = urls;
+                                redial = Box::pin(self.redial());
+                            }
                             PeerCommand::Send(message, permit) => {
                                 drop(permit);
                                 if !out.push(message) {
@@ -263,6 +302,7 @@ impl PeerTask {
                     }
                     read.reserve(RESPONSE_BYTES_MAX);
                 }
+                connected = &mut redial, if is_reversed => return DisconnectReason::Replaced(connected),
                 _ = ticks.tick() => {
                     let effects = session.handle(start.elapsed(), PeerInput::Tick);
                     if self.perform(effects, &mut out.bytes) {

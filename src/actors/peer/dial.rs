@@ -1,63 +1,127 @@
 //! Connects to a peer: TCP, TLS if the URL requires it, and an HTTP/1.1 upgrade handshake.
 
-use std::{error::Error, io::ErrorKind};
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    io::ErrorKind,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use callboard_common::http1::{Connection, upgraded_stream};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::{Request, StatusCode, header};
+use hyper::{HeaderMap, Request, StatusCode, header};
+use tokio::{sync::mpsc, time::timeout};
 
 use super::engine::ConnectFailure;
 use crate::{
     published::PublishedState,
     tls::{Dialer, MaybeTlsStream, PeerAddress, is_plain_text},
+    types::MemberId,
     wire::{
-        Hello, HelloError,
-        hello::{PROOF, STREAM_PATH, UPGRADE},
+        HelloError,
+        hello::{PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         introduction::Introduction,
     },
 };
 
 /// The maximum number of bytes read from an error response.
 const REJECTION_BYTES_MAX: usize = 1024;
+/// The timeout for resolving a host name. A resolver waits 5 seconds for each dead name server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for connecting, including the handshake.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A connection that the peer has accepted.
-pub(super) struct Connected {
-    pub(super) io: MaybeTlsStream,
-    /// Bytes received along with the response headers.
-    pub(super) read_already: Bytes,
+/// A stream whose handshake is complete.
+#[derive(Debug)]
+pub struct Connected {
+    pub io: MaybeTlsStream,
+    /// Bytes received along with the peer's headers.
+    pub read_already: Bytes,
     /// The size of the roster that the peer has got. `None` if its release knows no rosters.
-    pub(super) roster_size: Option<usize>,
+    pub roster_size: Option<usize>,
 }
 
-/// Connects to one URL. `hello` is completed with the current peer URLs and introduction.
-pub(super) async fn dial(
+/// Which member sends its messages on a stream.
+#[derive(Clone, Copy, Debug)]
+pub enum Direction {
+    /// The one that connects.
+    Forward,
+    /// The one that accepts. `is_recorded` is whether the other has stored its ID.
+    Reverse { is_recorded: bool },
+}
+
+/// Passes reverse streams from the peer port to the tasks that send on them. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct ReverseStreams(Arc<Mutex<BTreeMap<MemberId, mpsc::Sender<Connected>>>>);
+
+impl ReverseStreams {
+    /// Returns the streams that `peer` opens from now on.
+    pub(super) fn subscribe(&self, peer: MemberId) -> mpsc::Receiver<Connected> {
+        let (sender, receiver) = mpsc::channel(1);
+        let mut senders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        senders.retain(|_, sender| !sender.is_closed());
+        senders.insert(peer, sender);
+        receiver
+    }
+
+    /// Passes a stream to the task for `peer`, or closes it if that cannot take one.
+    pub fn offer(&self, peer: MemberId, stream: Connected) {
+        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&peer) {
+            _ = sender.try_send(stream); // the peer opens another
+        }
+    }
+}
+
+/// Opens a stream with the member `to` at one URL. Also returns the headers of its response.
+pub async fn dial(
     dialer: &Dialer,
-    url: &str,
-    mut hello: Hello,
+    (to, url): (MemberId, &str),
+    direction: Direction,
     published: &PublishedState,
-) -> Result<Connected, ConnectFailure> {
+) -> Result<(Connected, HeaderMap), ConnectFailure> {
+    let unreachable = |reason: &str| ConnectFailure::Unreachable(format!("{url}: {reason}"));
+    let address = PeerAddress::parse(url).ok_or_else(|| {
+        unreachable("expected http://host:port, https://host:port or unix://path")
+    })?;
+    let resolved = timeout(LOOKUP_TIMEOUT, address.resolve()).await;
+    let resolved = resolved.map_err(|_| unreachable("the name lookup timed out"))?;
+    let resolved = resolved.map_err(|error| unreachable(&text_with_sources(&error)))?;
+    let attempt = async {
+        let io = dialer.dial_resolved(&address, resolved).await.map_err(|error| {
+            if is_plain_text(&error) {
+                return unreachable("the peer uses plain HTTP, not TLS");
+            }
+            if error.kind() == ErrorKind::ConnectionRefused {
+                return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));
+            }
+            unreachable(&text_with_sources(&error))
+        })?;
+        upgrade(io, (to, url), &address, direction, published).await
+    };
+    timeout(DIAL_TIMEOUT, attempt).await.map_err(|_| unreachable("connection timed out"))?
+}
+
+/// Performs the HTTP handshake on an open connection.
+async fn upgrade(
+    io: MaybeTlsStream,
+    (to, url): (MemberId, &str),
+    address: &PeerAddress,
+    direction: Direction,
+    published: &PublishedState,
+) -> Result<(Connected, HeaderMap), ConnectFailure> {
     let unreachable = |reason: String| ConnectFailure::Unreachable(format!("{url}: {reason}"));
     let failed = |error: &dyn Error| unreachable(text_with_sources(error));
-    let address = PeerAddress::parse(url).ok_or_else(|| {
-        unreachable("expected http://host:port, https://host:port or unix://path".into())
-    })?;
-    let io = dialer.dial_peer(&address).await.map_err(|error| {
-        if is_plain_text(&error) {
-            return unreachable("the peer uses plain HTTP, not TLS".to_owned());
-        }
-        if error.kind() == ErrorKind::ConnectionRefused {
-            return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));
-        }
-        failed(&error)
-    })?;
     let mut connection = Connection::open(io).await.map_err(|error| failed(&error))?;
-    if let Some(own) = published.state.load().membership().member(hello.from) {
-        hello.peer_urls.clone_from(&own.peer_urls);
-    }
-    let roster_size = hello.introduction.insert(published.introduce()).roster.size();
-    let mut request = Request::builder()
-        .uri(STREAM_PATH)
+    let hello = published.hello(to);
+    let roster_size = hello.introduction.as_ref().map_or(0, |own| own.roster.size());
+    let mut request = match direction {
+        Direction::Forward => Request::get(STREAM_PATH),
+        Direction::Reverse { is_recorded: false } => Request::get(REVERSE_STREAM_PATH),
+        Direction::Reverse { .. } => Request::get(REVERSE_STREAM_PATH).header(RECORDED, "true"),
+    };
+    request = request
         .header(header::HOST, address.host_header())
         .header(header::CONNECTION, "upgrade")
         .header(header::UPGRADE, UPGRADE);
@@ -90,8 +154,9 @@ pub(super) async fn dial(
             String::from_utf8_lossy(&text).trim().lines().next().unwrap_or_default().to_owned();
         return Err(ConnectFailure::Rejected { status: status.as_u16(), text });
     }
+    let headers = response.headers().clone();
     let (io, read_already) = upgraded_stream(response).await.map_err(|error| failed(&error))?;
-    Ok(Connected { io, read_already, roster_size: theirs.map(|_| roster_size) })
+    Ok((Connected { io, read_already, roster_size: theirs.map(|_| roster_size) }, headers))
 }
 
 /// Formats an error with its source chain, because the reason for a TLS rejection is nested inside

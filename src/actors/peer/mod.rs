@@ -4,13 +4,14 @@
 //! messages are dropped and RaftNode is notified. RaftNode never blocks.
 
 mod actor;
-mod dial;
+pub mod dial;
 pub mod engine;
 pub mod peers;
 pub mod snapshot_sender;
 
 use raft::eraftpb::{Entry, Message};
 
+pub use self::dial::ReverseStreams;
 use crate::{
     storage::mvcc::Membership,
     types::{Index, MemberId},

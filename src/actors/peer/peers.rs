@@ -13,7 +13,7 @@ use tokio::sync::{
 };
 
 use super::{
-    Network, OutboundMessage,
+    Network, OutboundMessage, ReverseStreams,
     actor::{self, PeerCommand, PeerTask},
     engine::{PeerSession, SessionTimeouts},
 };
@@ -23,7 +23,6 @@ use crate::{
     storage::mvcc::Membership,
     tls::Dialer,
     types::MemberId,
-    wire::{Hello, hello::PROTOCOL},
 };
 
 /// Uploads a snapshot to a member at its peer URLs. The message carries the metadata. The upload is
@@ -41,6 +40,8 @@ pub struct PeersDeps {
     pub timeouts: SessionTimeouts,
     /// Opens connections.
     pub dialer: Arc<Dialer>,
+    /// The streams that peers open because they cannot be reached.
+    pub reverse_streams: ReverseStreams,
     /// Seeds the reconnect jitter.
     pub seed: u64,
     /// Called when a peer could not be reached, or messages to it were dropped. Must not block.
@@ -83,7 +84,6 @@ impl Peers {
     }
 
     fn start(&self, id: MemberId, urls: Vec<String>) -> Peer {
-        let identity = &self.deps.published.identity;
         let (commands, inbox) = unbounded_channel();
         let status = Arc::new(PeerStatus::default());
         let (unreachable, removed) =
@@ -92,15 +92,7 @@ impl Peers {
         let task = PeerTask {
             id,
             urls: urls.clone(),
-            hello: Hello {
-                cluster: identity.cluster_id,
-                from: identity.member_id,
-                to: id,
-                protocol: PROTOCOL,
-                server_version: env!("CARGO_PKG_VERSION").to_owned(),
-                peer_urls: Vec::new(),
-                introduction: None,
-            },
+            reverse_streams: self.deps.reverse_streams.subscribe(id),
             published: Arc::clone(&self.deps.published),
             dialer: Arc::clone(&self.deps.dialer),
             commands: inbox,

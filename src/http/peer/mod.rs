@@ -6,12 +6,15 @@
 //!
 //! [`server`] accepts connections and routes requests. [`stream`] decodes and validates a stream's
 //! frames and sends them to RaftNode. [`snapshot`] receives uploads, [`rejoin`] replaces members
-//! that have lost their data, and [`pages`] handles everything else.
+//! that have lost their data, [`reverse`] opens the streams of peers that cannot reach this member,
+//! and [`pages`] handles everything else.
 
+mod admit;
 mod handshakes;
 mod pages;
 pub mod registry;
 pub(crate) mod rejoin;
+pub mod reverse;
 pub mod server;
 pub mod snapshot;
 mod stream;
@@ -31,7 +34,10 @@ use tokio::sync::{Mutex, Notify};
 pub use crate::http::server::rejections::Rejections;
 use crate::{
     actors::{
-        lease_keeper, mailbox::MailboxLimiter, peer::LinkEvent, raft_node::PeerMessageReceived,
+        lease_keeper,
+        mailbox::MailboxLimiter,
+        peer::{LinkEvent, ReverseStreams},
+        raft_node::PeerMessageReceived,
         snapshotter::receiver::SnapshotReceiverHandle,
     },
     http::server::accept::SourceCheck,
@@ -73,6 +79,8 @@ pub struct PeerApiContext {
     pub drain: DrainSignal,
     /// Each peer's stream. A new stream replaces the previous one.
     pub streams: Streams,
+    /// Takes the streams on which this member sends to peers that it cannot reach.
+    pub reverse_streams: ReverseStreams,
     /// Logs rejected connections.
     pub rejections: Rejections,
     /// Renders the metrics. Unset during startup, or if the peer port must not expose them.
@@ -124,6 +132,10 @@ impl Streams {
             before.notify_one();
         }
         end
+    }
+
+    async fn is_open(&self, from: MemberId) -> bool {
+        self.0.lock().await.contains_key(&from)
     }
 
     /// Removes a stream that has ended, unless a new one has replaced it.

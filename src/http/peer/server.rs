@@ -26,10 +26,12 @@ use tracing::{info, warn};
 
 use super::{
     PeerApiContext, PeerResponse, add_introduction,
+    admit::accepted,
     handshakes::{HandshakePermit, PendingHandshakes},
     pages, rejoin, snapshot, stream, text,
 };
 use crate::{
+    actors::peer::dial::Connected,
     http::{
         activity::members::{CLIENTS_PATH, WATCHERS_PATH},
         server::{
@@ -40,9 +42,10 @@ use crate::{
     },
     service::limits::connections::ConnectionLimiter,
     tls::MaybeTlsStream,
+    types::MemberId,
     wire::{
-        Hello, HelloError,
-        hello::{PROOF, STREAM_PATH, UPGRADE},
+        HelloError,
+        hello::{PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         rejoin::REJOIN_PATH,
         report::REPORT_PATH,
     },
@@ -192,23 +195,32 @@ async fn connection(
         .serve_connection(TokioIo::new(stream), service_fn(&handler))
         .with_upgrades()
         .await;
-    let Some((hello, upgrade)) = accepted_upgrade.take() else { return };
-    let hello: Hello = hello;
-    let upgrade: hyper::upgrade::OnUpgrade = upgrade;
+    let Some(Upgrade { peer, roster_size, socket }) = accepted_upgrade.take() else { return };
     if served.is_err() {
         return; // disconnected before the response was sent
     }
-    let Ok(upgraded) = upgrade.await else { return };
-    if let Ok(parts) = upgraded.downcast::<TokioIo<MaybeTlsStream>>() {
-        stream::read(api, (hello.from, address), parts.io.into_inner(), parts.read_buf).await;
+    let Ok(upgraded) = socket.await else { return };
+    let Ok(parts) = upgraded.downcast::<TokioIo<MaybeTlsStream>>() else { return };
+    let (io, read_already) = (parts.io.into_inner(), parts.read_buf);
+    match roster_size {
+        None => stream::read(api, (peer, address), io, read_already).await,
+        Some(_) => api.reverse_streams.offer(peer, Connected { io, read_already, roster_size }),
     }
+}
+
+/// A stream that has been accepted.
+struct Upgrade {
+    peer: MemberId,
+    /// For a reverse stream, the size of the roster in the response.
+    roster_size: Option<usize>,
+    socket: hyper::upgrade::OnUpgrade,
 }
 
 async fn route(
     api: &PeerApiContext,
     address: Option<SocketAddr>,
-    mut request: Request<Incoming>,
-    accepted_upgrade: &std::cell::RefCell<Option<(Hello, hyper::upgrade::OnUpgrade)>>,
+    request: Request<Incoming>,
+    accepted_upgrade: &std::cell::RefCell<Option<Upgrade>>,
 ) -> PeerResponse {
     if is_ambiguous(request.headers()) {
         let mut response = text(StatusCode::BAD_REQUEST, "the length of the body is ambiguous\n");
@@ -216,26 +228,22 @@ async fn route(
         return response;
     }
     match request.uri().path() {
-        STREAM_PATH | REPORT_PATH if request.method() != Method::GET => {
+        STREAM_PATH | REVERSE_STREAM_PATH | REPORT_PATH if request.method() != Method::GET => {
             pages::method_not_allowed("GET")
         }
         REPORT_PATH => api.registry.report(&api.published).await,
         CLIENTS_PATH | WATCHERS_PATH => pages::activity(api, &request.into_parts().0).await,
         REJOIN_PATH => rejoin::handle(api, address, request).await,
-        STREAM_PATH if !is_upgrade(request.headers()) => {
+        STREAM_PATH | REVERSE_STREAM_PATH if !is_upgrade(request.headers()) => {
             let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");
             api.rejections.peer(address, &reason);
             with_proof(api, text(StatusCode::UPGRADE_REQUIRED, reason + "\n"))
         }
-        STREAM_PATH => match accepted(api, request.headers()).await {
+        STREAM_PATH | REVERSE_STREAM_PATH => match accepted(api, request.headers()).await {
             Ok(hello) => {
-                *accepted_upgrade.borrow_mut() = Some((hello, hyper::upgrade::on(&mut request)));
-                let mut response = Response::new(http_body_util::Full::default());
-                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-                let headers = response.headers_mut();
-                headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-                headers.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE));
-                add_introduction(response, &api.published.introduce())
+                let (response, upgrade) = switch_protocols(api, hello.from, request);
+                *accepted_upgrade.borrow_mut() = upgrade;
+                response
             }
             Err(error) => rejection(api, address, &error),
         },
@@ -245,6 +253,32 @@ async fn route(
         },
         _ => pages::handle(api, &request),
     }
+}
+
+/// Responds to a member whose request for a stream is valid.
+fn switch_protocols(
+    api: &PeerApiContext,
+    peer: MemberId,
+    mut request: Request<Incoming>,
+) -> (PeerResponse, Option<Upgrade>) {
+    let (published, is_reverse) = (&api.published, request.uri().path() == REVERSE_STREAM_PATH);
+    if is_reverse && published.peers.load().get(&peer).is_none_or(|it| it.active_since().is_some())
+    {
+        return (text(StatusCode::CONFLICT, "this member needs no reverse stream\n"), None);
+    }
+    if is_reverse && request.headers().contains_key(RECORDED) {
+        published.history.update(|it| it.witnessed_by(peer));
+    }
+    let mut response = Response::new(http_body_util::Full::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let (hello, headers) = (published.hello(peer), response.headers_mut());
+    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE));
+    headers.extend(hello.headers().into_iter().filter_map(|(name, value)| {
+        Some((header::HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+    }));
+    let roster_size = hello.introduction.filter(|_| is_reverse).map(|own| own.roster.size());
+    (response, Some(Upgrade { peer, roster_size, socket: hyper::upgrade::on(&mut request) }))
 }
 
 /// Whether the headers specify the body length ambiguously. An intermediate proxy could then
@@ -262,27 +296,6 @@ fn is_upgrade(headers: &HeaderMap) -> bool {
         list.split(',').any(|option| option.trim().eq_ignore_ascii_case("upgrade"))
     });
     upgrades && value("upgrade") == Some(UPGRADE)
-}
-
-/// Validates the handshake of a stream or a snapshot transfer, and records the sender.
-async fn accepted(api: &PeerApiContext, headers: &HeaderMap) -> Result<Hello, HelloError> {
-    let hello = Hello::parse(|name| headers.get(name)?.to_str().ok())?;
-    let (published, identity) = (&api.published, &api.published.identity);
-    let host = headers.get(header::HOST).and_then(|value| value.to_str().ok());
-    api.registry.check_history(&hello, host, published).await?;
-    hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
-    api.registry.record(&hello, published).await?;
-    if !api.knows(hello.from) {
-        (api.contact)(hello.from, hello.peer_urls.clone());
-    }
-    if let Some(theirs) = &hello.introduction {
-        // An ID that no quorum knows may still be taken by another directory, so it is not bound yet.
-        if !theirs.is_witnessed(hello.from, hello.to, published.state.load().membership()) {
-            return Err(HelloError::NotWitnessed);
-        }
-        api.registry.record_roster(hello.from, &theirs.roster, published).await?;
-    }
-    Ok(hello)
 }
 
 fn rejection(api: &PeerApiContext, from: Option<SocketAddr>, error: &HelloError) -> PeerResponse {

@@ -17,7 +17,7 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
     if peers.is_empty() {
         return;
     }
-    let families: [(&str, &str, &str, &str, Read); 6] = [
+    let families: [(&str, &str, &str, &str, Read); 7] = [
         (
             "etcd_network_peer_sent_bytes_total",
             "The total number of bytes sent to peers.",
@@ -52,6 +52,13 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
             "gauge",
             "Remote",
             |peer| u64::from(peer.active_since().is_some()),
+        ),
+        (
+            "callboard_peer_stream_reversed",
+            "1 while a peer cannot be reached, and receives on a stream that it has opened.",
+            "gauge",
+            "Remote",
+            |peer| u64::from(peer.is_reversed.load(Ordering::Relaxed)),
         ),
         (
             "etcd_network_disconnected_peers_total",

@@ -207,6 +207,23 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     }
     let up = || state.members.iter().filter(|member| member.is_up());
     let mut problems = Vec::new();
+    for member in &state.members {
+        let id = format!("{:x}", member.id);
+        let is_reversed = |from: &&MemberState| {
+            from.metrics.labelled("callboard_peer_stream_reversed", "Remote", &id) == Some(1.0)
+        };
+        let (name, callers) = (member.label(), up().filter(is_reversed).collect::<Vec<_>>());
+        if !callers.is_empty() {
+            let (callers, urls) = (names(&callers), member.peer_urls.join(","));
+            let message = format!("{callers} cannot reach {name} at its peer URL, {urls}");
+            let problem = Problem::new(Severity::Warning, "peer-connection", message).because(
+                "It works over its own connections, but cannot receive snapshots. Open its \
+                 firewall or, if it runs at another address, update the URL",
+            );
+            let example = example_url(member.peer_urls.iter().map(String::as_str), 2380);
+            problems.push(problem.client(format!("member update {name} --peer-urls={example}")));
+        }
+    }
     for (index, member) in up().enumerate() {
         for other in up().skip(index + 1) {
             let is_cut = |from: &MemberState, to: &MemberState| {

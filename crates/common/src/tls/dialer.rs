@@ -99,6 +99,16 @@ impl PeerAddress {
         (!host.is_empty()).then_some(PeerAddress::Tcp(Destination { is_secure, host, port }))
     }
 
+    /// Looks up the network addresses. A Unix socket has none.
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        match self {
+            PeerAddress::Tcp(destination) => {
+                Ok(lookup_host(destination.address()).await?.collect())
+            }
+            PeerAddress::Unix { .. } => Ok(Vec::new()),
+        }
+    }
+
     /// Returns the `Host` header for requests to this address.
     pub fn host_header(&self) -> String {
         match self {
@@ -198,16 +208,26 @@ impl Dialer {
 
     /// Connects to `destination`, with a TLS handshake if it requires TLS.
     pub async fn dial(&self, destination: &Destination) -> io::Result<MaybeTlsStream> {
-        let addresses = lookup_host(destination.address()).await?.collect();
-        let tcp = connect(addresses).await?;
-        tcp.set_nodelay(true)?;
-        self.handshake(destination, tcp).await
+        self.dial_peer(&PeerAddress::Tcp(destination.clone())).await
     }
 
     /// Connects to a member, with a TLS handshake if its address requires TLS.
     pub async fn dial_peer(&self, address: &PeerAddress) -> io::Result<MaybeTlsStream> {
+        self.dial_resolved(address, address.resolve().await?).await
+    }
+
+    /// Like [`dial_peer`](Dialer::dial_peer), with the result of [`PeerAddress::resolve`].
+    pub async fn dial_resolved(
+        &self,
+        address: &PeerAddress,
+        resolved: Vec<SocketAddr>,
+    ) -> io::Result<MaybeTlsStream> {
         match address {
-            PeerAddress::Tcp(destination) => self.dial(destination).await,
+            PeerAddress::Tcp(destination) => {
+                let tcp = connect(resolved.into()).await?;
+                tcp.set_nodelay(true)?;
+                self.handshake(destination, tcp).await
+            }
             PeerAddress::Unix { path, is_secure } => {
                 let unix = UnixStream::connect(path).await?;
                 if !is_secure {

@@ -1,0 +1,30 @@
+//! Decides whether to handle the messages of a peer.
+
+use hyper::{HeaderMap, header};
+
+use super::PeerApiContext;
+use crate::wire::{Hello, HelloError};
+
+/// Validates the handshake of a stream or a snapshot transfer, and records the sender.
+pub(super) async fn accepted(
+    api: &PeerApiContext,
+    headers: &HeaderMap,
+) -> Result<Hello, HelloError> {
+    let hello = Hello::parse(|name| headers.get(name)?.to_str().ok())?;
+    let (published, identity) = (&api.published, &api.published.identity);
+    let host = headers.get(header::HOST).and_then(|value| value.to_str().ok());
+    api.registry.check_history(&hello, host, published).await?;
+    hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
+    api.registry.record(&hello, published).await?;
+    if !api.knows(hello.from) {
+        (api.contact)(hello.from, hello.peer_urls.clone());
+    }
+    if let Some(theirs) = &hello.introduction {
+        // An ID that no quorum knows may still be taken by another directory, so it is not bound yet.
+        if !theirs.is_witnessed(hello.from, hello.to, published.state.load().membership()) {
+            return Err(HelloError::NotWitnessed);
+        }
+        api.registry.record_roster(hello.from, &theirs.roster, published).await?;
+    }
+    Ok(hello)
+}

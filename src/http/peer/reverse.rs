@@ -1,0 +1,75 @@
+//! Opens the streams of peers that respond to this member but cannot connect to it, because its
+//! address has changed or a firewall is in the way.
+//!
+//! After the handshake, such a reverse stream is like any other: the peer sends, and this member
+//! responds to its pings.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::{task::JoinHandle, time::sleep};
+
+use super::{PeerApiContext, admit::accepted, stream};
+use crate::{
+    actors::peer::dial::{Direction, dial},
+    storage::mvcc::Member,
+    tls::Dialer,
+    types::MemberId,
+};
+
+/// How often the streams are checked, and how long a peer has to open its own.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs until the member shuts down. With `requires_tls`, a peer's messages are accepted only if it
+/// presents a certificate. Must be called inside a `LocalSet`.
+pub fn start(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, requires_tls: bool) {
+    actix::spawn(async move {
+        let mut tasks: BTreeMap<MemberId, JoinHandle<()>> = BTreeMap::new();
+        loop {
+            tokio::select! {
+                () = sleep(INTERVAL) => {}
+                () = api.drain.triggered() => break,
+            }
+            tasks.retain(|_, task| !task.is_finished());
+            let membership = Arc::clone(api.published.state.load().membership());
+            for peer in membership.members() {
+                if !tasks.contains_key(&peer.id) && is_needed(&api, peer.id).await {
+                    let task =
+                        open(Arc::clone(&api), Arc::clone(&dialer), peer.clone(), requires_tls);
+                    tasks.insert(peer.id, actix::spawn(task));
+                }
+            }
+        }
+        tasks.values().for_each(JoinHandle::abort);
+    });
+}
+
+/// Returns whether a peer responds to this member, but has no stream to it.
+async fn is_needed(api: &PeerApiContext, peer: MemberId) -> bool {
+    let is_active =
+        api.published.peers.load().get(&peer).is_some_and(|it| it.active_since().is_some());
+    is_active && !api.streams.is_open(peer).await
+}
+
+/// Opens a reverse stream if the peer still needs one, and reads it until it ends.
+async fn open(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, peer: Member, requires_tls: bool) {
+    for url in &peer.peer_urls {
+        sleep(INTERVAL).await;
+        if !is_needed(&api, peer.id).await {
+            return;
+        }
+        let is_recorded = api.registry.connected().await.contains(&peer.id);
+        let direction = Direction::Reverse { is_recorded };
+        // Releases before 0.4.0 respond with 404.
+        let Ok((connected, headers)) =
+            dial(&dialer, (peer.id, url), direction, &api.published).await
+        else {
+            continue;
+        };
+        if (connected.io.is_secure() || !requires_tls)
+            && accepted(&api, &headers).await.is_ok_and(|hello| hello.from == peer.id)
+            && is_needed(&api, peer.id).await
+        {
+            return stream::read(&api, (peer.id, None), connected.io, connected.read_already).await;
+        }
+    }
+}
