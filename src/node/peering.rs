@@ -270,7 +270,7 @@ impl PeerRuntime {
         let requires_tls = self.requires_tls;
         self.streams_arbiter.spawn_fn(move || reverse::start(shared, dialer, requires_tls));
         let shared = Arc::clone(&api);
-        self.arbiter.spawn(async move { shared.registry.end_provisional_period().await });
+        self.arbiter.spawn(async move { shared.registry.maintain(&shared.published).await });
         _ = self.api.set(api);
         _ = self.socket_files.set(files);
         Ok(thread)

@@ -30,7 +30,6 @@ use crate::{
     storage::v2_tree::stats::V2Stats,
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
-    wire::introduction::Acquaintances,
 };
 
 /// How long shutdown waits for accepted proposals to be applied.
@@ -68,8 +67,7 @@ impl MemberRuntime {
         let boot::OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity } =
             opened;
         let published = PublishedState::new(identity, recovered.state.clone());
-        let (own, roster) = (published.identity.member_id, known_peers.history().roster.clone());
-        published.history.update(|it| *it = Acquaintances::new(own, roster));
+        published.history.load(published.identity.member_id, known_peers.history());
 
         let (arbiter, stats, stop) = (Arbiter::new(), Arc::default(), StopSignal::default());
         let PeerTransport { listeners, dialer } = peers;

@@ -10,11 +10,14 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::PublishedState;
 use crate::{
-    storage::roster::{HistoryConflict, Roster, StoreSummary},
+    storage::{
+        fingerprints::Fingerprints,
+        roster::{HistoryConflict, Roster, RosterRecord, StoreSummary},
+    },
     types::MemberId,
     wire::{
         Hello,
@@ -35,6 +38,7 @@ pub struct HistoryStatus {
     /// The size of the roster, which senders check before every write.
     roster_size: AtomicUsize,
     conflicts: Mutex<BTreeMap<MemberId, Conflict>>,
+    fingerprints_changed: Notify,
 }
 
 /// The last contact with a peer that has a different history.
@@ -53,6 +57,26 @@ impl HistoryStatus {
         let result = work(&mut acquaintances);
         self.roster_size.store(acquaintances.roster().size(), Ordering::Release);
         result
+    }
+
+    /// Starts from the stored record of the member `own`.
+    pub fn load(&self, own: MemberId, stored: &RosterRecord) {
+        self.update(|it| {
+            *it = Acquaintances::new(own, stored.roster.clone());
+            it.fingerprints = stored.fingerprints.clone();
+        });
+    }
+
+    /// Changes the fingerprints, which are then stored in the background.
+    pub fn update_fingerprints(&self, change: impl FnOnce(&mut Fingerprints)) {
+        self.update(|it| change(&mut it.fingerprints));
+        self.fingerprints_changed.notify_one();
+    }
+
+    /// Waits until the fingerprints may have changed since the last call, and returns them.
+    pub async fn changed_fingerprints(&self) -> Fingerprints {
+        self.fingerprints_changed.notified().await;
+        self.update(|it| it.fingerprints.clone())
     }
 
     pub fn roster(&self) -> Roster {
@@ -106,7 +130,7 @@ impl PublishedState {
         let is_settled =
             state.applied_index.0 >= self.raft.membership_change.load(Ordering::Acquire);
         let is_current = self.is_leader() && state.applied_term == self.raft.term() && is_settled;
-        self.history.update(|it| it.compare(from, theirs, state.membership(), is_current))
+        self.history.update(|it| it.compare(from, theirs, &state, is_current))
     }
 
     /// Returns the peers that have a different history, each with its store. Replacing a peer resolves

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::data_dir::{DataDir, PEERS_DIR};
 use super::disk::{Disk, DiskError};
+use super::fingerprints::Fingerprints;
 use super::record_file::{RecordError, RecordFile as _};
 use super::roster::{HistoryStage, Roster, RosterRecord};
 use crate::types::{DirectoryId, MemberId, Version};
@@ -103,6 +104,14 @@ impl KnownPeers {
             return Ok(());
         }
         self.update(|history| history.roster.clone_from(roster))
+    }
+
+    /// Stores the committed ones of these fingerprints durably, in place of the earlier ones.
+    pub fn record_fingerprints(&mut self, current: &Fingerprints) -> Result<(), DiskError> {
+        self.update(|history| {
+            history.fingerprints = Fingerprints::default();
+            history.fingerprints.merge(current);
+        })
     }
 
     /// Stores the stage durably.

@@ -24,6 +24,7 @@ pub mod data_dir;
 pub mod disk;
 pub mod etcd_db;
 pub mod etcd_dir;
+pub mod fingerprints;
 pub mod frame;
 pub mod known_peers;
 pub mod member_init;

@@ -4,13 +4,14 @@
 //! twice has the same IDs, terms and indexes for different entries. Each data directory therefore
 //! has a random ID, and a [`Roster`] binds each member ID to one directory for good. Two histories
 //! can differ only if they began with different states, or if some member ID has voted from two
-//! directories. In both cases their rosters conflict.
+//! directories. In both cases their rosters conflict. [`super::fingerprints`] covers directories that
+//! were rolled back.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{mvcc::State, record_file::RecordFile};
+use super::{fingerprints::Fingerprints, mvcc::State, record_file::RecordFile};
 use crate::types::{DirectoryId, Index, MemberId, Revision};
 
 /// The maximum number of entries, which keeps a roster within the limit for HTTP headers. Later
@@ -222,6 +223,9 @@ pub struct RosterRecord {
     /// ignores this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_provisional: bool,
+    /// The committed fingerprints. Release 0.3.0 ignores them too.
+    #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
+    pub fingerprints: Fingerprints,
 }
 
 impl RecordFile for RosterRecord {
@@ -257,6 +261,20 @@ mod tests {
             assert_eq!(record.encode(), text);
             assert_eq!(RosterRecord::decode(text.as_bytes()), Some(record));
         }
+    }
+
+    #[test]
+    fn the_optional_fields_are_stable() {
+        let json =
+            r#"{"stage":"started","roster":"a=7","is_provisional":true,"fingerprints":"2:3:c0"}"#;
+        let record = RosterRecord {
+            stage: HistoryStage::Started,
+            roster: roster("a=7"),
+            is_provisional: true,
+            fingerprints: "2:3:c0".parse().unwrap(),
+        };
+        assert_eq!(record.encode().lines().nth(1), Some(json));
+        assert_eq!(RosterRecord::decode(record.encode().as_bytes()), Some(record));
     }
 
     #[test]

@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 
 use crate::{
     storage::{
+        fingerprints::{Fingerprints, Position},
         mvcc::{Membership, State},
         roster::{HistoryConflict, Roster, StoreSummary},
     },
-    types::{MemberId, Revision},
+    types::{Index, MemberId, Revision, Term},
 };
 
 /// The sender's roster.
@@ -25,6 +26,10 @@ pub const ROSTER: &str = "X-Callboard-Roster";
 pub const WITNESSES: &str = "X-Callboard-Witnesses";
 /// The sender's revision and key count, in decimal and separated by a comma.
 pub const STORE: &str = "X-Callboard-Store";
+/// The term and index of the sender's last applied entry, in decimal and separated by a comma.
+pub const APPLIED: &str = "X-Callboard-Applied";
+/// The sender's fingerprints.
+pub const FINGERPRINTS: &str = "X-Callboard-Fingerprints";
 
 /// What a member tells a peer about its history. Releases before 0.3.0 send none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +39,9 @@ pub struct Introduction {
     pub witnesses: Option<BTreeSet<MemberId>>,
     /// Its store, for the report of a conflict.
     pub store: StoreSummary,
+    /// Its last applied entry. Zero for release 0.3.0, which has no fingerprints either.
+    pub applied: Position,
+    pub fingerprints: Fingerprints,
 }
 
 /// A header of an [`Introduction`] is malformed.
@@ -49,6 +57,12 @@ impl Introduction {
             let ids: Vec<String> = witnesses.iter().map(|id| format!("{id:x}")).collect();
             headers.push((WITNESSES, ids.join(",")));
         }
+        if let (term, index @ Index(1..)) = self.applied {
+            headers.push((APPLIED, format!("{term},{index}")));
+        }
+        if !self.fingerprints.is_empty() {
+            headers.push((FINGERPRINTS, self.fingerprints.to_string()));
+        }
         headers
     }
 
@@ -57,12 +71,14 @@ impl Introduction {
         header: impl Fn(&str) -> Option<&'a str>,
     ) -> Result<Option<Introduction>, MalformedHeader> {
         let Some(store) = header(STORE) else { return Ok(None) };
-        let store = store.split_once(',').and_then(|(revision, keys)| {
-            Some(StoreSummary {
-                revision: Revision(revision.parse().ok()?),
-                keys: keys.parse().ok()?,
-            })
-        });
+        let pair = |text: &str, name| {
+            let numbers = text.split_once(',');
+            let numbers = numbers.and_then(|(one, other)| one.parse().ok().zip(other.parse().ok()));
+            numbers.ok_or(MalformedHeader(name))
+        };
+        let (revision, keys) = pair(store, STORE)?;
+        let (term, index) = pair(header(APPLIED).unwrap_or("0,0"), APPLIED)?;
+        let fingerprints = header(FINGERPRINTS).unwrap_or("").parse();
         let witnesses = header(WITNESSES).map(|ids| {
             let ids = ids.split_terminator(',').map(|id| u64::from_str_radix(id, 16).map(MemberId));
             ids.collect::<Result<_, _>>().map_err(|_| MalformedHeader(WITNESSES))
@@ -70,7 +86,9 @@ impl Introduction {
         Ok(Some(Introduction {
             roster: header(ROSTER).unwrap_or("").parse().map_err(|_| MalformedHeader(ROSTER))?,
             witnesses: witnesses.transpose()?,
-            store: store.ok_or(MalformedHeader(STORE))?,
+            store: StoreSummary { revision: Revision(revision), keys },
+            applied: (Term(term), Index(index)),
+            fingerprints: fingerprints.map_err(|_| MalformedHeader(FINGERPRINTS))?,
         }))
     }
 
@@ -103,12 +121,14 @@ pub struct Acquaintances {
     roster: Roster,
     /// The peers that have recorded this member, as far as this process knows.
     witnesses: BTreeSet<MemberId>,
+    /// Those of this member's log, and those that its peers have committed.
+    pub fingerprints: Fingerprints,
 }
 
 impl Acquaintances {
     /// Creates the state of the member `own` from its stored roster.
     pub fn new(own: MemberId, roster: Roster) -> Acquaintances {
-        Acquaintances { own, roster, witnesses: BTreeSet::new() }
+        Acquaintances { own, roster, ..Acquaintances::default() }
     }
 
     pub fn roster(&self) -> &Roster {
@@ -124,6 +144,8 @@ impl Acquaintances {
             roster: self.roster.clone(),
             witnesses: (!has_published).then(|| witnesses.collect()),
             store: StoreSummary::of(state),
+            applied: (state.applied_term, state.applied_index),
+            fingerprints: self.fingerprints.clone(),
         }
     }
 
@@ -136,10 +158,16 @@ impl Acquaintances {
         &self,
         from: MemberId,
         theirs: Option<&Introduction>,
-        membership: &Membership,
+        state: &State,
         is_current: bool,
     ) -> Kinship {
-        if theirs.is_some_and(|theirs| self.roster.conflicts_with(&theirs.roster)) {
+        let (membership, applied) = (state.membership(), (state.applied_term, state.applied_index));
+        // The members that `force-new-cluster` has removed are told so, whatever they have committed.
+        let has_other_log = |theirs: &Introduction| {
+            !membership.removed().contains(&from)
+                && self.fingerprints.conflicts_with(applied, (&theirs.fingerprints, theirs.applied))
+        };
+        if theirs.is_some_and(|it| self.roster.conflicts_with(&it.roster) || has_other_log(it)) {
             Kinship::Different
         } else if !membership.voters().eq([self.own]) || membership.has_listed(from) {
             Kinship::Same
@@ -176,6 +204,7 @@ mod tests {
             roster: roster.parse().unwrap(),
             witnesses: witnesses.map(|ids| ids.iter().copied().map(MemberId).collect()),
             store: StoreSummary { revision: Revision(21), keys: 20 },
+            ..Introduction::default()
         }
     }
 
@@ -185,8 +214,15 @@ mod tests {
 
     #[test]
     fn headers_are_stable() {
-        let sent = introduction("0=0,a=c0ffee", Some(&[0xa, 0xb]));
-        let headers = [(ROSTER, "0=0,a=c0ffee"), (STORE, "21,20"), (WITNESSES, "a,b")];
+        let mut sent = introduction("0=0,a=c0ffee", Some(&[0xa, 0xb]));
+        (sent.applied, sent.fingerprints) = ((Term(2), Index(30)), "2:3:c0".parse().unwrap());
+        let headers = [
+            (ROSTER, "0=0,a=c0ffee"),
+            (STORE, "21,20"),
+            (WITNESSES, "a,b"),
+            (APPLIED, "2,30"),
+            (FINGERPRINTS, "2:3:c0"),
+        ];
         let headers = headers.map(|(name, value)| (name, value.to_owned()));
         assert_eq!(sent.headers(), headers);
         assert_eq!(parse(&headers), Ok(Some(sent)));
@@ -227,7 +263,8 @@ mod tests {
             (1, None, false, Kinship::Unknown),
         ] {
             let theirs = roster.map(|roster| introduction(roster, None));
-            let kinship = own.compare(MemberId(9), theirs.as_ref(), &voters(size), is_current);
+            let state = State::new(voters(size).members().to_vec());
+            let kinship = own.compare(MemberId(9), theirs.as_ref(), &state, is_current);
             assert_eq!(kinship, expected, "{size} voters, {roster:?}");
         }
     }

@@ -166,3 +166,42 @@ fn wiped_member_that_lists_only_itself_stops_and_can_rejoin() {
     wait_for_metric(&cluster, 2, "callboard_history_conflicts 2");
     cluster.put(2, "/new", "2");
 }
+
+/// The third member has writes that the other two have lost with their disks. With a restart after the
+/// copy, both sides have written in the same term.
+#[test]
+fn reverted_majority_stays_apart_from_the_third_member() {
+    for writes in [1, 40] {
+        let mut cluster = Cluster::start(3, &FAST);
+        let (copies, dirs) =
+            (tempfile::tempdir().unwrap(), [0, 1].map(|n| cluster.member(n).data_dir()));
+        (0..3).for_each(|n| cluster.member(n).kill());
+        for (n, dir) in dirs.iter().enumerate() {
+            let copy = Command::new("cp")
+                .arg("-a")
+                .arg(dir)
+                .arg(copies.path().join(n.to_string()))
+                .status();
+            assert!(copy.unwrap().success());
+        }
+        (0..3).for_each(|n| cluster.member(n).spawn());
+        for _ in 0..20 {
+            cluster.put(2, "/old", "1");
+        }
+        cluster.member(2).terminate();
+        for (n, dir) in dirs.iter().enumerate() {
+            cluster.wipe(n);
+            std::fs::rename(copies.path().join(n.to_string()), dir).unwrap();
+        }
+        (0..2).for_each(|n| cluster.member(n).spawn());
+        for _ in 0..writes {
+            cluster.put(0, "/new", "2");
+        }
+        cluster.member(2).spawn();
+        (0..3).for_each(|n| cluster.member(n).wait_for_log(CONFLICT));
+        assert_eq!((cluster.get(0, "/old"), local_value(&cluster, 2, "/new")), (None, None));
+        assert_eq!(local_value(&cluster, 2, "/old").as_deref(), Some("1"));
+        assert_eq!(cluster.client(2).get("/health").unwrap().status(), 503);
+        assert!(problems(&mut cluster, 0, "doctor").contains("two different histories"));
+    }
+}

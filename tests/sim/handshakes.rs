@@ -6,7 +6,7 @@ use std::sync::Arc;
 use callboard::published::PublishedState;
 use callboard::storage::known_peers::KnownPeers;
 use callboard::types::{DirectoryId, Version};
-use callboard::wire::introduction::{Acquaintances, Kinship};
+use callboard::wire::introduction::Kinship;
 
 use super::invariants::Invariant;
 use super::world::{World, id_of};
@@ -23,8 +23,7 @@ pub enum Handshake {
 
 /// Gives a starting process its roster.
 pub fn load_roster(published: &PublishedState, known: &KnownPeers) {
-    let (own, roster) = (published.identity.member_id, known.history().roster.clone());
-    published.history.update(|it| *it = Acquaintances::new(own, roster));
+    published.history.load(published.identity.member_id, known.history());
 }
 
 /// Returns the ID of a new directory. Small numbers are reserved.
@@ -57,6 +56,7 @@ pub fn handshake(
     if known.record_roster(&callee.history.roster()).is_err() && !has_published {
         return Handshake::DiskFailed;
     }
+    callee.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
     Handshake::Accepted
 }
 

@@ -1,5 +1,5 @@
 //! Clusters that lose a majority of their disks, or the disk of a lone founder, and so may be
-//! founded a second time under the same IDs.
+//! founded a second time under the same IDs, and clusters whose majority returns to older disks.
 //!
 //! The ledger of the main simulation describes one history, so these faults have a smaller world of
 //! their own. It runs the product's admission, handshake and Raft engine on instant disks, and checks
@@ -53,8 +53,10 @@ impl Applied {
 }
 
 /// The contents of a data directory.
+#[derive(Clone)]
 struct Files {
-    known: KnownPeers,
+    /// Has the record of the peers.
+    disk: SimDisk,
     applied: Applied,
     /// The snapshot entry that precedes the log.
     before: (Index, Term),
@@ -68,7 +70,7 @@ struct Files {
 enum Process {
     Down,
     Waiting(Admission),
-    Running(Box<RaftEngine>, Arc<PublishedState>),
+    Running(Box<RaftEngine>, Arc<PublishedState>, KnownPeers),
 }
 
 struct Refounding {
@@ -78,6 +80,10 @@ struct Refounding {
     founders: usize,
     cluster: ClusterId,
     files: Vec<Option<Files>>,
+    /// Older copies of the directories. Empty unless the run rolls back instead of wiping.
+    copies: Vec<Option<Files>>,
+    /// The tick at which the copies are made, in such a run.
+    copied_at: Option<u64>,
     processes: Vec<Process>,
     cuts: BTreeSet<(usize, usize)>,
     /// The pairs of which the first has rejected the second for its history.
@@ -99,7 +105,10 @@ pub fn run(options: &Options, stats: &mut Stats) -> Result<(), Violation> {
     let mut random = Random::of(options.seed, "refounding", 0);
     let founders = random.pick(&[1, 3, 3, 5]);
     let size = founders.max(3);
+    let copied_at = (founders > 1 && random.per_mille(400)).then(|| 60 + random.below(60));
     let mut world = Refounding {
+        copies: Vec::new(),
+        copied_at,
         policy: random.pick(&[AdmissionPolicy::FoundingQuorum, AdmissionPolicy::AnyQuorum]),
         random,
         founders,
@@ -133,7 +142,19 @@ impl Refounding {
             let pairs = (0..size).flat_map(|one| (0..one).map(move |other| (other, one)));
             self.cuts = pairs.filter(|_| self.random.per_mille(per_mille)).collect();
         }
-        if !is_calm && self.random.per_mille(8) {
+        if self.copied_at == Some(self.now) {
+            self.copies = self.files.iter().map(|files| files.as_ref().map(Files::copy)).collect();
+            // After a restart, the next term is the one that a rolled-back majority reaches too.
+            if self.random.per_mille(500) {
+                self.processes.fill_with(|| Process::Down);
+            }
+        }
+        let has_copies = !self.copies.is_empty() && self.copies.iter().all(Option::is_some);
+        if !is_calm && has_copies && self.random.per_mille(15) {
+            self.roll_back_majority();
+            *stats.faults.entry("rolled-back majority").or_default() += 1;
+        }
+        if !is_calm && self.copied_at.is_none() && self.random.per_mille(8) {
             let first =
                 if self.founders == 1 { 0 } else { self.random.below(size as u64) as usize };
             for m in (first..=first + self.founders / 2).map(|m| m % size) {
@@ -161,6 +182,16 @@ impl Refounding {
                 self.start(m);
             }
         }
+    }
+
+    /// Returns a majority to its copies, once, and cuts the others off.
+    fn roll_back_majority(&mut self) {
+        let (size, copies) = (self.size(), std::mem::take(&mut self.copies));
+        for (m, copy) in copies.into_iter().enumerate().take(size / 2 + 1) {
+            (self.files[m], self.processes[m]) = (copy, Process::Down);
+        }
+        self.cuts =
+            (0..=size / 2).flat_map(|m| (size / 2 + 1..size).map(move |it| (m, it))).collect();
     }
 
     fn can_talk(&self, one: usize, other: usize) -> bool {
@@ -203,23 +234,25 @@ impl Refounding {
             name: String::new(),
         };
         let published = PublishedState::new(identity, state.clone());
-        load_roster(&published, &files.known);
-        self.processes[m] =
-            Process::Running(Box::new(engine.expect("the log is valid")), published);
+        let (mut engine, known) = (engine.expect("the log is valid"), open_peers(&files.disk));
+        load_roster(&published, &known);
+        publish_fingerprints(&mut engine, &published);
+        self.processes[m] = Process::Running(Box::new(engine), published, known);
     }
 
     fn tick(&mut self, m: usize) -> Result<(), Violation> {
-        let Process::Running(engine, _) = &mut self.processes[m] else {
+        let Process::Running(engine, published, known) = &mut self.processes[m] else {
             self.query_peers(m);
             return Ok(());
         };
         engine.handle(RaftInput::Tick);
         let (membership, is_leader) = (Arc::clone(engine.membership()), engine.is_leader());
+        let fingerprints = published.history.update(|it| it.fingerprints.clone());
+        known.record_fingerprints(&fingerprints).expect("the disk is healthy");
+        let (callers, roster) = (known.versions().clone(), known.history().roster.clone());
         for other in 0..self.size() {
-            let has_called = |files: &Files| files.known.versions().contains_key(&member(other).id);
-            if membership.member(member(other).id).is_some()
-                || self.files[m].as_ref().is_some_and(has_called)
-            {
+            let id = member(other).id;
+            if membership.member(id).is_some() || callers.contains_key(&id) {
                 self.connect(m, other);
             }
         }
@@ -230,9 +263,8 @@ impl Refounding {
             self.propose(m, Command::Members(add));
         } else if is_leader && self.random.per_mille(300) {
             let id = member(self.random.below(self.size() as u64) as usize).id;
-            let files = self.files[m].as_ref().expect("it runs");
             // Only a member that has been heard from can have published itself.
-            let is_heard = files.known.history().roster.members().any(|other| other == id);
+            let is_heard = roster.members().any(|other| other == id);
             let client_urls = if is_heard { vec![id.to_string()] } else { Vec::new() };
             self.propose(m, Command::PublishMember { id, name: String::new(), client_urls });
         }
@@ -248,7 +280,7 @@ impl Refounding {
     }
 
     fn input(&mut self, m: usize, input: RaftInput) {
-        if let Process::Running(engine, _) = &mut self.processes[m] {
+        if let Process::Running(engine, ..) = &mut self.processes[m] {
             engine.handle(input);
         }
     }
@@ -272,14 +304,15 @@ impl Refounding {
             Ok(Decision::Wait(..)) => return,
             Err(_) => return self.processes[m] = Process::Down, // its supervisor restarts it
         };
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let dir = DataDir::open(&*disk, Path::new("/data"), None).expect("the disk is healthy");
-        let known = init_roster(&*disk, &dir, roster).and_then(|()| KnownPeers::open(&disk, &dir));
-        let mut known = known.expect("the disk is healthy");
-        known.identify(member(m).id, directory_id(self.random.next())).expect("as above");
+        let disk = SimDisk::new();
+        let dir = DataDir::open(&disk, Path::new("/data"), None).expect("the disk is healthy");
+        init_roster(&disk, &dir, roster).expect("as above");
+        drop(dir);
+        let id = directory_id(self.random.next());
+        open_peers(&disk).identify(member(m).id, id).expect("as above");
         let (index, term) = (state.applied_index, state.applied_term);
         self.files[m] = Some(Files {
-            known,
+            disk,
             applied: Applied { state, checksums: vec![0; index.0 as usize] },
             before: (index, term),
             entries: Vec::new(),
@@ -293,7 +326,7 @@ impl Refounding {
     fn report(&self, m: usize) -> Option<PeerReport> {
         match (&self.processes[m], &self.files[m]) {
             (Process::Waiting(admission), _) => Some(admission.own_report()),
-            (Process::Running(engine, published), Some(Files { known, applied, .. })) => {
+            (Process::Running(engine, published, known), Some(Files { applied, .. })) => {
                 let (connected, roster) =
                     (known.versions().keys().copied(), published.history.roster());
                 let (id, change) = (member(m).id, engine.last_membership_change());
@@ -307,18 +340,20 @@ impl Refounding {
 
     /// Returns whether `to` accepts a stream from `from`.
     fn connect(&mut self, from: usize, to: usize) -> bool {
-        let is_reachable = self.can_talk(from, to);
-        let (Process::Running(_, caller), Process::Running(_, callee), Some(files), true) =
-            (&self.processes[from], &self.processes[to], &mut self.files[to], is_reachable)
+        if !self.can_talk(from, to) {
+            return false;
+        }
+        let (Ok([Process::Running(_, caller, _), Process::Running(_, callee, known)]), Some(files)) =
+            (self.processes.get_disjoint_mut([from, to]), &mut self.files[to])
         else {
             return false;
         };
-        let outcome = handshake(caller, callee, &mut files.known);
+        let outcome = handshake(caller, callee, known);
         if outcome != Handshake::DifferentHistory || self.ignores_conflicts {
             return matches!(outcome, Handshake::Accepted | Handshake::DifferentHistory);
         }
         self.conflicts.insert((to, from));
-        let (membership, history) = (files.applied.state.membership(), files.known.history());
+        let (membership, history) = (files.applied.state.membership(), known.history());
         if !membership.has_listed(member(from).id)
             && is_lone_founder(history, self.cluster, member(to).id, membership)
         {
@@ -374,7 +409,7 @@ impl Refounding {
     /// Ends turns until a member has no more effects. Returns its messages.
     fn end_turn(&mut self, m: usize) -> Vec<Message> {
         let mut sent = Vec::new();
-        let (Process::Running(engine, published), Some(files)) =
+        let (Process::Running(engine, published, _), Some(files)) =
             (&mut self.processes[m], &mut self.files[m])
         else {
             return sent;
@@ -392,6 +427,7 @@ impl Refounding {
         if published.state.load().applied_index != files.applied.state.applied_index {
             published.state.store(Arc::new(files.applied.state.clone()));
         }
+        publish_fingerprints(engine, published);
         published.raft.term.store(engine.term().0, Ordering::Release);
         published.raft.leader.store(engine.leader().map_or(0, |id| id.0), Ordering::Release);
         sent
@@ -420,7 +456,23 @@ impl Refounding {
     }
 }
 
+fn open_peers(disk: &SimDisk) -> KnownPeers {
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let dir = DataDir::open(&*disk, Path::new("/data"), None).expect("the disk is healthy");
+    KnownPeers::open(&disk, &dir).expect("as above")
+}
+
+fn publish_fingerprints(engine: &mut RaftEngine, published: &PublishedState) {
+    for found in engine.take_fingerprints() {
+        published.history.update_fingerprints(|all| all.record(found));
+    }
+}
+
 impl Files {
+    fn copy(&self) -> Files {
+        Files { disk: self.disk.fork(), ..self.clone() }
+    }
+
     /// Carries out an effect on the disk or the Store, and returns the input that follows.
     fn perform(&mut self, effect: RaftEffect) -> Option<RaftInput> {
         match effect {

@@ -98,7 +98,7 @@ pub struct RaftDriver {
 impl RaftDriver {
     /// Creates a driver; [`Self::start`] must follow.
     pub fn new(engine: RaftEngine, config: RaftDriverConfig) -> RaftDriver {
-        RaftDriver {
+        let mut driver = RaftDriver {
             engine,
             next_proposal: config.first_proposal.0,
             config,
@@ -114,7 +114,9 @@ impl RaftDriver {
             buffer: Vec::new(),
             outbox: BTreeMap::new(),
             received_state: None,
-        }
+        };
+        driver.publish_fingerprints(); // before the first handshake
+        driver
     }
 
     pub fn engine(&self) -> &RaftEngine {
@@ -159,6 +161,7 @@ impl RaftDriver {
         self.update_disk_fault();
         self.carry_out(output);
         self.publish(output);
+        self.publish_fingerprints();
         self.publish_disk();
         if self.stopping.is_some() && self.engine.is_settled() {
             self.engine.flush();
@@ -310,6 +313,12 @@ impl RaftDriver {
         status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
         let leader = MemberId(leader);
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
+    }
+
+    fn publish_fingerprints(&mut self) {
+        for found in self.engine.take_fingerprints() {
+            self.config.published.history.update_fingerprints(|all| all.record(found));
+        }
     }
 
     /// Tells the engine about the state of the disk. Returns whether it is full.

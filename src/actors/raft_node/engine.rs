@@ -14,6 +14,7 @@ mod committing;
 mod disk_health;
 mod elections;
 mod failover;
+mod fingerprinting;
 mod handover;
 mod promotion;
 mod proposing;
@@ -34,6 +35,7 @@ use self::{
     disk_health::DiskHealth,
     elections::ElectionLimits,
     failover::Failover,
+    fingerprinting::FingerprintFinder,
     promotion::Promotions,
     startup_guard::StartupGuard,
     transfers::SnapshotTransfers,
@@ -72,6 +74,7 @@ pub struct RaftEngine {
     disk: DiskHealth,
     elections: Elections,
     replication: Replication,
+    fingerprints: FingerprintFinder,
 }
 
 /// The parts of [`RaftStartState`] that never change.
@@ -134,7 +137,12 @@ impl RaftEngine {
         let (before, before_term) = boot.before;
         let mut log = LogStorage::new(before, before_term, boot.hard_state, conf_state);
         log.append(&boot.entries);
+        let mut fingerprints = FingerprintFinder::default();
+        fingerprints.appended(before_term.0, &boot.entries);
+        let applied = boot.entries.partition_point(|entry| entry.index <= boot.applied.0);
+        fingerprints.committed(&boot.entries[..applied]);
         let mut engine = RaftEngine {
+            fingerprints,
             node: RaftCore::new(&config, log, logger)?,
             config: EngineConfig {
                 id: boot.id,

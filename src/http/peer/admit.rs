@@ -25,6 +25,7 @@ pub(super) async fn accepted(
             return Err(HelloError::NotWitnessed);
         }
         api.registry.record_roster(hello.from, &theirs.roster, published).await?;
+        published.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
     }
     Ok(hello)
 }

@@ -127,12 +127,22 @@ impl PeerRegistry {
         check_recorded(recorded, peer, published)
     }
 
-    /// Ends a founder's provisional period once it has served for that long.
-    pub async fn end_provisional_period(&self) {
-        sleep(PROVISIONAL_PERIOD).await;
-        while self.with_known(KnownPeers::end_provisional_period).await.is_err() {
-            sleep(Duration::from_mins(1)).await; // the disk may be full
-        }
+    /// Stores the fingerprints as they change, and ends a founder's provisional period. Never returns.
+    pub async fn maintain(&self, published: &PublishedState) {
+        let fingerprints = async {
+            loop {
+                let current = published.history.changed_fingerprints().await;
+                // On a full disk, the WAL still has them.
+                _ = self.with_known(move |known| known.record_fingerprints(&current)).await;
+            }
+        };
+        let provisional_period = async {
+            sleep(PROVISIONAL_PERIOD).await;
+            while self.with_known(KnownPeers::end_provisional_period).await.is_err() {
+                sleep(Duration::from_mins(1)).await; // the disk may be full
+            }
+        };
+        tokio::join!(fingerprints, provisional_period);
     }
 
     /// Responds to a member without data.

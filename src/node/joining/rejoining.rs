@@ -141,7 +141,7 @@ impl Startup<'_> {
         tracing::error!("{reason}");
         let (id, peer_urls) = (caller.member, caller.peer_urls.clone());
         let roster = opened.known_peers.history().roster.clone();
-        let introduction = Introduction { roster, witnesses: None, store: own };
+        let introduction = Introduction { roster, store: own, ..Introduction::default() };
         let status = std::rc::Rc::clone(&self.ports.status);
         status.borrow_mut().conflict = Some((introduction, caller));
         let usual_reason = std::mem::replace(&mut status.borrow_mut().reason, reason);

@@ -59,7 +59,8 @@ pub fn conflict(state: &ClusterState) -> Vec<Problem> {
         describe(&others)
     );
     let mut problem = Problem::new(Severity::Error, CHECK, message).because(
-        "The cluster was founded or restored a second time. Each side may hold the only copy of its \
+        "The cluster was founded or restored a second time, or a quorum has returned to older copies \
+         of its disks. Each side may hold the only copy of its \
          writes, so keep every data directory and save both sides. Then choose one as described in \
          \"Two histories\" in troubleshooting.md",
     );

@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
-use raft::eraftpb::{Entry, EntryType, HardState, Message};
+use raft::{
+    Storage as _,
+    eraftpb::{Entry, EntryType, HardState, Message},
+};
 
 use super::{RaftEffect, RaftEngine};
 use crate::{storage::mvcc::Membership, types::Index};
@@ -132,6 +135,10 @@ impl RaftEngine {
         let installed = self.install(&ready);
         let entries = ready.take_entries();
         self.batches.note_changes(&entries);
+        if let Some(first) = entries.first() {
+            let previous = self.node.store().term(first.index - 1);
+            self.fingerprints.appended(previous.unwrap_or(first.term), &entries);
+        }
         self.batches.hard_state = ready.hs().cloned().or(self.batches.hard_state.take());
         let held = ready.take_persisted_messages();
         let committed = ready.take_committed_entries();

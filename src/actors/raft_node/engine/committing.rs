@@ -41,6 +41,7 @@ impl RaftEngine {
     }
 
     pub(super) fn committed(&mut self, entries: Vec<Entry>) {
+        self.fingerprints.committed(&entries);
         for entry in &entries {
             let changes_members = entry.get_entry_type() != EntryType::EntryNormal;
             let proposal = if changes_members { &entry.context } else { &entry.data };

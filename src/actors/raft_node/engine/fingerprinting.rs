@@ -1,0 +1,63 @@
+//! Finds the [fingerprints](crate::storage::fingerprints) in the entries that pass through the log.
+
+use std::mem;
+
+use raft::eraftpb::Entry;
+
+use super::RaftEngine;
+use crate::{
+    storage::fingerprints::Fingerprint,
+    types::{Index, Term},
+};
+
+/// Watches the log for the second entry of each term.
+#[derive(Debug, Default)]
+pub(super) struct FingerprintFinder {
+    /// The term and index of the latest entry that began a term.
+    term_start: (u64, u64),
+    uncommitted: Vec<Fingerprint>,
+    /// Those that were appended or committed since they were last taken.
+    news: Vec<Fingerprint>,
+}
+
+impl FingerprintFinder {
+    /// Handles entries that are appended after one of the term `previous`.
+    pub(super) fn appended(&mut self, mut previous: u64, entries: &[Entry]) {
+        for entry in entries {
+            if mem::replace(&mut previous, entry.term) != entry.term {
+                self.term_start = (entry.term, entry.index);
+            } else if self.term_start == (entry.term, entry.index - 1) {
+                let found = Fingerprint {
+                    position: (Term(entry.term), Index(entry.index)),
+                    checksum: crc32c::crc32c_append(crc32c::crc32c(&entry.data), &entry.context),
+                    is_committed: false,
+                };
+                self.uncommitted.push(found);
+                self.news.push(found);
+            }
+        }
+    }
+
+    /// Handles consecutive entries that have been committed.
+    pub(super) fn committed(&mut self, entries: &[Entry]) {
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return };
+        for found in self.uncommitted.extract_if(.., |it| it.position.1.0 <= last.index) {
+            let (term, index) = found.position;
+            let entry = index.0.checked_sub(first.index).map(|at| &entries[at as usize]);
+            if entry.is_some_and(|entry| entry.term == term.0) {
+                self.news.push(Fingerprint { is_committed: true, ..found });
+            }
+        }
+    }
+}
+
+impl RaftEngine {
+    /// Returns the fingerprints that are new or newly committed. They wait for the vote like messages,
+    /// because a sole voter that loses its vote uses the same term again.
+    pub fn take_fingerprints(&mut self) -> Vec<Fingerprint> {
+        match self.batches.hold_messages_until {
+            Some(_) => Vec::new(),
+            None => mem::take(&mut self.fingerprints.news),
+        }
+    }
+}
