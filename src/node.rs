@@ -225,12 +225,13 @@ async fn serve(
     let publishing =
         publish::publish(config, &runtime.published, raft_node, &runtime.actors.raft_limiter);
     tokio::pin!(publishing);
+    let election_timeout = Duration::from_millis(config.raft.election_timeout_ms);
+    actix::spawn(publish::log_availability(Arc::clone(&runtime.published), election_timeout));
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.
-    let no_leader_timeout = Duration::from_millis(10 * config.raft.election_timeout_ms);
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
-        () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
+        () = publish::no_leader_for(10 * election_timeout, &runtime.published) => false,
         reason = runtime.wait_for_stop(&mut signals) => {
             reason.log();
             runtime.stop().await;
@@ -287,7 +288,7 @@ async fn serve(
     if let Some(backup) = &backup {
         backup.stop().await;
     }
-    runtime.transfer_leadership(Duration::from_millis(config.raft.election_timeout_ms)).await;
+    runtime.transfer_leadership(election_timeout).await;
     drop(socket_files); // so that no new clients connect
     _ = server.send(http::server::Drain).await; // fails if the server has already ended
     runtime.stop().await;

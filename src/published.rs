@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Notify, watch};
 
 pub use self::{
+    availability::{Availability, Obstacles, Unavailable},
     catalog::SharedCatalog,
     disk::DiskStatus,
     history::HistoryStatus,
@@ -23,12 +24,12 @@ pub use self::{
 };
 
 use crate::{
-    identity::replaces_voter,
     storage::{mvcc::State, roster::Roster},
     types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
     wire::introduction::Acquaintances,
 };
 
+mod availability;
 mod catalog;
 mod disk;
 mod history;
@@ -60,8 +61,8 @@ pub struct PublishedState {
     pub disk: DiskStatus,
     /// This member's roster, and the peers with a different history.
     pub history: HistoryStatus,
-    /// Set by the first SIGTERM. No new requests are accepted after that.
-    pub draining: AtomicBool,
+    /// Inputs of [`Self::availability`].
+    pub obstacles: Obstacles,
     /// The status of the other members, as this one sees them.
     pub peers: ArcSwap<BTreeMap<MemberId, Arc<PeerStatus>>>,
     pub peer_port: PeerPortMetrics,
@@ -82,20 +83,12 @@ impl PublishedState {
             raft: RaftStatus::default(),
             disk: DiskStatus::default(),
             history,
-            draining: AtomicBool::new(false),
+            obstacles: Obstacles::default(),
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
             sessions: Sessions::default(),
             identity,
         })
-    }
-
-    /// Returns whether this member has rejoined in place of a voter, and is still a learner. Until
-    /// it votes, the cluster tolerates one failure fewer.
-    pub fn is_replacing_voter(&self) -> bool {
-        let (state, own) = (self.state.load(), self.identity.member_id);
-        let membership = state.membership();
-        membership.learners().any(|id| id == own) && replaces_voter(own, membership.removed())
     }
 
     /// Returns whether this member is the leader.

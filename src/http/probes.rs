@@ -1,10 +1,7 @@
 //! Health checks for load balancers, service managers and monitoring (`/health`, `/livez` and
 //! `/readyz`), and `/version`.
 
-use std::{
-    fmt::Write as _,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{fmt::Write as _, sync::Arc};
 
 use actix_http::StatusCode;
 
@@ -15,6 +12,7 @@ use super::{
 use crate::{
     command::AlarmKind,
     http::response::RouteOutcome,
+    published::Unavailable,
     service::{ApiContext, error::RequestError},
 };
 
@@ -37,12 +35,21 @@ pub fn version_json() -> String {
     )
 }
 
-/// `GET /health`: healthy if no alarm is active (except excluded ones), the disk is writable, the
-/// member is not waiting to get its vote back, there is a leader, and a linearizable read succeeds.
-/// With `serializable=true` only alarms are checked. A corrupt member serves no reads, so it is
-/// unhealthy even if its alarm is excluded.
+/// The reasons that fail `/health` unless it is serializable, each with its text there.
+const UNHEALTHY: [(Unavailable, &str); 5] = [
+    (Unavailable::DiskUnwritable, "DISK UNWRITABLE"),
+    (Unavailable::ReplacingVoter, "LEARNER REPLACING A VOTER"),
+    (Unavailable::NoLeader, "RAFT NO LEADER"),
+    (Unavailable::ContradictsLeader, "RAFT LOG CONTRADICTS LEADER"),
+    (Unavailable::CannotCommit, "RAFT CANNOT COMMIT"),
+];
+
+/// `GET /health`: healthy if no alarm is active (except excluded ones), nothing in `UNHEALTHY`
+/// applies, and a linearizable read succeeds. With `serializable=true` only alarms are checked. A
+/// corrupt member serves no reads, so it is unhealthy even if its alarm is excluded.
 pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
-    if api.published.draining.load(Ordering::Acquire) {
+    let availability = api.published.availability();
+    if availability.is(Unavailable::Stopping) {
         return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
     }
     let state = api.published.state.load();
@@ -51,7 +58,7 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if let Some(alarm) = raised.into_iter().find(|name| !excluded.iter().any(|not| not == name)) {
         return RouteOutcome::Now(health_response(api, Some(&format!("ALARM {alarm}"))));
     }
-    if api.is_corrupt(&state) {
+    if availability.is(Unavailable::Corrupt) {
         let reason = format!("RANGE ERROR:{CORRUPT}");
         return RouteOutcome::Now(health_response(api, Some(&reason)));
     }
@@ -60,14 +67,8 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     {
         return RouteOutcome::Now(health_response(api, None));
     }
-    if api.published.disk.is_unwritable() {
-        return RouteOutcome::Now(health_response(api, Some("DISK UNWRITABLE")));
-    }
-    if api.published.is_replacing_voter() {
-        return RouteOutcome::Now(health_response(api, Some("LEARNER REPLACING A VOTER")));
-    }
-    if api.published.raft.leader().is_none() {
-        return RouteOutcome::Now(health_response(api, Some("RAFT NO LEADER")));
+    if let Some((_, text)) = UNHEALTHY.iter().find(|(reason, _)| availability.is(*reason)) {
+        return RouteOutcome::Now(health_response(api, Some(text)));
     }
     let api = Arc::clone(api);
     RouteOutcome::later(async move {
@@ -118,6 +119,8 @@ pub enum Check {
     NotDraining,
     /// The member can write to its disk, or is the only voter.
     Disk,
+    /// The member is not a leader that cannot commit, and its log agrees with the leader's.
+    Replication,
 }
 
 impl Check {
@@ -129,12 +132,14 @@ impl Check {
             Check::NonLearner => "non_learner",
             Check::NotDraining => "not_draining",
             Check::Disk => "disk",
+            Check::Replication => "replication",
         }
     }
 
     /// Runs the check. Returns the reason if it fails. `SerializableRead` always succeeds if the
     /// server responds.
     async fn failure(self, api: &ApiContext) -> Option<String> {
+        let availability = api.published.availability();
         match self {
             Check::SerializableRead => None,
             Check::DataCorruption => {
@@ -148,17 +153,19 @@ impl Check {
                 let is_learner = own.is_some_and(|member| member.learner);
                 is_learner.then(|| "this member is a learner".to_owned())
             }
-            Check::LinearizableRead if api.is_corrupt(&api.published.state.load()) => {
+            Check::LinearizableRead if availability.is(Unavailable::Corrupt) => {
                 Some(CORRUPT.to_owned())
             }
             Check::LinearizableRead => api.read_index().await.err().map(|e| e.to_string()),
-            Check::Disk => {
-                api.published.disk.is_unwritable().then(|| RequestError::Unwritable.to_string())
-            }
+            Check::Disk => availability
+                .is(Unavailable::DiskUnwritable)
+                .then(|| RequestError::Unwritable.to_string()),
             Check::NotDraining => {
-                let draining = api.published.draining.load(Ordering::Acquire);
-                draining.then(|| "server is shutting down".to_owned())
+                availability.is(Unavailable::Stopping).then(|| "server is shutting down".to_owned())
             }
+            Check::Replication => availability
+                .first_of(&[Unavailable::ContradictsLeader, Unavailable::CannotCommit])
+                .map(|reason| format!("{reason}. {}", reason.next_step())),
         }
     }
 }
@@ -171,6 +178,7 @@ const READYZ: &[Check] = &[
     Check::NonLearner,
     Check::NotDraining,
     Check::Disk,
+    Check::Replication,
 ];
 
 /// Returns the checks for a path: all checks of `/livez` or `/readyz`, or a single one such as
@@ -201,7 +209,7 @@ pub fn checks(api: &Arc<ApiContext>, checks: &'static [Check], query: &str) -> R
         {
             match check.failure(&api).await {
                 // These are not listed, because etcd has no such checks.
-                None if matches!(check, Check::NotDraining | Check::Disk) => {}
+                None if matches!(check, Check::NotDraining | Check::Disk | Check::Replication) => {}
                 None => _ = writeln!(lines, "[+]{} ok", check.name()),
                 Some(reason) => {
                     failed = true;

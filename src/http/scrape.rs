@@ -21,6 +21,7 @@ use super::{
 use crate::{
     actors::mailbox::WAIT_BOUNDS_MICROS,
     metrics::MailboxMetrics,
+    published::Unavailable,
     service::{ApiContext, limits::RequestClass},
     tls::CertificateMetrics,
 };
@@ -119,6 +120,11 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         "Leadership transfers that this member started because its disk was full or stalled.",
         load(&raft.disk_transfers),
     );
+    let help = "1 while this member cannot serve, with the reason.";
+    page.head(Unavailable::METRIC, help, "gauge");
+    if let Some(reason) = published.availability().reason() {
+        page.labelled(Unavailable::METRIC, "reason", reason.name(), 1_u64);
+    }
     page.gauge(
         "callboard_disk_unwritable",
         "1 while this member sends clients elsewhere because its disk is full or stalled.",

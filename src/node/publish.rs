@@ -1,6 +1,9 @@
-//! Publishes the name and client URLs of this member to the cluster.
+//! Publishes the name and client URLs of this member to the cluster, and reports whether it serves.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use actix::Addr;
 
@@ -13,7 +16,7 @@ use crate::{
     },
     command::Command,
     config::Config,
-    published::{MemberIdentity, PublishedState},
+    published::{MemberIdentity, PublishedState, Unavailable},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// can then serve. Runs at every startup because the configuration may have changed.
 pub(super) fn publish(
     config: &Config,
-    published: &PublishedState,
+    published: &Arc<PublishedState>,
     raft_node: Addr<RaftNode>,
     limiter: &Arc<MailboxLimiter>,
 ) -> impl Future<Output = Result<(), RunError>> + use<> {
@@ -32,6 +35,8 @@ pub(super) fn publish(
         config.urls.advertise_client.iter().map(|url| url.as_str().to_owned()).collect();
     let command = Command::PublishMember { id, name: name.clone(), client_urls };
     let mailbox = Mailbox::<Propose>::new(raft_node.recipient(), Arc::clone(limiter));
+    let published = Arc::clone(published);
+    published.obstacles.is_starting.store(true, Ordering::Release);
     async move {
         loop {
             let outcome = match mailbox.send(Propose(command.clone())) {
@@ -39,7 +44,10 @@ pub(super) fn publish(
                 Err(_) => Err(ProposeError::TooManyRequests),
             };
             match outcome {
-                Ok(_) => return Ok(()),
+                Ok(_) => {
+                    published.obstacles.is_starting.store(false, Ordering::Release);
+                    return Ok(());
+                }
                 Err(ProposeError::Stopping) => {
                     return Err(RunError::Publish(ProposeError::Stopping));
                 }
@@ -66,7 +74,30 @@ pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState
 /// Waits until a member that rejoins in place of a voter has its vote. A supervisor that takes down
 /// the next member on the readiness signal would otherwise lose the quorum.
 pub(super) async fn vote_regained(published: &PublishedState) {
-    while published.is_replacing_voter() {
+    while published.availability().is(Unavailable::ReplacingVoter) {
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Logs each reason for not serving that outlasts an ordinary election, and its end. Never returns.
+pub(super) async fn log_availability(published: Arc<PublishedState>, election_timeout: Duration) {
+    let interval = (3 * election_timeout).max(Duration::from_secs(3));
+    let (mut seen, mut logged) = (None, None);
+    loop {
+        tokio::time::sleep(interval).await;
+        let current = published.availability().reason();
+        if std::mem::replace(&mut seen, current) != current || logged == current {
+            continue;
+        }
+        logged = current;
+        if let Some(reason) = current {
+            let next_step = reason.next_step();
+            tracing::warn!(
+                reason = reason.name(),
+                "this member cannot serve: {reason}. {next_step}"
+            );
+        } else {
+            tracing::info!("this member serves again");
+        }
     }
 }

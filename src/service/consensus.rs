@@ -18,7 +18,7 @@ use crate::{
     },
     clock::wall_clock,
     command::Command,
-    published::PublishedState,
+    published::{PublishedState, Unavailable},
     storage::apply::Applied,
     types::{MemberId, UnixNanos},
 };
@@ -101,7 +101,7 @@ impl ApiContext {
     }
 
     pub fn has_no_leader(&self) -> bool {
-        self.published.raft.leader().is_none()
+        self.published.availability().is(Unavailable::NoLeader)
     }
 
     /// Completes when watches must end because this member will apply no further changes for now.

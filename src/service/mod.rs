@@ -26,8 +26,8 @@ use crate::{
     audit_log::AuditLog,
     command::AlarmKind,
     metrics::Metrics,
-    published::{PublishedState, SharedCatalog},
-    storage::{catalog::has_data, mvcc::State, v2_tree::stats::V2Stats},
+    published::{PublishedState, SharedCatalog, Unavailable},
+    storage::{mvcc::State, v2_tree::stats::V2Stats},
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
 };
@@ -137,7 +137,8 @@ impl ApiContext {
     /// Fails if this member has not received any data, because it would serve an empty store. Clients
     /// reach such a member only if it has not found a leader since it was started.
     pub(crate) fn require_data(&self) -> Result<(), RequestError> {
-        if has_data(&self.published.state.load()) { Ok(()) } else { Err(RequestError::NoData) }
+        let has_no_data = self.published.availability().is(Unavailable::NoData);
+        if has_no_data { Err(RequestError::NoData) } else { Ok(()) }
     }
 
     /// Fails if the member list is empty, because clients replace their endpoints with it. A founding

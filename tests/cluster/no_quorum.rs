@@ -177,3 +177,25 @@ fn old_reads_are_answered(cluster: &Cluster, grpc: &Grpc, leader: usize) {
         assert!(status == 200 && text.contains(part), "{target}: {status} {text}");
     }
 }
+
+#[test]
+fn members_with_swapped_directories_say_so() {
+    let mut cluster = Cluster::start(2, &FAST);
+    let [one, other] = [0, 1].map(|n| cluster.member(n).data_dir());
+    (0..2).for_each(|n| cluster.member(n).kill());
+    let aside = one.with_extension("aside");
+    for (from, to) in [(&one, &aside), (&other, &one), (&aside, &other)] {
+        std::fs::rename(from, to).unwrap();
+    }
+    (0..2).for_each(|n| cluster.member(n).spawn());
+    for n in 0..2 {
+        cluster.member(n).wait_for_log("Check whether data directories or addresses were swapped");
+        cluster.eventually(n, |client| {
+            let page = client.get("/metrics").ok()?.text();
+            page.contains("callboard_unavailable{reason=\"wrong_peer_url\"} 1").then_some(())
+        });
+    }
+    let doctor = String::from_utf8(cluster.command(&[0, 1], &["doctor"]).stdout).unwrap();
+    assert!(doctor.contains("runs at the peer URL of another member"), "{doctor}");
+    assert!(!doctor.contains("curl"), "{doctor}");
+}

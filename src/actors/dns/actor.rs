@@ -12,9 +12,7 @@ use super::{
 };
 use crate::{
     actors::mailbox::Envelope,
-    command::AlarmKind,
-    published::{PublishedState, SharedCatalog},
-    storage::catalog::has_data,
+    published::{PublishedState, SharedCatalog, Unavailable},
 };
 
 /// How long a query waits for host names to be resolved. It is then answered without them.
@@ -49,15 +47,15 @@ impl DnsServer {
 
     /// Answers a query, and adds the host names that are still being resolved to `pending`.
     fn respond(&mut self, query: &DnsQuery, pending: &mut Vec<String>) -> Option<DnsResponse> {
-        let state = self.published.state.load();
         let absence = &self.published.raft.leader_absence;
         let is_stale = self
             .max_stale
             .is_some_and(|limit| absence.is_since_startup() || absence.duration() > limit);
-        let corrupt = (self.published.identity.member_id, AlarmKind::Corrupt);
-        if is_stale || !has_data(&state) || state.alarms().contains(&corrupt) {
+        let reasons = [Unavailable::NoData, Unavailable::Corrupt];
+        if is_stale || self.published.availability().first_of(&reasons).is_some() {
             return server_failure(&query.message, query.protocol);
         }
+        let state = self.published.state.load();
         let mut resolve = |host: &str| self.hosts.addresses(host, pending);
         self.engine.respond(query, &self.catalog.update(&state), state.auth(), &mut resolve)
     }

@@ -428,6 +428,7 @@ impl RaftDriver {
         self.track_catch_up();
         self.update_disk_fault();
         self.handle(RaftInput::Tick, output);
+        self.config.published.obstacles.set_raft(self.engine.obstacle());
     }
 
     /// Scales the WAL that is retained for followers with the state, because a larger snapshot

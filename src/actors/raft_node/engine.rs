@@ -325,6 +325,7 @@ impl RaftEngine {
         self.tick_failover();
         self.remind_successor();
         self.check_disk();
+        self.check_commit();
         self.probe_voters();
         self.check_followers();
         self.release_transfers();

@@ -4,10 +4,7 @@
 //! whole. It reports `SERVING` until the member shuts down, even without a leader, because a
 //! restart would not help in that case. `/health` and `/readyz` report such problems.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -24,6 +21,7 @@ use crate::{
             HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus,
         },
     },
+    published::Unavailable,
     service::ApiContext,
 };
 
@@ -32,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNKNOWN: RpcError = RpcError::new(Code::NotFound, "unknown service");
 
 fn status(api: &ApiContext) -> ServingStatus {
-    let draining = api.published.draining.load(Ordering::Acquire);
+    let draining = api.published.availability().is(Unavailable::Stopping);
     if draining { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 

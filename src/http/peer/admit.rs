@@ -14,6 +14,10 @@ pub(super) async fn accepted(
     let (published, identity) = (&api.published, &api.published.identity);
     let host = headers.get(header::HOST).and_then(|value| value.to_str().ok());
     api.registry.check_history(&hello, host, published).await?;
+    if hello.cluster == identity.cluster_id && hello.to != identity.member_id && api.knows(hello.to)
+    {
+        published.obstacles.record_wrong_call();
+    }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     api.registry.record(&hello, published).await?;
     if !api.knows(hello.from) {

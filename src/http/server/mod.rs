@@ -478,7 +478,7 @@ impl Handler<Drain> for HttpServer {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: Drain, _ctx: &mut Context<Self>) -> Self::Result {
-        self.api.published.draining.store(true, Ordering::Release);
+        self.api.published.obstacles.is_stopping.store(true, Ordering::Release);
         self.api.drain.trigger();
         let (running, drain_timeout) = (self.running.take(), self.settings.drain_timeout);
         Box::pin(async move {

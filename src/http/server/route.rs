@@ -2,10 +2,7 @@
 //! is an error, OPTIONS is handled for any path, and a non-canonical path is redirected unless it
 //! is a key in the `/kv` API.
 
-use std::{
-    borrow::Cow,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{borrow::Cow, sync::Arc};
 
 use actix_http::{
     ConnectionType, Method, Payload, Request, RequestHead, StatusCode, Uri, Version,
@@ -27,6 +24,7 @@ use crate::{
         services, ui,
         v2::{self, members::unauthorized},
     },
+    published::Unavailable,
     service::{ApiContext, Dashboard},
 };
 
@@ -118,7 +116,7 @@ fn find_handler(api: &Arc<ApiContext>, apis: ApiSet, request: &mut Request) -> R
     if !route.is_some_and(|route| route.is_served_by(apis, api.settings.dashboard)) {
         return RouteOutcome::Now(response::not_found());
     }
-    if api.published.draining.load(Ordering::Acquire) {
+    if api.published.availability().is(Unavailable::Stopping) {
         return RouteOutcome::Now(shutting_down());
     }
     let Some(audit) = audit::HttpAuditGuard::new(api, &decoded, query, request) else {

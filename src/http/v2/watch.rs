@@ -28,6 +28,7 @@ use crate::{
     actors::store::{EventSink, Subscribe, SubscribeError},
     command::KeyRange,
     http::response::{self, ApiBody, ApiResponse},
+    published::Unavailable,
     service::{
         ApiContext,
         activity::{
@@ -72,7 +73,7 @@ pub struct V2WatchRequest {
 
 /// Starts a watch. The response headers are returned immediately; the body delivers the events.
 pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<ApiResponse, V2Error> {
-    if api.published.disk.is_unwritable() {
+    if api.published.availability().is(Unavailable::DiskUnwritable) {
         return Err(RequestError::Unwritable.into());
     }
     let permit = api.limits.acquire(RequestClass::Held)?;

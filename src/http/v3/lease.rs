@@ -194,7 +194,7 @@ impl Services {
             tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             now = Instant::now();
         }
-        if self.api.published.raft.leader().is_none() {
+        if self.api.has_no_leader() {
             return Err(NO_LEADER);
         }
         Err(self.api.timed_out(started).into())

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     audit_log::AuditedOperation,
     http::chunked::EncodedResponse,
+    published::Unavailable,
     service::{
         auth::login::OPERATOR_WAIT,
         caller::RequestContext,
@@ -332,7 +333,7 @@ impl Streaming {
         {
             // Clients still list a rejoining voter among their endpoints, and etcd's Go client
             // ends all its watches after any other code.
-            if services.api.published.is_replacing_voter() {
+            if services.api.published.availability().is(Unavailable::ReplacingVoter) {
                 error.code = Code::Unavailable;
             }
             return Err(error);

@@ -17,6 +17,7 @@ use crate::{
     clock::wall_clock,
     command::{AuthChange, Command, TokenHash, V3Command, V3Op},
     published::TokenSession,
+    published::Unavailable,
     service::{ApiContext, error::RequestError},
     storage::{
         apply::Applied,
@@ -118,7 +119,7 @@ pub async fn renew_tokens(api: Arc<ApiContext>) {
     loop {
         sleep((ttl / 8).clamp(Duration::from_millis(100), Duration::from_secs(1))).await;
         let due = sessions.sweep(now(), wall_clock(), ttl);
-        if !api.has_no_leader() && !api.published.disk.is_unwritable() {
+        if !api.has_no_leader() && !api.published.availability().is(Unavailable::DiskUnwritable) {
             // After a failure, the remaining tokens are still due in the next round.
             _ = stream::iter(due).map(Ok).try_for_each_concurrent(RENEWALS_MAX, &renew).await;
         }

@@ -39,6 +39,8 @@ struct MemberJson<'a> {
     endpoints: Vec<EndpointJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     snapshot: Option<SnapshotJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unavailable: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -124,6 +126,7 @@ fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a>
         size: member.db_size,
         quota: member.quota,
         endpoints: member.endpoints.iter().map(EndpointJson::new).collect(),
+        unavailable: member.unavailable.map(super::Unavailable::name),
         snapshot: member.snapshot.map(|transfer| SnapshotJson {
             phase: transfer.phase(),
             size: transfer.size_bytes,

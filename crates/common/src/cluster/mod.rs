@@ -1,6 +1,7 @@
 //! The state of a cluster as its members report it. The client builds it for `status`, `doctor`
 //! and `top`, the server for `/cluster`.
 
+mod availability;
 pub mod certificates;
 mod clocks;
 mod json;
@@ -12,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use availability::Unavailable;
 pub use certificates::{Certificate, format_time, unix_now};
 pub use clocks::ClockOffset;
 pub use json::ClusterJson;
@@ -89,6 +91,8 @@ pub struct MemberState {
     pub clock: Option<ClockOffset>,
     /// The snapshot that the leader is sending to the member.
     pub snapshot: Option<SnapshotTransfer>,
+    /// Why the member cannot serve, in its own words. etcd and release 0.3.0 do not say.
+    pub unavailable: Option<Unavailable>,
 }
 
 /// Why a request for a member's state or metrics failed.
@@ -314,6 +318,12 @@ impl ClusterState {
             .collect()
     }
 
+    /// Whether a member does not respond to this client, although another is connected to it.
+    pub fn is_hidden(&self, member: &MemberState) -> bool {
+        let is_connected = |other: &MemberState| other.is_connected_to(member) == Some(true);
+        member.role == Role::Down && self.members.iter().filter(|it| it.is_up()).any(is_connected)
+    }
+
     /// Returns the name of a member, for messages.
     pub fn name_of(&self, id: u64) -> String {
         let member = self.members.iter().find(|member| member.id == id);
@@ -334,6 +344,12 @@ impl MemberState {
     /// Whether the member responds.
     pub fn is_up(&self) -> bool {
         !matches!(self.role, Role::Down | Role::NotStarted | Role::ReceivingSnapshot)
+    }
+
+    /// Whether `peer` responds to this member, if its metrics say so.
+    pub fn is_connected_to(&self, peer: &MemberState) -> Option<bool> {
+        let id = format!("{:x}", peer.id);
+        self.metrics.labelled("etcd_network_active_peers", "Remote", &id).map(|value| value > 0.0)
     }
 
     /// Whether the member runs Callboard rather than etcd.
@@ -372,6 +388,8 @@ impl MemberState {
         self.quota = self.quota.or(whole("etcd_server_quota_backend_bytes"));
         self.commit_index = self.commit_index.or(whole("etcd_server_proposals_committed_total"));
         self.applied_index = self.applied_index.or(whole("etcd_server_proposals_applied_total"));
+        let reason = metrics.info(Unavailable::METRIC, "reason");
+        self.unavailable = reason.and_then(Unavailable::from_name);
         self.metrics = metrics;
     }
 }

@@ -1,6 +1,9 @@
 //! Member checks: liveness, connectivity and agreement.
 
-use super::{Problem, SNAPSHOT_CHECK, Severity, connections, count, names, service};
+use super::{
+    Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count, names,
+    service,
+};
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
 /// The tolerated lag in log entries. Beyond it, etcd rejects requests.
@@ -41,10 +44,14 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {
         return Vec::new();
     }
-    let problem = Problem::new(Severity::Error, "majority", "the members cannot elect a leader").because(
+    let problem = Problem::new(Severity::Error, "majority", "the members cannot elect a leader");
+    let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
+    if state.members.iter().any(has_explained) {
+        return vec![problem.log(members, "-n 20")];
+    }
+    let problem = problem.because(
         "They respond to this client but cannot reach each other. Check that their peer URLs are reachable",
     );
-    let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
     let urls = members.iter().filter_map(|member| member.peer_urls.first());
     let commands = urls.map(|url| format!("curl -m 2 {url}/version"));
     let commands = commands.collect::<Vec<_>>().join("; ");
@@ -59,7 +66,7 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     }
     let down = state.members.iter().filter(|member| member.role == Role::Down);
     let (hidden, down): (Vec<&MemberState>, Vec<&MemberState>) =
-        down.partition(|member| is_seen_by_others(state, member));
+        down.partition(|member| state.is_hidden(member));
     let mut problems = Vec::new();
     if !down.is_empty() {
         let verb = if down.len() == 1 { "is" } else { "are" };
@@ -81,7 +88,7 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
                 .client(format!("member replace {}", down[0].label())),
         });
     }
-    for member in hidden {
+    for member in hidden.into_iter().filter(|member| member.unavailable.is_none()) {
         let (name, url) = (member.label(), member.endpoint());
         let message = format!("{name} is running but unreachable from here: {}", causes(&[member]));
         let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
@@ -103,14 +110,6 @@ fn restart_command(state: &ClusterState) -> String {
 fn may_wait_for_adoption(state: &ClusterState, down: &[&MemberState]) -> bool {
     state.members.iter().filter(|member| member.is_up()).all(|member| !member.is_callboard())
         && causes(down) == ProbeError::Deadline.to_string()
-}
-
-/// Whether another member is connected to this one or follows it.
-fn is_seen_by_others(state: &ClusterState, member: &MemberState) -> bool {
-    let id = format!("{:x}", member.id);
-    state.members.iter().filter(|other| other.is_up()).any(|other| {
-        other.metrics.labelled("etcd_network_active_peers", "Remote", &id) == Some(1.0)
-    })
 }
 
 /// Reports the progress of members that are catching up from a snapshot.
@@ -161,7 +160,7 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
     let failed: Vec<(&MemberState, &ProbeError)> = state
         .members
         .iter()
-        .filter(|member| member.snapshot.is_none())
+        .filter(|member| member.snapshot.is_none() && !has_explained(member))
         .filter_map(|member| Some((member, member.read.as_ref()?.as_ref().err()?)))
         .collect();
     let Some((_, cause)) = failed.first() else { return Vec::new() };
@@ -226,11 +225,7 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     }
     for (index, member) in up().enumerate() {
         for other in up().skip(index + 1) {
-            let is_cut = |from: &MemberState, to: &MemberState| {
-                let id = format!("{:x}", to.id);
-                let active = from.metrics.labelled("etcd_network_active_peers", "Remote", &id);
-                active == Some(0.0)
-            };
+            let is_cut = |from: &MemberState, to| from.is_connected_to(to) == Some(false);
             if is_cut(member, other) || is_cut(other, member) {
                 let message =
                     format!("{} and {} cannot reach each other", member.label(), other.label());

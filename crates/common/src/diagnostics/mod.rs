@@ -4,6 +4,7 @@
 //! Each check is a function of the cluster state. No two checks report the same cause.
 
 mod adoption;
+mod availability;
 mod backup;
 mod connections;
 mod events;
@@ -75,6 +76,7 @@ type Check = fn(&ClusterState) -> Vec<Problem>;
 const CHECKS: &[Check] = &[
     history::conflict,
     adoption::unfinished,
+    availability::check,
     members::quorum,
     members::members_down,
     members::snapshot_transfers,

@@ -10,7 +10,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_common::{
-    cluster::{ClockOffset, Metrics, ProbeError},
+    cluster::{ClockOffset, Metrics, ProbeError, Unavailable},
     http1::HttpClient,
     services::SkippedKey,
     tls::{Destination, Dialer, PeerAddress},
@@ -122,6 +122,23 @@ impl MetricsClient {
             self.get(&address, "/services?serializable", authorization, limit).await.ok()?;
         let mut body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
         serde_json::from_value(body.pointer_mut("/skipped/keys")?.take()).ok()
+    }
+
+    /// Asks a member why others do not serve. It reaches them through their peer ports, which respond
+    /// while they are starting.
+    pub async fn unavailable_members(
+        &self,
+        endpoint: &str,
+        limit: Duration,
+    ) -> Option<Vec<(u64, Unavailable)>> {
+        let response =
+            self.get_as_user(&self.address_of(endpoint)?, "/cluster", limit).await.ok()?;
+        let body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
+        let members = body["members"].as_array()?.iter().filter_map(|member| {
+            let id = u64::from_str_radix(member["id"].as_str()?, 16).ok()?;
+            Some((id, Unavailable::from_name(member["unavailable"].as_str()?)?))
+        });
+        Some(members.collect())
     }
 
     /// Fetches the member's product name, version and clock.

@@ -113,12 +113,30 @@ pub async fn probe_cluster(
     }
     let mut state = combine(list.as_ref(), &reports, |url| metrics.address_of(url));
     state.add_snapshot_transfers();
+    if scope == Scope::All {
+        explain_hidden_members(&mut state, metrics).await;
+    }
     state.time = certificates::unix_now();
     state.has_client_certificate = context.global.cert.is_some();
     let (cert, cacert) = (context.global.cert.as_deref(), context.global.cacert.as_deref());
     state.certificates.extend(certificates::of_client(cert, cacert));
     state.certificates = certificates::sorted(state.certificates);
     Ok(state)
+}
+
+/// Finds out why members that are connected to their peers do not respond to clients.
+async fn explain_hidden_members(state: &mut ClusterState, metrics: &MetricsClient) {
+    let has_hidden = state.members.iter().any(|member| state.is_hidden(member));
+    let mut others = state.members.iter().filter(|member| member.is_up() && member.is_callboard());
+    let Some(other) = others.next().filter(|_| has_hidden) else { return };
+    // The member itself waits up to `TIMEOUT` for each of its peers.
+    let reasons = metrics.unavailable_members(other.endpoint(), TIMEOUT + TIMEOUT / 2).await;
+    for (id, reason) in reasons.unwrap_or_default() {
+        let hidden = state.members.iter_mut().find(|it| it.id == id && it.role == Role::Down);
+        if let Some(member) = hidden {
+            member.unavailable = Some(reason);
+        }
+    }
 }
 
 /// Reads the members' metrics again after a second, so that checks can tell which counters are

@@ -37,6 +37,7 @@ JSON fields (null if the member does not report the value to this user):
     endpoints[]          url, and error if it does not reach the member
     snapshot             only during a snapshot transfer: phase (writing, sending or
                          loading), size and sent in bytes
+    unavailable          only if the member cannot serve: its reason, such as no_leader
   other_endpoints[]      entries of --endpoints that reach no member: url, error
   alarms[]               member, alarm
   certificates[]         place, expires (Unix time)

@@ -180,3 +180,21 @@ fn responses_do_not_pile_up_behind_a_stalled_disk() {
     };
     assert_eq!(held_after(80), held_after(80));
 }
+
+#[test]
+fn a_leader_that_cannot_commit_says_so_until_it_can() {
+    use callboard_common::cluster::Unavailable;
+    use raft::eraftpb::MessageType;
+    let mut cluster = Cluster::of(3, false, 100);
+    let (leader, timeout) = (cluster.leaders()[0], boot().proposal_ticks as usize);
+    cluster.is_lost = Box::new(|message| message.get_msg_type() == MessageType::MsgAppend);
+    cluster.run(timeout + 2);
+    assert_eq!(cluster.engine(leader).obstacle(), None, "it has nothing to commit");
+    cluster.put(1);
+    assert_eq!(cluster.engine(leader).obstacle(), None);
+    cluster.run(timeout + 1);
+    assert_eq!(cluster.engine(leader).obstacle(), Some(Unavailable::CannotCommit));
+    cluster.is_lost = Box::new(|_| false);
+    cluster.run(3);
+    assert_eq!(cluster.engine(leader).obstacle(), None);
+}

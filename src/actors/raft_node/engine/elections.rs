@@ -5,8 +5,7 @@
 //! rolled back, it keeps the cluster from continuing without acknowledged entries, as long as one
 //! member knows of them. [`super::startup_guard`] adds restrictions after startup.
 
-use std::mem;
-
+use callboard_common::cluster::Unavailable;
 use raft::{
     StateRole,
     eraftpb::{Message, MessageType},
@@ -30,8 +29,10 @@ pub(super) struct ElectionLimits {
     committed: Index,
     /// A lower bound on the term of that entry.
     committed_term: Term,
-    /// [`RaftEffect::Contradicts`] was reported.
-    is_contradiction_reported: bool,
+    /// The commit index at which [`RaftEffect::Contradicts`] was reported.
+    contradicted_at: Option<Index>,
+    /// The commit index at the last tick, and the ticks for which this leader has failed to raise it.
+    stalled_commit: (Index, u64),
     /// Consecutive election timeouts in which this member lacked a committed entry and a leader.
     skipped_elections: u32,
     /// The election timer does not run before this tick, unless there is a leader.
@@ -72,12 +73,33 @@ impl RaftEngine {
         let from_leader =
             matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot)
                 && message.term >= self.node.term();
+        let committed = self.commit();
         if reason == DropReason::Committed
             && from_leader
-            && !mem::replace(&mut self.elections.limits.is_contradiction_reported, true)
+            && self.elections.limits.contradicted_at.replace(committed) != Some(committed)
         {
             let leader = MemberId(message.from);
-            self.effects.push(RaftEffect::Contradicts { leader, committed: self.commit() });
+            self.effects.push(RaftEffect::Contradicts { leader, committed });
+        }
+    }
+
+    /// Measures for how long a leader has had entries without committing any. Called on every tick.
+    pub(super) fn check_commit(&mut self) {
+        let (commit, (before, ticks)) = (self.commit(), self.elections.limits.stalled_commit);
+        let is_stalled = self.is_leader() && commit == before && commit < self.last_index();
+        self.elections.limits.stalled_commit = (commit, if is_stalled { ticks + 1 } else { 0 });
+    }
+
+    /// Returns why this member's log cannot make progress, if that is known.
+    pub fn obstacle(&self) -> Option<Unavailable> {
+        let limits = &self.elections.limits;
+        if limits.contradicted_at == Some(self.commit()) {
+            Some(Unavailable::ContradictsLeader)
+        } else if limits.skipped_elections > 0 && self.leader().is_none() && !self.has_committed() {
+            Some(Unavailable::LacksCommitted)
+        } else {
+            let is_stuck = limits.stalled_commit.1 > self.config.proposal_ticks;
+            is_stuck.then_some(Unavailable::CannotCommit)
         }
     }
 

@@ -1,0 +1,99 @@
+//! [`Availability`] says whether this member can serve, and why not.
+
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+pub use callboard_common::cluster::Unavailable;
+use tokio::time::Instant;
+
+use super::PublishedState;
+use crate::{command::AlarmKind, identity::replaces_voter, storage::catalog::has_data};
+
+/// How long a call for another member counts. A rejected peer retries sooner.
+const WRONG_CALL_LIFETIME: Duration = Duration::from_secs(15);
+
+/// The facts about availability that no other part of the published state has.
+#[derive(Debug, Default)]
+pub struct Obstacles {
+    /// Set by the first SIGTERM. No new requests are accepted after that.
+    pub is_stopping: AtomicBool,
+    /// Set until the member has applied the entry that it proposes at startup.
+    pub is_starting: AtomicBool,
+    raft: Mutex<Option<Unavailable>>,
+    /// When a peer last took this member for another.
+    wrong_call: Mutex<Option<Instant>>,
+}
+
+impl Obstacles {
+    /// Sets the reason that Raft has found. Only RaftNode may call this.
+    pub fn set_raft(&self, reason: Option<Unavailable>) {
+        *self.raft.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    /// Records that a peer expects another member at this member's address.
+    pub fn record_wrong_call(&self) {
+        *self.wrong_call.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+}
+
+/// The current reasons why this member cannot serve. Each API is affected by some of them.
+#[derive(Clone, Copy, Debug)]
+pub struct Availability<'a>(&'a PublishedState);
+
+impl PublishedState {
+    pub fn availability(&self) -> Availability<'_> {
+        Availability(self)
+    }
+}
+
+impl Availability<'_> {
+    /// Returns the reason that explains the others, or `None` if the member can serve everything.
+    pub fn reason(self) -> Option<Unavailable> {
+        self.first_of(&Unavailable::ALL)
+    }
+
+    /// Returns the first of `reasons` that applies.
+    pub fn first_of(self, reasons: &[Unavailable]) -> Option<Unavailable> {
+        reasons.iter().copied().find(|&reason| self.is(reason))
+    }
+
+    /// Returns whether a reason applies.
+    pub fn is(self, reason: Unavailable) -> bool {
+        let (published, obstacles) = (self.0, &self.0.obstacles);
+        let own = published.identity.member_id;
+        match reason {
+            Unavailable::Stopping => obstacles.is_stopping.load(Ordering::Acquire),
+            Unavailable::Corrupt => {
+                published.state.load().alarms().contains(&(own, AlarmKind::Corrupt))
+            }
+            Unavailable::DiskUnwritable => published.disk.is_unwritable(),
+            Unavailable::DifferentHistory => {
+                self.is(Unavailable::NoLeader) && !published.history_conflicts().is_empty()
+            }
+            Unavailable::ContradictsLeader
+            | Unavailable::LacksCommitted
+            | Unavailable::CannotCommit => {
+                *obstacles.raft.lock().unwrap_or_else(PoisonError::into_inner) == Some(reason)
+            }
+            Unavailable::WrongPeerUrl => {
+                let call = *obstacles.wrong_call.lock().unwrap_or_else(PoisonError::into_inner);
+                self.is(Unavailable::NoLeader)
+                    && call.is_some_and(|at| at.elapsed() < WRONG_CALL_LIFETIME)
+            }
+            Unavailable::NoData => !has_data(&published.state.load()),
+            Unavailable::CatchingUp => obstacles.is_starting.load(Ordering::Acquire),
+            Unavailable::ReplacingVoter => {
+                let state = published.state.load();
+                let membership = state.membership();
+                membership.learners().any(|id| id == own)
+                    && replaces_voter(own, membership.removed())
+            }
+            Unavailable::NoLeader => published.raft.leader().is_none(),
+        }
+    }
+}
