@@ -8,13 +8,14 @@
 //! While no peer reports data, a quorum founds a new cluster. It cannot know about data on members
 //! that do not respond. If they have some, the rosters keep the two histories apart.
 //!
-//! This is a pure engine: `crate::bootstrap` and the simulator collect the reports. With
+//! This is a pure engine: [`startup`] has the reports collected, and acts on the decision. With
 //! `--auto-rejoin`, a member that has lost its data obtains a new ID: see [`rejoin`] for its side
 //! and [`replacement`] for the leader's.
 
 pub mod adoption;
 pub mod rejoin;
 pub mod replacement;
+pub mod startup;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,6 +58,19 @@ pub struct Applicant {
     pub is_new: bool,
     /// Which reports it can do without.
     pub policy: AdmissionPolicy,
+}
+
+impl Applicant {
+    /// Returns the applicant for the member `own`, which has been part of a cluster. It queries the
+    /// configured members and those that it has `known`, and never founds a cluster without them.
+    pub fn former(own: Member, mut initial: Vec<Member>, known: Vec<Member>) -> Applicant {
+        initial.extend(known.into_iter().filter(|member| !member.peer_urls.is_empty()));
+        initial.retain(|member| member.name != own.name && member.peer_urls != own.peer_urls);
+        initial.push(own.clone());
+        initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));
+        initial.dedup_by(|one, other| one.peer_urls == other.peer_urls);
+        Applicant { own, initial, is_new: true, policy: AdmissionPolicy::AllFounders }
+    }
 }
 
 /// What a member without data does next.

@@ -16,8 +16,8 @@ mod dns;
 mod force_new_cluster;
 mod greeting;
 mod http_setup;
-mod joining;
 mod listening;
+mod machine;
 mod peering;
 mod ports;
 mod publish;
@@ -39,12 +39,13 @@ use self::{
 };
 use crate::{
     actors::proposal::ProposeError,
-    admission::AdmissionError,
+    admission::startup::Refusal,
     bootstrap::BootstrapError,
     config::{Config, ConfigFile, ConfigSources},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
+    storage::{disk::DiskError, member_init::MemberInitError},
     systemd,
     telemetry::Telemetry,
     types::Revision,
@@ -59,9 +60,15 @@ pub enum RunError {
     /// The cluster's members could not be determined.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    /// The member has no data and must not start.
+    /// The member has no usable data and must not start.
     #[error(transparent)]
-    Admission(#[from] AdmissionError),
+    Refused(#[from] Refusal),
+    /// The data directory could not be inspected or prepared.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The directory's files could not be listed.
+    #[error(transparent)]
+    Init(#[from] MemberInitError),
     /// The data could not be opened.
     #[error(transparent)]
     Boot(#[from] BootError),
@@ -177,15 +184,14 @@ async fn serve(
         metrics.config_sources.with_label_values(&[source, name.as_str()]).set(1);
     }
     // A process that was just killed releases its ports together with this lock.
-    let found = joining::FoundData::lock(config)?;
-    let has_data = matches!(found, joining::FoundData::Own(Some(_)) | joining::FoundData::Etcd(_));
+    let found = machine::FoundData::lock(config)?;
+    let has_data = found.exists();
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
-    let mut startup =
-        joining::Startup { config, dialer: &dialer, metrics: &metrics, ports: &mut ports };
     let opened = tokio::select! {
-        opened = startup.open_storage(found) => match opened? {
-            joining::Opened::Member(opened) => *opened,
-            joining::Opened::Proxy(urls) => return Ok(RunOutcome::Proxy(urls)),
+        opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found) => match opened {
+            Ok(opened) => *opened,
+            Err(machine::NoMember::Proxy(urls)) => return Ok(RunOutcome::Proxy(urls)),
+            Err(machine::NoMember::Failed(error)) => return Err(error),
         },
         signal = signals.wait(|| {}) => {
             tracing::info!(signal, "shutting down during bootstrap");
@@ -215,7 +221,7 @@ async fn serve(
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
     }
     runtime.peering.connect_api(&api);
-    actix::spawn(joining::report_promotion(Arc::clone(&api)));
+    actix::spawn(machine::report_promotion(Arc::clone(&api)));
     // DNS needs no leader, so it starts as soon as the data is loaded.
     let _dns = match dns {
         Some(dns) => Some(dns.start(config, &api).await?),

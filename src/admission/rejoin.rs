@@ -5,8 +5,8 @@
 //! 2. The member repeats its request. The leader removes the old ID and adds the successor.
 //! 3. The member moves any old files aside, and starts as the successor.
 //!
-//! After a crash, [`Rejoin::resume`] continues from the record. `crate::bootstrap` and the
-//! simulator send the requests.
+//! After a crash, [`Rejoin::resume`] continues from the record. [`super::startup`] calls these
+//! steps.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,7 @@ pub enum RejoinStep {
 }
 
 /// A rejoin in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Rejoin {
     request: RejoinRequest,
     peers: BTreeSet<String>,
@@ -220,8 +220,8 @@ impl Rejoin {
     }
 
     /// Removes the record of this rejoin, if it has one.
-    pub fn abandon(self, disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
-        self.record.map_or(Ok(()), |_| RejoinRecord::remove(disk, dir))
+    pub fn abandon(&mut self, disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
+        self.record.take().map_or(Ok(()), |_| RejoinRecord::remove(disk, dir))
     }
 }
 

@@ -1,19 +1,20 @@
 //! Queries the peers of a member that is adopting etcd's data.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use callboard_common::http1::HttpClient;
-use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use hyper::StatusCode;
 
-use super::remote::QueryError;
+use super::{
+    poller::Poller,
+    remote::{QUERY_TIMEOUT, QueryError},
+};
 use crate::{
     admission::adoption::Peer,
     storage::mvcc::{
         State,
         codec::{self, CodecError},
     },
-    tls::Dialer,
     types::MemberId,
     wire::{
         adoption::{ADOPTION_PATH, AdoptionReport, DeltaRequest},
@@ -21,30 +22,10 @@ use crate::{
     },
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for a page of changes, which has about 1 MiB.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between queries of one peer. Each step of an adoption costs about this much downtime.
 const QUERY_DELAY: Duration = Duration::from_millis(50);
 /// The delay after a peer has responded as etcd. It takes longer than this to switch.
 const ETCD_QUERY_DELAY: Duration = Duration::from_millis(250);
-
-/// The latest result for each peer URL: what the peer has reported, or why it has not.
-type Results = BTreeMap<String, Result<Peer, NoReport>>;
-/// A peer URL, and the result of a query.
-type Query = (String, Result<Peer, NoReport>);
-
-/// Why there is no report from a peer.
-#[derive(Debug, thiserror::Error)]
-enum NoReport {
-    #[error("no response yet")]
-    Pending,
-    #[error("it still runs etcd")]
-    Etcd,
-    #[error(transparent)]
-    Failed(#[from] QueryError),
-}
 
 /// Why a state cannot catch up with a peer's.
 #[derive(Debug, thiserror::Error)]
@@ -57,26 +38,10 @@ enum CatchUpError {
     Invalid(#[from] CodecError),
 }
 
-/// Queries each peer repeatedly and independently, so that an unreachable one delays nothing.
-pub struct AdoptionProbe {
-    client: Rc<HttpClient>,
-    results: Results,
-    queries: FuturesUnordered<LocalBoxFuture<'static, Query>>,
-}
-
-impl AdoptionProbe {
-    /// Creates a probe that connects with the peer certificates of `dialer`.
-    pub fn new(dialer: Arc<Dialer>) -> AdoptionProbe {
-        let client = Rc::new(HttpClient::new(dialer, CONNECT_TIMEOUT));
-        AdoptionProbe { client, results: Results::new(), queries: FuturesUnordered::new() }
-    }
-
-    /// Starts querying a peer URL, unless that has begun already.
+impl Poller<Peer> {
+    /// Starts querying a peer URL repeatedly, unless that has begun already.
     pub fn add(&mut self, url: &str) {
-        if !self.results.contains_key(url) {
-            self.results.insert(url.to_owned(), Err(NoReport::Pending));
-            self.query(url.to_owned(), Duration::ZERO);
-        }
+        self.send(url, Duration::ZERO, query);
     }
 
     /// Returns the latest reports.
@@ -86,7 +51,7 @@ impl AdoptionProbe {
 
     /// Discards all reports and queries the peers again.
     pub fn start_over(&mut self) {
-        self.queries.clear();
+        self.cancel();
         for url in std::mem::take(&mut self.results).into_keys() {
             self.add(&url);
         }
@@ -94,12 +59,12 @@ impl AdoptionProbe {
 
     /// Returns whether the first query of some peer is still in flight.
     pub fn has_pending_peer(&self) -> bool {
-        self.results.values().any(|result| matches!(result, Err(NoReport::Pending)))
+        self.results.values().any(|result| matches!(result, Err(QueryError::Pending)))
     }
 
     /// Returns whether some peer runs Callboard and is loading its data.
     pub fn has_busy_peer(&self) -> bool {
-        self.results.values().any(|it| matches!(it, Err(NoReport::Failed(QueryError::Busy))))
+        self.results.values().any(|it| matches!(it, Err(QueryError::Busy)))
     }
 
     /// Returns the URL and the report of a waiting member.
@@ -116,7 +81,7 @@ impl AdoptionProbe {
         let fetch = async {
             loop {
                 let path = DeltaRequest { digest, after: state.revision }.path();
-                let response = self.client.fetch(url, &path, None, PAGE_TIMEOUT).await;
+                let response = self.client.fetch(url, &path, None, QUERY_TIMEOUT).await;
                 let response = response.map_err(QueryError::from)?;
                 match response.status() {
                     StatusCode::OK if codec::apply_delta(&mut state, response.body())? => {
@@ -132,50 +97,30 @@ impl AdoptionProbe {
         fetch.await.inspect_err(log).ok()
     }
 
-    /// Describes the peers that have not sent a report.
-    pub fn problems(&self) -> String {
-        let problem = |(url, result): (&String, &Result<_, _>)| {
-            result.as_ref().err().map(|problem| format!("{url}: {problem}"))
-        };
-        self.results.iter().filter_map(problem).collect::<Vec<_>>().join("; ")
-    }
-
     /// Waits for the result of the next query.
     pub async fn next(&mut self) {
-        let Some((url, result)) = self.queries.next().await else {
-            return tokio::time::sleep(QUERY_TIMEOUT).await;
+        let Some(url) = self.receive().await else {
+            return tokio::time::sleep(ETCD_QUERY_DELAY).await;
         };
-        let is_etcd = matches!(result, Err(NoReport::Etcd));
-        let delay = if is_etcd { ETCD_QUERY_DELAY } else { QUERY_DELAY };
-        self.results.insert(url.clone(), result);
-        self.query(url, delay);
-    }
-
-    fn query(&self, url: String, delay: Duration) {
-        let client = Rc::clone(&self.client);
-        self.queries.push(Box::pin(async move {
-            tokio::time::sleep(delay).await;
-            let result = query(&client, &url).await.map_err(NoReport::from);
-            (url, result.and_then(|peer| peer.ok_or(NoReport::Etcd)))
-        }));
+        let is_etcd = matches!(self.results[&url], Err(QueryError::Etcd));
+        self.send(&url, if is_etcd { ETCD_QUERY_DELAY } else { QUERY_DELAY }, query);
     }
 }
 
-/// Returns `None` if the peer runs etcd.
-async fn query(client: &HttpClient, url: &str) -> Result<Option<Peer>, QueryError> {
+async fn query(client: &HttpClient, url: &str) -> Result<Peer, QueryError> {
     let mut response = client.fetch(url, ADOPTION_PATH, None, QUERY_TIMEOUT).await?;
     if response.status() == StatusCode::OK {
-        return Ok(Some(Peer::Waiting(serde_json::from_slice(response.body())?)));
+        return Ok(Peer::Waiting(serde_json::from_slice(response.body())?));
     }
     if response.status() == StatusCode::NOT_FOUND {
         response = client.fetch(url, REPORT_PATH, None, QUERY_TIMEOUT).await?;
     }
     match response.status() {
         StatusCode::OK => match serde_json::from_slice(response.body())? {
-            PeerReport::Running(view) => Ok(Some(Peer::Running(view))),
+            PeerReport::Running(view) => Ok(Peer::Running(view)),
             PeerReport::Empty { .. } => Err(QueryError::Empty),
         },
-        StatusCode::NOT_FOUND => Ok(None),
+        StatusCode::NOT_FOUND => Err(QueryError::Etcd),
         _ if Busy::parse(response.body()).is_some() => Err(QueryError::Busy),
         status => Err(QueryError::Status(status)),
     }

@@ -1,29 +1,28 @@
 //! Determines the cluster and ID of a member without data.
 //!
 //! [`resolve`] finds the initial members, either in the configuration or through discovery (a token
-//! on a v2 or v3 server, or DNS). [`PeerProbe`] then queries them to decide whether this member may
-//! start. The data directory is initialized with the result, so later startups skip both steps. A
-//! member that has lost its data asks for a new ID through [`RejoinClient`].
+//! on a v2 or v3 server, or DNS). The [`Poller`] then queries them, for the decisions of
+//! [`crate::admission`]. The data directory is initialized with the result, so later startups skip
+//! both steps.
 
-mod admit;
 mod adoption;
 mod dns;
 mod error;
 #[doc(hidden)]
 pub mod parsers;
-mod rejoin;
+mod poller;
 mod remote;
+mod rounds;
 mod v2_discovery;
 mod v3_discovery;
 
 use callboard_common::http1::HttpClient;
 use hickory_resolver::TokioResolver;
 
-pub use self::admit::{InitialMembership, PeerProbe};
-pub use self::adoption::AdoptionProbe;
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
-pub use self::rejoin::RejoinClient;
+pub use self::poller::Poller;
+pub use self::rounds::Rounds;
 
 use crate::admission::{AdmissionPolicy, Applicant};
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
@@ -146,12 +145,7 @@ pub async fn former_member(
     {
         initial = discovered.initial;
     }
-    initial.extend(known.into_iter().filter(|member| !member.peer_urls.is_empty()));
-    initial.retain(|member| member.name != own.name && member.peer_urls != own.peer_urls);
-    initial.push(own.clone());
-    initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));
-    initial.dedup_by(|one, other| one.peer_urls == other.peer_urls);
-    Ok(Applicant { own, initial, is_new: true, policy: AdmissionPolicy::AllFounders })
+    Ok(Applicant::former(own, initial, known))
 }
 
 /// Returns the members with IDs derived from their peer URLs and the cluster token.

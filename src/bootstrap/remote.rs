@@ -1,20 +1,23 @@
-//! Queries the peer port of another member for its report.
+//! Queries the peer port of another member for its report, and sends it rejoin requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use callboard_common::http1::{FetchError, HttpClient};
-use hyper::StatusCode;
+use callboard_common::http1::{FetchError, HttpClient, Upload};
+use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
+use crate::admission::{rejoin::Reply, startup::Answer};
 use crate::config::Url;
 use crate::storage::mvcc::Member;
 
 use crate::types::{ClusterId, MemberId};
+use crate::wire::rejoin::{REJOIN_PATH, RejoinRequest, RejoinResponse};
 use crate::wire::report::{Busy, ClusterView, PeerReport, REPORT_PATH};
 
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a query or a name lookup. A resolver waits 5 seconds for each dead name server.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The reason why a peer query failed.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +28,10 @@ pub(super) enum QueryError {
     Status(StatusCode),
     #[error("it is loading its data or waiting to be replaced")]
     Busy,
+    #[error("no response yet")]
+    Pending,
+    #[error("it still runs etcd")]
+    Etcd,
     #[error("it has no data")]
     Empty,
     #[error("the response has no cluster ID")]
@@ -47,20 +54,45 @@ struct RemoteMember {
     learner: bool,
 }
 
-/// Requests a report. Falls back to the member list for release 0.1.0, which has no reports.
-pub(super) async fn query(
+/// Sends a rejoin request, if there is one, and then requests a report.
+pub(super) async fn ask(
     client: &HttpClient,
     url: &str,
-    limit: Duration,
-) -> Result<PeerReport, QueryError> {
-    let response = client.fetch(url, REPORT_PATH, None, limit).await?;
+    request: Option<RejoinRequest>,
+) -> Result<Vec<Answer>, QueryError> {
+    let mut reply = None;
+    if let Some(request) = request {
+        let body = serde_json::to_vec(&request).expect("plain data is encoded into memory").into();
+        let upload = Upload { method: Method::POST, content_type: "application/json", body };
+        let response = client.fetch(url, REJOIN_PATH, Some(upload), QUERY_TIMEOUT).await?;
+        reply = match response.status() {
+            StatusCode::OK => match serde_json::from_slice(response.body())? {
+                rejection @ RejoinResponse::Rejected { .. } => Some(Reply::Response(rejection)),
+                progress => return Ok(vec![Answer::Reply(Reply::Response(progress))]),
+            },
+            StatusCode::NOT_FOUND => Some(Reply::Unsupported),
+            _ => None,
+        };
+    }
+    let report = match query(client, url).await {
+        Ok(report) => Some(Answer::Report(report)),
+        Err(QueryError::Busy) => Some(Answer::Busy),
+        Err(error) if reply.is_none() => return Err(error),
+        Err(_) => None,
+    };
+    Ok(reply.map(Answer::Reply).into_iter().chain(report).collect())
+}
+
+/// Requests a report. Falls back to the member list for release 0.1.0, which has no reports.
+async fn query(client: &HttpClient, url: &str) -> Result<PeerReport, QueryError> {
+    let response = client.fetch(url, REPORT_PATH, None, QUERY_TIMEOUT).await?;
     match response.status() {
         StatusCode::OK => return Ok(serde_json::from_slice(response.body())?),
         StatusCode::NOT_FOUND => {}
         _ if Busy::parse(response.body()).is_some() => return Err(QueryError::Busy),
         status => return Err(QueryError::Status(status)),
     }
-    let response = client.fetch(url, "/members", None, limit).await?;
+    let response = client.fetch(url, "/members", None, QUERY_TIMEOUT).await?;
     if !response.status().is_success() {
         return Err(QueryError::Status(response.status()));
     }
@@ -90,7 +122,7 @@ impl Addresses {
         let Some(url) = Url::parse(text).ok().filter(|_| !self.0.contains_key(text)) else {
             return;
         };
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(url.address()));
+        let lookup = tokio::time::timeout(QUERY_TIMEOUT, tokio::net::lookup_host(url.address()));
         if let Ok(Ok(addresses)) = lookup.await {
             self.0.extend(addresses.min().map(|address| (text.to_owned(), address)));
         }

@@ -13,7 +13,7 @@ pub use self::preflight::AdoptionError;
 use super::{RunError, boot, http_setup, ports::Ports};
 use crate::{
     admission::adoption::{self, Awaited, Peer, Step, agreement},
-    bootstrap::AdoptionProbe,
+    bootstrap::Poller,
     config::Config,
     metrics::Metrics,
     storage::{
@@ -127,7 +127,7 @@ impl Adoption<'_> {
         };
         // This member's state and those that it has caught up to, by digest. They share their memory.
         let mut states = BTreeMap::from([(data.digest, state.clone())]);
-        let mut probe = AdoptionProbe::new(Arc::clone(dialer));
+        let mut probe = Poller::<Peer>::new(Arc::clone(dialer));
         let (is_forced, mut logged) = (self.config.bootstrap.force_new_cluster, None);
         let mut electable_at = None;
         let (digest, is_source) = loop {
@@ -283,7 +283,7 @@ impl Adoption<'_> {
     }
 
     /// Queries every member that this one, its configuration or a peer knows of.
-    fn add_peers(&self, own: &AdoptionReport, probe: &mut AdoptionProbe) {
+    fn add_peers(&self, own: &AdoptionReport, probe: &mut Poller<Peer>) {
         let reported = probe.peers().flat_map(|peer| match peer {
             Peer::Waiting(report) if report.log.cluster == own.log.cluster => {
                 &report.log.members[..]
@@ -318,7 +318,7 @@ fn names(own: &AdoptionReport, ids: impl IntoIterator<Item = MemberId>) -> Strin
 }
 
 /// Logs the members whose data is not known to agree with that of `chosen`.
-fn log_comparisons(own: &AdoptionReport, chosen: &AdoptionReport, probe: &AdoptionProbe) {
+fn log_comparisons(own: &AdoptionReport, chosen: &AdoptionReport, probe: &Poller<Peer>) {
     let peers = probe.peers().filter_map(|peer| match peer {
         Peer::Waiting(report) if report.log.cluster == own.log.cluster => Some(report),
         _ => None,
@@ -349,7 +349,7 @@ fn log_comparisons(own: &AdoptionReport, chosen: &AdoptionReport, probe: &Adopti
 fn log_wait(
     own: &AdoptionReport,
     awaited: Awaited,
-    probe: &AdoptionProbe,
+    probe: &Poller<Peer>,
     logged: &mut Option<(Awaited, Instant)>,
 ) {
     const IF_LOST: &str = "If these members are lost, use force-new-cluster";

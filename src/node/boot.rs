@@ -29,7 +29,7 @@ use crate::{
         },
         wal_writer::WalStatus,
     },
-    bootstrap::InitialMembership,
+    admission::startup::InitialMembership,
     clock::wall_clock,
     command::ProposalId,
     config::{AutoCompaction, Config, MemoryTable},
@@ -47,8 +47,7 @@ use crate::{
         v2_tree::stats::V2Stats,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
-    types::{DirectoryId, Index, MemberId},
-    wire::rejoin::RejoinRejection,
+    types::{DirectoryId, MemberId},
 };
 
 /// How long startup waits for another process to release the data directory, and how often it
@@ -77,33 +76,12 @@ pub enum BootError {
     /// The WAL disappeared during startup.
     #[error("the WAL of {} disappeared during startup", .0.display())]
     NoMember(PathBuf),
-    /// There is no data although `adopt-etcd-data` is set, and no cluster to join.
-    #[error(
-        "{} has no data to adopt, and no peer has any; check data-dir and its volume, or remove \
-         adopt-etcd-data to found an empty cluster",
-        .0.display()
-    )]
-    NothingToAdopt(PathBuf),
     /// `force-new-cluster` is set on a member that is waiting for its first snapshot.
     #[error(
         "this member has never received the cluster's data, so use force-new-cluster on another \
          one; if it was adopted from etcd, `callboard revert-adoption` brings etcd's data back"
     )]
     NothingToForce,
-    /// The member's files are corrupt or incomplete, and it was not replaced automatically.
-    #[error("{cause}; {advice}")]
-    Unusable {
-        /// The problem with the files.
-        cause: Box<BootError>,
-        /// Why it was not replaced, or how it could be.
-        advice: String,
-    },
-    /// The member has lost its data, and the leader will not replace it.
-    #[error(
-        "this member has lost its data and cannot rejoin automatically: {0}; correct its \
-         configuration, or replace it with `callboard member replace`"
-    )]
-    NotReplaced(RejoinRejection),
 }
 
 /// A locked data directory, with access to its files that does not follow a later change of its path.
@@ -118,20 +96,6 @@ impl LockedDir {
     /// Returns the disk as the storage layer takes it.
     pub fn shared_disk(&self) -> Arc<dyn Disk> {
         Arc::<PinnedDisk>::clone(&self.disk)
-    }
-
-    /// Returns whether the directory contains a member's data. If so, the `initial-` options are
-    /// ignored.
-    pub fn has_member(&self) -> Result<bool, BootError> {
-        Ok(Wal::exists(&*self.disk, self.dir.wal())?)
-    }
-
-    /// Returns the error for a directory without a log, if it once had one.
-    pub fn missing_log(&self) -> Result<Option<BootError>, BootError> {
-        match member_init::check_never_had_log(&self.shared_disk(), &self.dir, Index(1)) {
-            Err(error @ MemberInitError::LogMissing { .. }) => Ok(Some(error.into())),
-            result => Ok(result.map(|()| None)?),
-        }
     }
 }
 

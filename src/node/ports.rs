@@ -19,9 +19,6 @@ use crate::{
     tls::Dialer,
 };
 
-/// What clients are told unless there is a more specific reason.
-const STARTING: &str = "this member is starting and does not serve requests yet; its log says why";
-
 /// The listeners of a member that is starting.
 pub(super) struct Ports {
     pub(super) certificates: Certificates,
@@ -51,8 +48,8 @@ impl Ports {
             probes: certificates.listen("listen-metrics-urls", &config.urls.listen_metrics)?,
             local,
         };
-        let (process, reason) = (rand::random(), STARTING.to_owned());
-        let status = Rc::new(RefCell::new(StartupStatus { process, reason, ..Default::default() }));
+        let status =
+            Rc::new(RefCell::new(StartupStatus { process: rand::random(), ..Default::default() }));
         // Without data, there are no users to authenticate.
         let metrics = (!config.auth.metrics_auth).then(|| Arc::clone(metrics));
         let local = |is_probes| {

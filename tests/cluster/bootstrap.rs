@@ -9,10 +9,11 @@ use std::time::Duration;
 use crate::support::clock::poll;
 use crate::support::http::Request;
 use crate::support::server::{Server, free_addrs};
-use callboard::admission::{Admission, AdmissionError, Applicant};
-use callboard::bootstrap::{
-    Bootstrap, BootstrapError, InitialMembership, PeerProbe, from_dns, resolve, resolve_with,
+use callboard::admission::startup::{
+    Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, Step, Wait,
 };
+use callboard::admission::{Admission, AdmissionError, Applicant};
+use callboard::bootstrap::{Bootstrap, BootstrapError, Rounds, from_dns, resolve, resolve_with};
 use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
 use callboard::tls::Dialer;
@@ -51,13 +52,22 @@ fn applicant(bootstrap: Result<Bootstrap, BootstrapError>) -> Applicant {
 }
 
 fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
-    let (mut admission, mut probe) =
-        (Admission::new(applicant), PeerProbe::new(Dialer::with_system_roots()));
+    let (mut startup, initial) =
+        (Startup::new(StartupOptions::default()), applicant.initial.clone());
+    let mut rounds = Rounds::new(Dialer::with_system_roots());
+    let mut step = startup.next(Input::Discovered(applicant));
     run(async {
         loop {
-            if let Some(initial) = probe.admit(&mut admission).await? {
-                return Ok(initial);
-            }
+            let answers = match step {
+                Step::Ask(Ask { wait: Some(Wait::OtherCluster(error)), .. })
+                | Step::Refuse(Refusal::Admission(error)) => return Err(error),
+                Step::Ask(ask) => rounds.ask(&ask, &initial).await,
+                Step::Load(Some(initial)) => return Ok(initial),
+                step => panic!("{step:?}"),
+            };
+            let is_same = &|one: &[String], other: &[String]| rounds.are_same(one, other);
+            let now = std::time::Duration::ZERO;
+            step = startup.next(Input::Answered { answers, now, is_same, has_disk_changed: false });
         }
     })
 }

@@ -21,6 +21,7 @@ use callboard::actors::store::driver::{StoreDriver, StoreDriverConfig};
 use callboard::actors::store::engine::StoreEngine;
 use callboard::actors::wal_writer::driver::{WalWriterDeps, WalWriterDriver};
 use callboard::actors::wal_writer::{WalStatus, engine::WalWriterEngine};
+use callboard::admission::startup::{InitialMembership, Loaded};
 use callboard::command::{Command, ProposalId};
 use callboard::published::{MemberIdentity, PublishedState};
 use callboard::storage::data_dir::DataDir;
@@ -31,34 +32,21 @@ use callboard::storage::mvcc::State;
 use callboard::storage::recovery::{self, Recovered};
 use callboard::storage::sim_disk::Crash;
 use callboard::storage::snapshot::SnapshotDir;
-use callboard::storage::wal::{Wal, WalMeta, WalOptions, WalReader};
+use callboard::storage::wal::{WalMeta, WalOptions, WalReader};
 use callboard::types::{Index, MemberId};
 use raft::eraftpb::HardState;
 
-use super::bootstrap::Admitted;
 use super::handshakes::{directory_id, load_roster};
 use super::healing::HealingEvent;
 use super::invariants::Invariant;
 use super::invariants::durability::{Durable, LogRecord};
 use super::ledger::initial_state;
+use super::machine::{Exit, Opened, ROOT};
 use super::member::{Mailboxes, Running};
 use super::plan::Stop;
 use super::random::Random;
 use super::settings::{HEARTBEAT, MS, SECOND};
-use super::world::{Event, World, founder, id_of};
-
-const ROOT: &str = "/data";
-/// Marks a startup error that the product classifies as corruption.
-const CORRUPT: &str = "corrupt: ";
-
-/// What a start finds on the disk.
-struct Opened {
-    data_dir: DataDir,
-    snapshots: SnapshotDir,
-    recovered: Recovered,
-    wal: Wal,
-    known_peers: KnownPeers,
-}
+use super::world::{Event, World, id_of};
 
 impl World {
     /// Stops a process. Its disk keeps what `stop` says. All who wait for a reply of the process learn that it is gone.
@@ -75,36 +63,17 @@ impl World {
         member.stop_at = None;
         let run = member.run.take();
         member.mailboxes = None;
-        member.admission = None;
+        member.starting = None;
         member.commits.clear();
         member.disk.crash(crash);
-        self.stop_rejoin(m);
         if run.is_some() {
             self.stats.crashes += 1;
             self.trace.note(&[100, m as u64, stop as u64]);
         }
     }
 
-    /// Starts a member, unless it runs or is gone.
-    pub fn boot(&mut self, m: usize) {
-        if self.members[m].run.is_some() || self.members[m].gone {
-            return;
-        }
-        if self.members[m].down_until > self.now {
-            let wait = self.members[m].down_until - self.now;
-            return self.after(wait, Event::Boot { m });
-        }
-        if self.resume_rejoin(m) {
-            return;
-        }
-        let Some(admitted) = self.members[m].admitted else { return self.begin_bootstrap(m) };
-        match self.open(m, admitted) {
-            Ok(opened) => self.start(m, opened),
-            Err(error) => self.boot_failed(m, error),
-        }
-    }
-
-    fn boot_failed(&mut self, m: usize, error: String) {
+    /// Handles a process that has ended with a disk error during its startup.
+    pub fn boot_failed(&mut self, m: usize, error: &str) {
         let member = &mut self.members[m];
         member.boots_failed += 1;
         let stopped = member.stop_at.take().filter(|(step, ..)| member.disk.steps() >= *step);
@@ -117,29 +86,27 @@ impl World {
         } else if full || faulty {
             self.members[m].disk.crash(Crash::Process);
             self.after(500 * MS, Event::Boot { m });
-        } else if self.members[m].corrupt && error.starts_with(CORRUPT) {
-            self.found_corruption(m);
         } else {
             let what = format!("member {} does not start: {error}", m + 1);
             self.check(Err(Invariant::Recovery.broken(what)));
         }
     }
 
-    fn open(&self, m: usize, admitted: Admitted) -> Result<Opened, String> {
-        let text = |error: &dyn std::error::Error| error.to_string();
+    /// Loads a member's files. With an identity, first creates them.
+    pub fn open(
+        &self,
+        m: usize,
+        initial: Option<InitialMembership>,
+    ) -> Result<Loaded<Box<Opened>>, Exit> {
+        let text = |error: &dyn std::error::Error| Exit::Disk(error.to_string());
         let member = &self.members[m];
         let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
         let options = WalOptions { segment_bytes: self.settings.segment_bytes, fsync: true };
         let data_dir = DataDir::open(&*disk, Path::new(ROOT), None).map_err(|e| text(&e))?;
-        if !Wal::exists(&*disk, data_dir.wal()).map_err(|e| text(&e))? {
-            let founders: Vec<_> = (0..self.settings.members as usize).map(founder).collect();
+        if let Some(InitialMembership { cluster: cluster_id, own: member_id, founders }) = initial {
             let voters: Vec<MemberId> = founders.iter().map(|member| member.id).collect();
-            let (state, voters) = if admitted.is_founder {
-                (initial_state(founders), voters)
-            } else {
-                (State::new(Vec::new()), Vec::new())
-            };
-            let (cluster_id, member_id) = (admitted.cluster, id_of(m));
+            let state =
+                if founders.is_empty() { State::new(founders) } else { initial_state(founders) };
             let meta = WalMeta { cluster_id, member_id, voters, learners: Vec::new() };
             member_init::init_member(&disk, &data_dir, meta, &state, options)
                 .map_err(|e| text(&e))?;
@@ -148,16 +115,20 @@ impl World {
         let snapshots = SnapshotDir::new(Arc::clone(&disk), data_dir.snap());
         let genesis = |_: &WalMeta| State::new(Vec::new());
         let found = recovery::recover(&disk, data_dir.wal(), &snapshots, options, genesis, |_| {});
-        let (recovered, wal) =
-            found.map_err(|e| format!("{}{e}", if e.is_corruption() { CORRUPT } else { "" }))?;
+        let (recovered, wal) = match found {
+            Err(error) if error.is_corruption() && member.corrupt => {
+                return Ok(Loaded::Corrupt(error.to_string()));
+            }
+            found => found.map_err(|e| text(&e))?,
+        };
         let mut known_peers = KnownPeers::open(&disk, &data_dir).map_err(|e| text(&e))?;
         let random =
             Random::of(self.options.seed, "directory", m as u64 * 1000 + member.life).next();
         known_peers.identify(id_of(m), directory_id(random)).map_err(|e| text(&e))?;
-        Ok(Opened { data_dir, snapshots, recovered, wal, known_peers })
+        Ok(Loaded::Ready(Box::new(Opened { data_dir, snapshots, recovered, wal, known_peers })))
     }
 
-    fn start(&mut self, m: usize, opened: Opened) {
+    pub fn start(&mut self, m: usize, opened: Opened) {
         self.check_recovered(m, &opened.recovered);
         self.note_known_voters(m, opened.recovered.state.membership());
         let member = &mut self.members[m];

@@ -11,23 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard::actors::mailbox::ReplySender;
-use callboard::admission::rejoin::{Rejoin, RejoinStep, Reply};
+use callboard::admission::rejoin::Reply;
 use callboard::admission::replacement::{LocalView, Replacements, Role, Verdict};
-use callboard::admission::{Admission, AdmissionError, Decision};
+use callboard::admission::startup::Answer;
 use callboard::command::{Command, MemberChange};
-use callboard::storage::data_dir::DataDir;
-use callboard::storage::disk::{Disk, DiskError};
+use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::State;
 use callboard::storage::recovery;
-use callboard::storage::rejoin_record::RejoinRecord;
-use callboard::storage::sim_disk::{Crash, SimDisk};
+use callboard::storage::sim_disk::Crash;
 use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
 use callboard::types::MemberId;
-use callboard::wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse};
+use callboard::wire::rejoin::{RejoinRequest, RejoinResponse};
 use callboard::wire::report::Busy;
 
-use super::bootstrap::Admitted;
 use super::clones::CLONE_PROCESS;
 use super::invariants::Invariant;
 use super::member::Member;
@@ -36,11 +33,8 @@ use super::random::Random;
 use super::settings::{HEARTBEAT, MS, Planted, SECOND};
 use super::world::{Event, World, id_of};
 
-const ROOT: &str = "/data";
 const WAL_DIR: &str = "/data/member/wal";
 const SNAPSHOT_DIR: &str = "/data/member/snap";
-/// The delay between two rounds of requests.
-const RETRY_DELAY: u64 = 250 * MS;
 
 thread_local! {
     /// The number and the ID of the successor in this thread's run. Unlike all other IDs, the
@@ -50,8 +44,6 @@ thread_local! {
 
 /// An event of a rejoin. `process` identifies the process of the member that is rejoining.
 pub enum HealingEvent {
-    /// The member acts on the replies so far, and sends its request again.
-    Round { process: u64 },
     /// Member `m` publishes itself again if necessary. An unpublished learner holds up a rejoin.
     Publish { m: usize, life: u64 },
     /// Member `m` decides on a request.
@@ -63,17 +55,15 @@ pub enum HealingEvent {
 pub struct Healing {
     random: Random,
     /// `--auto-rejoin`.
-    is_enabled: bool,
+    pub is_enabled: bool,
     /// `--scrub-interval`.
     pub scrub_interval: Duration,
     /// The operator removes the lost member although it would heal.
     has_eager_operator: bool,
     /// The lost member need not heal.
     is_excused: bool,
-    /// The lost member's rejoin, while its process is running one.
-    rejoin: Option<Rejoin>,
+    /// The number of the last process that has started.
     process: u64,
-    replies: Vec<Reply>,
     /// The leader's engine of each member and life.
     engines: BTreeMap<(usize, u64), Replacements>,
     /// The member as which the lost one continues.
@@ -93,15 +83,18 @@ impl Healing {
             scrub_interval: Duration::from_micros(random.pick(&[300 * MS, SECOND, 5 * SECOND])),
             has_eager_operator: random.per_mille(200),
             is_excused: false,
-            rejoin: None,
             process: 0,
-            replies: Vec::new(),
             engines: BTreeMap::new(),
             moved_to: None,
             has_flipped_bit: false,
             intact_after: None,
             random,
         }
+    }
+
+    pub fn next_process(&mut self) -> u64 {
+        self.process += 1;
+        self.process
     }
 }
 
@@ -126,7 +119,8 @@ impl World {
 
     /// Returns whether member `m` is asking to be replaced.
     pub fn is_rejoining(&self, m: usize) -> bool {
-        self.lost == Some(m) && self.healing.rejoin.is_some()
+        let starting = self.members.get(m).and_then(|member| member.starting.as_ref());
+        starting.is_some_and(|starting| starting.request().is_some())
     }
 
     /// Returns whether the operator removes the lost member `m`.
@@ -143,83 +137,8 @@ impl World {
         self.healing.is_excused = true;
     }
 
-    /// Handles a member that cannot start from its corrupt files.
-    pub fn found_corruption(&mut self, m: usize) {
-        if self.healing.is_enabled {
-            self.begin_bootstrap(m);
-        } else {
-            self.members[m].gone = true; // it reports the corruption, and its operator replaces it
-        }
-    }
-
-    /// Acts on a bootstrap decision, if the member rejoins or has corrupt files. Returns whether it
-    /// has.
-    pub fn rejoin_after(
-        &mut self,
-        m: usize,
-        admission: &Admission,
-        decision: &Result<Decision, AdmissionError>,
-    ) -> bool {
-        let member = &self.members[m];
-        if !self.healing.is_enabled
-            || member.life == 0
-            || matches!(decision, Ok(Decision::Wait(..)))
-        {
-            return false;
-        }
-        let corrupt_at = member.corrupt.then(|| member.wall_clock(self.now));
-        let error = decision.as_ref().err();
-        if let Some(rejoin) = error.and_then(|error| Rejoin::begin(admission, error, corrupt_at)) {
-            self.stats.wiped_rejected += u64::from(corrupt_at.is_none());
-            self.start_rejoin(rejoin);
-            return true;
-        }
-        self.healing.is_excused |= !member.was_heard;
-        self.members[m].gone |= corrupt_at.is_some();
-        corrupt_at.is_some()
-    }
-
-    /// Continues an interrupted rejoin at startup. Returns whether there is one.
-    pub fn resume_rejoin(&mut self, m: usize) -> bool {
-        let member = &self.members[m];
-        let has_record = member.disk.exists(Path::new("/data/member/rejoin")).unwrap_or(false);
-        if self.is_rejoining(m) || self.lost != Some(m) || !has_record {
-            return self.is_rejoining(m);
-        }
-        let own = member.applicant.clone().expect("it has bootstrapped").own;
-        let resumed = self.use_disk(m, |disk, dir| {
-            let Ok(record) = RejoinRecord::load(disk, dir) else { return Ok(None) };
-            Rejoin::resume(disk, dir, record.expect("it exists"), &own, true)
-        });
-        match resumed {
-            Some(Some(rejoin)) => self.start_rejoin(rejoin),
-            Some(None) => self.after(RETRY_DELAY, Event::Boot { m }), // the disk has failed
-            None => {}
-        }
-        true
-    }
-
-    /// Ends the rejoin of a process that has stopped.
-    pub fn stop_rejoin(&mut self, m: usize) {
-        if self.lost == Some(m) {
-            self.healing.rejoin = None;
-        }
-    }
-
-    fn start_rejoin(&mut self, mut rejoin: Rejoin) {
-        let healing = &mut self.healing;
-        healing.process += 1;
-        healing.replies.clear();
-        rejoin.identify(healing.process, None);
-        healing.rejoin = Some(rejoin);
-        let process = healing.process;
-        self.after(MS, Event::Healing(Box::new(HealingEvent::Round { process })));
-    }
-
     pub fn healing_event(&mut self, event: HealingEvent) {
         match event {
-            HealingEvent::Round { process } if process == self.healing.process => self.round(),
-            HealingEvent::Round { .. } => {}
             HealingEvent::Publish { m, life } => {
                 let (member, membership) = (&self.members[m], self.ledger.state.membership());
                 let is_due =
@@ -236,48 +155,9 @@ impl World {
         }
     }
 
-    fn round(&mut self) {
-        let (Some(m), Some(mut rejoin)) = (self.lost, self.healing.rejoin.take()) else { return };
-        let step = rejoin.decide(std::mem::take(&mut self.healing.replies));
-        self.trace.line(self.now, || format!("{} rejoins: {step:?}", m + 1));
-        match step {
-            RejoinStep::Wait(_) => {}
-            RejoinStep::Record(id) => {
-                if self.use_disk(m, |disk, dir| rejoin.record_agreement(disk, dir, id)).is_none() {
-                    return;
-                }
-            }
-            RejoinStep::Join(id) => {
-                if self.use_disk(m, |disk, dir| rejoin.prepare_directory(disk, dir)).is_some() {
-                    self.continue_as(m, id, rejoin.request());
-                }
-                return;
-            }
-            RejoinStep::Abandon(reason) => {
-                if reason == RejoinRejection::Mismatch {
-                    self.correct_peer_urls(m);
-                }
-                if self.use_disk(m, |disk, dir| rejoin.abandon(disk, dir)).is_some() {
-                    self.after(RETRY_DELAY, Event::Boot { m });
-                }
-                return;
-            }
-        }
-        let process = self.healing.process;
-        let (urls, request) = (rejoin.peer_urls().clone(), rejoin.request().clone());
-        // Followers respond at once, and only a rejoin in progress receives responses.
-        self.healing.rejoin = Some(rejoin);
-        for url in urls {
-            if let Some(to) = self.reachable_at(m, &url) {
-                self.receive_request(to, process, request.clone());
-            }
-        }
-        self.after(RETRY_DELAY, Event::Healing(Box::new(HealingEvent::Round { process })));
-    }
-
     /// Updates the configuration of a member that the operator has moved. A removal that was in
     /// flight meanwhile then counts as the operator's.
-    fn correct_peer_urls(&mut self, m: usize) {
+    pub fn correct_peer_urls(&mut self, m: usize) {
         let record = self.ledger.state.membership().member(id_of(m));
         if let Some((applicant, record)) = self.members[m].applicant.as_mut().zip(record) {
             applicant.own.peer_urls.clone_from(&record.peer_urls);
@@ -285,40 +165,29 @@ impl World {
         self.healing.is_excused = true;
     }
 
-    /// Runs `work` on the data directory, which sometimes crashes partway. Returns `None` if the
-    /// process has ended; it restarts later.
-    fn use_disk<T>(
-        &mut self,
-        m: usize,
-        work: impl FnOnce(&SimDisk, &DataDir) -> Result<T, DiskError>,
-    ) -> Option<T> {
-        let (disk, random) = (self.members[m].disk.clone(), &mut self.healing.random);
-        let stop = random.pick(&[Stop::Process, Stop::Lose, Stop::Some, Stop::Torn]);
-        if random.per_mille(400) && self.healed_at.is_none() {
+    /// Sometimes lets the disk of a rejoining member fail partway through its next steps. Returns how
+    /// its process stops then.
+    pub fn plan_crash_in_rejoin(&mut self, m: usize) -> Option<Stop> {
+        let is_possible = self.is_rejoining(m) && self.healed_at.is_none();
+        let (disk, random) = (&self.members[m].disk, &mut self.healing.random);
+        (is_possible && random.per_mille(400)).then(|| {
             disk.stop_at(disk.steps() + random.below(30));
-        }
-        let dir = DataDir::open(&disk, Path::new(ROOT), None).ok();
-        let result = dir.and_then(|dir| work(&disk, &dir).ok());
-        disk.stop_at(u64::MAX);
-        if result.is_none() {
-            self.crash(m, stop, RETRY_DELAY);
-        }
-        result
+            random.pick(&[Stop::Process, Stop::Lose, Stop::Some, Stop::Torn])
+        })
     }
 
-    /// Starts the successor on the machine of member `m`.
-    fn continue_as(&mut self, m: usize, id: MemberId, request: &RejoinRequest) {
+    /// Moves the disk, the configuration and the process of member `m` to its successor `id`, and
+    /// returns that member.
+    pub fn continue_as(&mut self, m: usize, id: MemberId) -> usize {
         let (new, added) = SUCCESSOR.get().expect("a leader has added it");
         assert_eq!(id, added, "a member takes an ID that was not added for it");
         self.trace.line(self.now, || format!("{} continues as {} with ID {id}", m + 1, new + 1));
         self.stats.rejoined += 1;
-        (self.healing.moved_to, self.members[m].gone) = (Some(new), true);
-        let disk = self.members[m].disk.clone();
-        let successor = &mut self.members[new];
-        (successor.disk, successor.gone) = (disk, false);
-        successor.admitted = Some(Admitted { cluster: request.cluster, is_founder: false });
-        self.check_id_is_unused(new);
-        self.boot(new);
+        self.healing.moved_to = Some(new);
+        let [old, successor] = self.members.get_disjoint_mut([m, new]).expect("they differ");
+        (successor.disk, successor.applicant) = (old.disk.clone(), old.applicant.clone());
+        (successor.starting, successor.gone, old.gone) = (old.starting.take(), false, true);
+        new
     }
 
     /// Obtains a read index if member `m` is the leader, as the peer port does.
@@ -348,7 +217,7 @@ impl World {
             self.lost.filter(|&lost| id_of(lost) == request.member && self.can_talk(m, lost));
         let at_peer_url = match self.options.planted {
             Some(Planted::UncheckedPeerUrl) => request.process,
-            _ => lost.filter(|&lost| self.is_rejoining(lost)).map(|_| self.healing.process),
+            _ => lost.and_then(|lost| Some(self.members[lost].starting.as_ref()?.process)),
         };
         let view = LocalView {
             cluster: run.published.identity.cluster_id,
@@ -376,10 +245,12 @@ impl World {
     }
 
     fn respond(&mut self, m: usize, process: u64, to: &RejoinRequest, response: RejoinResponse) {
-        let is_awaited = self.healing.process == process
-            && self.healing.rejoin.as_ref().is_some_and(|rejoin| rejoin.request() == to);
-        if is_awaited && self.lost.is_some_and(|lost| self.can_talk(m, lost)) {
-            self.healing.replies.push(Reply::Response(response));
+        let Some(asker) = self.starting_as(process).filter(|&it| self.can_talk(m, it)) else {
+            return;
+        };
+        let starting = self.members[asker].starting.as_mut().expect("it is starting");
+        if starting.request() == Some(to) {
+            starting.replies.push((String::new(), Answer::Reply(Reply::Response(response))));
         }
     }
 

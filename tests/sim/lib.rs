@@ -27,6 +27,7 @@ pub mod invariants;
 mod leader_disk;
 mod ledger;
 pub mod linearizable;
+mod machine;
 mod member;
 pub mod model;
 mod network;

@@ -14,7 +14,7 @@ use callboard::actors::snapshotter::upload::SnapshotUpload;
 use callboard::actors::snapshotter::{SnapshotTaken, driver::SnapshotterDriver};
 use callboard::actors::store::driver::StoreDriver;
 use callboard::actors::wal_writer::{Append, Persisted, driver::WalWriterDriver};
-use callboard::admission::{Admission, Applicant};
+use callboard::admission::Applicant;
 use callboard::published::PublishedState;
 use callboard::storage::data_dir::DataDir;
 use callboard::storage::known_peers::KnownPeers;
@@ -24,8 +24,8 @@ use callboard::storage::wal::WalReader;
 use callboard::types::{Index, MemberId, UnixNanos};
 use callboard::wire::LeaseState;
 
-use super::bootstrap::Admitted;
 use super::invariants::durability::LogRecord;
+use super::machine::Starting;
 use super::outputs::Outputs;
 use super::plan::Stop;
 use super::random::Random;
@@ -98,10 +98,10 @@ pub struct Member {
     pub founder: bool,
     /// Its configuration for starting without data.
     pub applicant: Option<Applicant>,
-    /// Set while its process is waiting for the reports of peers.
-    pub admission: Option<Admission>,
-    /// Set once it may write its first files.
-    pub admitted: Option<Admitted>,
+    /// Its process, until that serves.
+    pub starting: Option<Starting>,
+    /// Its operator has set `unsafe-quorum-bootstrap`.
+    pub accepts_any_quorum: bool,
     /// Another member has accepted a message from it.
     pub was_heard: bool,
     /// It was removed, and its process is to stop.
@@ -146,8 +146,8 @@ impl Member {
             published: None,
             founder,
             applicant: None,
-            admission: None,
-            admitted: None,
+            starting: None,
+            accepts_any_quorum: false,
             was_heard: false,
             is_removed: false,
             gone: false,

@@ -73,7 +73,7 @@ impl World {
         let membership = self.ledger.state.membership();
         let is_joiner = |&m: &usize| {
             let member = &self.members[m];
-            let has_begun = member.life > 0 || member.admission.is_some() || member.gone;
+            let has_begun = member.life > 0 || member.starting.is_some() || member.gone;
             membership.member(id_of(m)).is_some() && !has_begun
         };
         let joiners: Vec<usize> = (0..self.members.len()).filter(is_joiner).collect();

@@ -2,7 +2,7 @@
 //! founded a second time under the same IDs, and clusters whose majority returns to older disks.
 //!
 //! The ledger of the main simulation describes one history, so these faults have a smaller world of
-//! their own. It runs the product's admission, handshake and Raft engine on instant disks, and checks
+//! their own. It runs the product's startup decisions, handshake and Raft engine on instant disks, and checks
 //! that members whose committed entries differ never exchange a message.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,8 @@ use bytes::Bytes;
 use callboard::actors::peer::UploadOutcome;
 use callboard::actors::raft_node::conf_change::conf_state;
 use callboard::actors::raft_node::engine::{RaftEffect, RaftEngine, RaftInput, RaftStartState};
-use callboard::admission::{Admission, AdmissionPolicy, Applicant, Decision, is_lone_founder};
+use callboard::admission::startup::{Answer, Ask, Input, Startup, StartupOptions, Step};
+use callboard::admission::{AdmissionPolicy, Applicant, is_lone_founder};
 use callboard::command::{Command, MemberChange, Proposal, ProposalId};
 use callboard::identity::cluster_id;
 use callboard::published::{MemberIdentity, PublishedState};
@@ -69,7 +70,7 @@ struct Files {
 
 enum Process {
     Down,
-    Waiting(Admission),
+    Waiting(Box<Startup>, Ask),
     Running(Box<RaftEngine>, Arc<PublishedState>, KnownPeers),
 }
 
@@ -203,7 +204,11 @@ impl Refounding {
             let is_new = m < self.founders;
             let initial = (0..self.founders.max(m + 1)).map(member).collect();
             let applicant = Applicant { own: member(m), initial, is_new, policy: self.policy };
-            self.processes[m] = Process::Waiting(Admission::new(applicant));
+            let mut startup = Box::new(Startup::new(StartupOptions::default()));
+            let Step::Ask(ask) = startup.next(Input::Discovered(applicant)) else {
+                panic!("it asks first")
+            };
+            self.processes[m] = Process::Waiting(startup, ask);
             return;
         };
         if files.is_superseded {
@@ -289,20 +294,24 @@ impl Refounding {
     fn query_peers(&mut self, m: usize) {
         let reachable = (0..self.size()).filter(|&other| self.can_talk(m, other));
         let reports: Vec<_> = reachable.filter_map(|it| Some((it, self.report(it)?))).collect();
-        let Process::Waiting(admission) = &mut self.processes[m] else { return };
-        for (other, report) in reports {
-            if admission.peer_urls().contains(&other.to_string()) {
-                admission.record(&other.to_string(), report);
+        let Process::Waiting(startup, ask) = &mut self.processes[m] else { return };
+        let answers =
+            reports.into_iter().map(|(other, it)| (other.to_string(), Answer::Report(it)));
+        let answers = answers.filter(|(url, _)| ask.urls.contains(url)).collect();
+        let (now, is_same) =
+            (Duration::from_millis(200 * self.now), &|a: &[String], b: &[String]| a == b);
+        let (state, roster) = match startup.next(Input::Answered {
+            answers,
+            now,
+            is_same,
+            has_disk_changed: false,
+        }) {
+            Step::Load(Some(initial)) if !initial.founders.is_empty() => {
+                (State::bootstrap(initial.founders), Roster::founded())
             }
-        }
-        let now = Duration::from_millis(200 * self.now);
-        let (state, roster) = match admission.decide(now, &|a, b| a == b) {
-            Ok(Decision::Found) => {
-                (State::bootstrap((0..self.founders).map(member).collect()), Roster::founded())
-            }
-            Ok(Decision::Join { .. }) => (State::new(Vec::new()), Roster::default()),
-            Ok(Decision::Wait(..)) => return,
-            Err(_) => return self.processes[m] = Process::Down, // its supervisor restarts it
+            Step::Load(_) => (State::new(Vec::new()), Roster::default()),
+            Step::Ask(next) => return *ask = next,
+            _ => return self.processes[m] = Process::Down, // its supervisor restarts it
         };
         let disk = SimDisk::new();
         let dir = DataDir::open(&disk, Path::new("/data"), None).expect("the disk is healthy");
@@ -325,7 +334,7 @@ impl Refounding {
 
     fn report(&self, m: usize) -> Option<PeerReport> {
         match (&self.processes[m], &self.files[m]) {
-            (Process::Waiting(admission), _) => Some(admission.own_report()),
+            (Process::Waiting(_, ask), _) => ask.report.clone(),
             (Process::Running(engine, published, known), Some(Files { applied, .. })) => {
                 let (connected, roster) =
                     (known.versions().keys().copied(), published.history.roster());

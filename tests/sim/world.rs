@@ -35,7 +35,7 @@ use super::watchers::Watcher;
 /// An event. `m` is a member, `life` the start of its process that the event is for.
 pub enum Event {
     Boot { m: usize },
-    Bootstrap { m: usize },
+    Round { process: u64 },
     Healing(Box<HealingEvent>),
     Clone { m: usize, until: u64 },
     ReadWal { m: usize, life: u64, peer: MemberId, range: EntryRange },
@@ -318,7 +318,7 @@ impl World {
         self.trace.note(&[self.now, kind, m.map_or(99, |(m, _)| m as u64)]);
         match event {
             Event::Boot { m } => self.boot(m),
-            Event::Bootstrap { m } => self.bootstrap(m),
+            Event::Round { process } => self.end_round(process),
             Event::Healing(event) => self.healing_event(*event),
             Event::Clone { m, until } => self.request_as_clone(m, until),
             Event::ReadWal { m, peer, range, .. } => self.read_wal(m, peer, range),
@@ -411,7 +411,7 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::Undo { .. } => (19, None),
         Event::RepairDisk { .. } => (51, None),
         Event::RestoreDisk(_) => (27, None),
-        Event::Bootstrap { m } => (29, Some((m, None))),
+        Event::Round { .. } => (29, None),
         Event::Healing(_) => (50, None),
         Event::Clone { .. } => (52, None),
         Event::ReadWal { m, life, .. } => (30, Some((m, Some(life)))),

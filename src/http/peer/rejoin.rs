@@ -37,8 +37,9 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a quorum to confirm that this member is the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the member's peer URL may take to respond.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long connecting to the member's peer URL may take, and the probe with its name lookup.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum number of requests in flight.
 const REQUESTS_MAX: usize = 8;
 
@@ -162,7 +163,8 @@ impl RejoinHandler {
     /// Returns the process without usable data that responds at a member's peer URLs, if any.
     async fn process_at(&self, id: MemberId) -> Option<Busy> {
         let urls = self.api.published.state.load().membership().member(id)?.peer_urls.clone();
-        let client = HttpClient::new(Arc::clone(&self.api.peer_dialer), PROBE_TIMEOUT);
+        let client = HttpClient::new(Arc::clone(&self.api.peer_dialer), CONNECT_TIMEOUT)
+            .with_untimed_lookup();
         let probe = async |url: &String| {
             let address = PeerAddress::parse(url)?;
             let response = timeout(PROBE_TIMEOUT, client.get(&address, REPORT_PATH)).await;

@@ -68,10 +68,27 @@ pub struct StartupStatus {
     pub report: Option<PeerReport>,
     /// The report for other members with etcd's data, while this one has it too, and that data.
     pub adoption: Option<(AdoptionReport, State)>,
-    /// If this member's history is superseded: its introduction, and the member that has called it.
-    pub conflict: Option<(Introduction, Caller)>,
-    /// Why the member does not serve, for clients.
+    /// Set if this member's history is superseded.
+    pub conflict: Option<Conflict>,
+}
+
+/// Why a member that has founded a cluster does not serve it.
+#[derive(Debug)]
+pub struct Conflict {
+    pub introduction: Introduction,
+    /// The member of the other history that has called it.
+    pub caller: Caller,
+    /// The explanation for clients.
     pub reason: String,
+}
+
+impl StartupStatus {
+    /// Returns why the member does not serve, for clients.
+    fn reason(&self) -> &str {
+        const STARTING: &str =
+            "this member is starting and does not serve requests yet; its log says why";
+        self.conflict.as_ref().map_or(STARTING, |conflict| &conflict.reason)
+    }
 }
 
 /// The kind of a listener.
@@ -207,7 +224,8 @@ impl Responder {
 
     fn grpc_error(&self) -> Response<()> {
         const ESCAPED: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b'%');
-        let reason = &self.status.borrow().reason;
+        let status = self.status.borrow();
+        let reason = status.reason();
         let response = Response::builder()
             .header(CONTENT_TYPE, "application/grpc")
             .header("grpc-status", UNAVAILABLE)
@@ -235,7 +253,7 @@ impl Responder {
                 whole(StatusCode::OK, scrape::CONTENT_TYPE, metrics_page(metrics, &status))
             }
             _ => {
-                let reason = &status.reason;
+                let reason = status.reason();
                 let error =
                     serde_json::json!({ "error": reason, "code": UNAVAILABLE, "message": reason });
                 whole(unavailable, "application/json", format!("{error}\n"))
@@ -260,7 +278,7 @@ fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
     // etcd takes the statuses 403 and 410 as its own removal, so no response may have them.
     match (path, &status.report, &status.conflict) {
         (REPORT_PATH, Some(report), _) => json(report),
-        (STREAM_PATH, _, Some((introduction, _))) => {
+        (STREAM_PATH, _, Some(Conflict { introduction, .. })) => {
             let reason = format!("{}\n", HelloError::DifferentHistory);
             add_introduction(text(StatusCode::PRECONDITION_FAILED, reason), introduction)
         }
@@ -278,7 +296,7 @@ fn metrics_page(metrics: &Metrics, status: &StartupStatus) -> String {
         # HELP etcd_server_has_leader Whether or not a leader exists. 1 is existence, 0 is not.\n\
         # TYPE etcd_server_has_leader gauge\n\
         etcd_server_has_leader 0\n";
-    let conflict = status.conflict.as_ref().map(|(_, caller)| (caller.member, caller.store));
+    let conflict = status.conflict.as_ref().map(|it| (it.caller.member, it.caller.store));
     let conflicts = scrape::history_conflicts(conflict.as_slice());
     let all = metrics.text();
     let rejoin = all.split_inclusive('\n').filter(|line| line.contains(REJOIN_STEPS));

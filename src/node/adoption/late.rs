@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::preflight::AdoptionError;
 use crate::{
     admission::adoption::Peer,
-    bootstrap::AdoptionProbe,
+    bootstrap::Poller,
     config::Config,
     storage::{
         disk::RealDisk,
@@ -25,7 +25,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Queries the peers that are known without reading etcd's data.
 pub(super) struct Scout {
-    probe: AdoptionProbe,
+    probe: Poller<Peer>,
     paths: EtcdPaths,
 }
 
@@ -43,7 +43,7 @@ impl Scout {
         let others = stored.chain(configured).filter(|(name, urls): &(String, Vec<String>)| {
             *name != config.name && !urls.iter().any(is_own) && !config.bootstrap.force_new_cluster
         });
-        let mut probe = AdoptionProbe::new(Arc::clone(dialer));
+        let mut probe = Poller::<Peer>::new(Arc::clone(dialer));
         for url in others.flat_map(|(_, urls)| urls) {
             probe.add(&url);
         }

@@ -19,6 +19,8 @@ pub struct HttpClient {
     dialer: Arc<Dialer>,
     /// The connect timeout, including the TLS handshake.
     connect_timeout: Duration,
+    /// Whether that timeout also includes the name lookup.
+    is_lookup_timed: bool,
     /// `host:port` of the HTTP proxy for all requests.
     proxy: Option<String>,
     idle: RefCell<Vec<(PeerAddress, Connection<Full<Bytes>>)>>,
@@ -81,7 +83,19 @@ pub struct Upload {
 impl HttpClient {
     /// Creates a client that has no connections yet.
     pub fn new(dialer: Arc<Dialer>, connect_timeout: Duration) -> HttpClient {
-        HttpClient { dialer, connect_timeout, proxy: None, idle: RefCell::default() }
+        HttpClient {
+            dialer,
+            connect_timeout,
+            is_lookup_timed: true,
+            proxy: None,
+            idle: RefCell::default(),
+        }
+    }
+
+    /// Starts the connect timeout only after the name lookup, which a dead name server delays.
+    #[must_use]
+    pub fn with_untimed_lookup(self) -> HttpClient {
+        HttpClient { is_lookup_timed: false, ..self }
     }
 
     /// Makes [`Self::fetch`] use the HTTP proxy at `host:port`.
@@ -210,7 +224,12 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &PeerAddress) -> Result<Connection<Full<Bytes>>, HttpError> {
-        let stream = timeout(self.connect_timeout, self.dial(server)).await;
+        let stream = if self.is_lookup_timed || self.proxy.is_some() {
+            timeout(self.connect_timeout, self.dial(server)).await
+        } else {
+            let resolved = server.resolve().await.map_err(HttpError::Connect)?;
+            timeout(self.connect_timeout, self.dialer.dial_resolved(server, resolved)).await
+        };
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(HttpError::Connect)?;
         Connection::open(stream).await.map_err(HttpError::Exchange)

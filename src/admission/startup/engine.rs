@@ -1,0 +1,315 @@
+//! Decides each step of a member's startup.
+
+use std::{mem, time::Duration};
+
+use super::contract::{Answer, Ask, InitialMembership, NotReplaced, Refusal, StartupOptions, Wait};
+use crate::{
+    admission::{
+        Admission, Applicant, Decision, IsSameAddress,
+        rejoin::{Rejoin, RejoinStep, Reply, WaitReason},
+    },
+    storage::{
+        mvcc::Member,
+        roster::{Caller, Roster},
+    },
+    types::{ClusterId, MemberId, UnixNanos},
+    wire::rejoin::RejoinRejection,
+};
+
+/// What the data directory holds.
+#[derive(Debug)]
+pub enum DiskState {
+    /// No member's data.
+    Empty,
+    /// etcd's files, which are to be adopted.
+    Etcd,
+    /// A member's files, which have not been read yet.
+    Member,
+    /// A member's files that are corrupt or incomplete.
+    Unusable {
+        cause: String,
+        found_at: UnixNanos,
+        /// Whether the last corruption was found less than a day earlier.
+        is_failing: bool,
+        /// The cluster and the members that the files still name.
+        known: Option<(ClusterId, Vec<Member>)>,
+        /// The history to which the files belong.
+        roster: Option<Roster>,
+    },
+    /// A cluster that this member has founded, although the caller's lists it.
+    Superseded(Caller),
+    /// The record of an interrupted rejoin, and the history to which the other files belong.
+    Rejoining(Box<Rejoin>, Option<Roster>),
+}
+
+/// The result of a step.
+pub enum Input<'a> {
+    /// The result of [`Step::Inspect`], or of a [`Step::Load`] that has not ended the startup.
+    Found(DiskState),
+    /// The result of [`Step::Discover`].
+    Discovered(Applicant),
+    /// The result of [`Step::Ask`].
+    Answered {
+        /// The answers, each with the peer URL that it came from.
+        answers: Vec<(String, Answer)>,
+        /// The time since an arbitrary epoch.
+        now: Duration,
+        is_same: IsSameAddress<'a>,
+        /// Whether a volume has been mounted, or the directory moved, since it was inspected.
+        has_disk_changed: bool,
+    },
+    /// Any other step is complete.
+    Done,
+}
+
+/// What a starting member does next.
+#[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "there is one value at a time")]
+pub enum Step {
+    /// Lock the data directory, and find out what it holds.
+    Inspect,
+    /// Turn etcd's files into a member's.
+    Adopt,
+    /// Find the configured members. With a list, this member has been part of a cluster before, and
+    /// also knows of these.
+    Discover(Option<Vec<Member>>),
+    /// Query the peers.
+    Ask(Ask),
+    /// Report that the member requests its replacement, for this cause.
+    RequestRejoin(&'static str),
+    /// Store the leader's agreement on this successor.
+    Record(MemberId),
+    /// Move the old member's files aside.
+    SetAside,
+    /// Remove the record of a rejoin that will never happen.
+    Abandon(RejoinRejection),
+    /// Load the member's files and serve them. With an identity, first create them, to found or to
+    /// join a cluster.
+    Load(Option<InitialMembership>),
+    /// Serve nothing until the operator replaces the directory.
+    Hold(Option<NotReplaced>),
+    /// End the process.
+    Refuse(Refusal),
+}
+
+/// The state of a startup, whose first step is [`Step::Inspect`].
+#[derive(Debug)]
+pub struct Startup {
+    options: StartupOptions,
+    /// What the directory held when it was last inspected.
+    disk: DiskState,
+    admission: Option<Admission>,
+    rejoin: Option<Rejoin>,
+    then: Then,
+}
+
+/// What follows [`Input::Done`].
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one value at a time")]
+enum Then {
+    Step(Step),
+    /// Send the rejoin request, as it is by then.
+    SendRequest,
+    /// Forget the rejoin, and collect reports again.
+    StartOver(RejoinRejection),
+}
+
+impl Startup {
+    pub fn new(options: StartupOptions) -> Startup {
+        Startup {
+            options,
+            disk: DiskState::Empty,
+            admission: None,
+            rejoin: None,
+            then: Then::Step(Step::Inspect),
+        }
+    }
+
+    /// Returns the rejoin in progress, on which the steps for the disk operate.
+    pub(super) fn rejoin(&mut self) -> &mut Rejoin {
+        self.rejoin.as_mut().expect("these steps are part of a rejoin")
+    }
+
+    /// Returns the step that follows from the result of the last one.
+    pub fn next(&mut self, input: Input<'_>) -> Step {
+        match input {
+            Input::Found(disk) => self.found(disk),
+            Input::Discovered(applicant) => {
+                self.admission = Some(Admission::new(applicant));
+                match self.rejoin {
+                    Some(_) => self.request_rejoin("resuming an interrupted replacement"),
+                    None => self.ask(None),
+                }
+            }
+            Input::Answered { has_disk_changed: true, .. } if self.rejoin.is_none() => {
+                Step::Inspect
+            }
+            Input::Answered { has_disk_changed: true, .. } => {
+                self.before(Step::Abandon(RejoinRejection::Superseded), Then::Step(Step::Inspect))
+            }
+            Input::Answered { answers, now, is_same, .. } => {
+                let (admission, mut replies) = (self.admission(), Vec::new());
+                for (url, answer) in answers {
+                    match answer {
+                        Answer::Report(report) => admission.record(&url, report),
+                        Answer::Busy => admission.record_busy(&url),
+                        Answer::Reply(reply) => replies.push(reply),
+                    }
+                }
+                match self.rejoin {
+                    Some(_) => self.continue_rejoin(replies),
+                    None => self.admit(now, is_same),
+                }
+            }
+            Input::Done => match mem::replace(&mut self.then, Then::Step(Step::Inspect)) {
+                Then::Step(step) => step,
+                Then::SendRequest => self.ask(None),
+                Then::StartOver(reason) => {
+                    self.rejoin = None;
+                    self.ask(Some(Wait::Leader(WaitReason::Rejected(reason))))
+                }
+            },
+        }
+    }
+
+    fn found(&mut self, disk: DiskState) -> Step {
+        (self.admission, self.rejoin, self.disk) = (None, None, disk);
+        let StartupOptions { may_rejoin, is_forced, process, .. } = self.options;
+        match &mut self.disk {
+            DiskState::Empty => Step::Discover(None),
+            DiskState::Etcd => Step::Adopt,
+            DiskState::Member => Step::Load(None),
+            DiskState::Unusable { cause, .. } if is_forced => {
+                Step::Refuse(Refusal::Unusable { cause: cause.clone(), reason: None })
+            }
+            DiskState::Unusable { .. } if !may_rejoin => self.keep_files(NotReplaced::Disabled),
+            DiskState::Unusable { is_failing: true, .. } => {
+                self.keep_files(NotReplaced::FailingDisk)
+            }
+            DiskState::Unusable { known, .. } => {
+                Step::Discover(Some(known.clone().map(|(_, members)| members).unwrap_or_default()))
+            }
+            DiskState::Superseded(_) if !may_rejoin => Step::Hold(None),
+            DiskState::Superseded(Caller { member, peer_urls, .. }) => {
+                let caller =
+                    Member { id: *member, peer_urls: peer_urls.clone(), ..Member::default() };
+                Step::Discover(Some(vec![caller]))
+            }
+            DiskState::Rejoining(rejoin, roster) => {
+                rejoin.identify(process, roster.clone());
+                let rejoin = self.rejoin.insert(Rejoin::clone(rejoin));
+                let peer =
+                    |url: &String| Member { peer_urls: vec![url.clone()], ..Member::default() };
+                Step::Discover(Some(rejoin.peer_urls().iter().map(peer).collect()))
+            }
+        }
+    }
+
+    /// Decides on the peers' reports.
+    fn admit(&mut self, now: Duration, is_same: IsSameAddress<'_>) -> Step {
+        let decision = self.admission().decide(now, is_same);
+        let admission = self.admission.as_ref().expect("it has just decided");
+        let (cause, corrupt_at, cluster, roster) = match &self.disk {
+            DiskState::Unusable { found_at, known, roster, .. } => {
+                let cluster = known.as_ref().map(|(cluster, _)| *cluster);
+                ("the data is corrupt or incomplete", Some(*found_at), cluster, roster.clone())
+            }
+            DiskState::Superseded(_) => ("it has founded a second cluster", None, None, None),
+            _ => ("the data directory is empty", None, None, None),
+        };
+        let rejoin =
+            decision.as_ref().err().and_then(|it| Rejoin::begin(admission, it, corrupt_at));
+        if let Some(mut rejoin) = rejoin
+            && self.options.may_rejoin
+            && !self.options.is_forced
+            && cluster.is_none_or(|id| id == rejoin.request().cluster)
+        {
+            rejoin.identify(self.options.process, roster);
+            self.rejoin = Some(rejoin);
+            return self.request_rejoin(cause);
+        }
+        let is_empty = matches!(self.disk, DiskState::Empty);
+        match decision {
+            Ok(Decision::Wait(awaited, peers)) if is_empty => {
+                self.ask(Some(Wait::Peers(awaited, peers)))
+            }
+            Ok(Decision::Wait(_, peers)) => self.ask(Some(Wait::Replacement(peers))),
+            // Whatever else admission allows, files make way only for the leader's replacement.
+            _ if !is_empty => self.keep_files(NotReplaced::Unknown),
+            Ok(Decision::Found) => {
+                if let Some(path) = &self.options.adopts_from {
+                    return Step::Refuse(Refusal::NothingToAdopt(path.clone()));
+                }
+                let Applicant { own, initial, .. } = admission.applicant();
+                let (cluster, founders) = (admission.new_cluster_id(), initial.clone());
+                Step::Load(Some(InitialMembership { cluster, own: own.id, founders }))
+            }
+            Ok(Decision::Join { own, cluster }) => join(cluster, own),
+            Err(error) if admission.may_pass(&error) => self.ask(Some(Wait::OtherCluster(error))),
+            Err(error) => Step::Refuse(Refusal::Admission(error)),
+        }
+    }
+
+    fn request_rejoin(&mut self, cause: &'static str) -> Step {
+        self.before(Step::RequestRejoin(cause), Then::SendRequest)
+    }
+
+    /// Decides on the replies to a rejoin request.
+    fn continue_rejoin(&mut self, replies: Vec<Reply>) -> Step {
+        let (rejoin, admission) =
+            self.rejoin.as_mut().zip(self.admission.as_ref()).expect("a request was sent");
+        let reason = match rejoin.decide(replies) {
+            RejoinStep::Record(successor) => {
+                return self.before(Step::Record(successor), Then::SendRequest);
+            }
+            RejoinStep::Join(own) => {
+                let load = join(rejoin.request().cluster, own);
+                return self.before(Step::SetAside, Then::Step(load));
+            }
+            RejoinStep::Wait(_) if rejoin.is_obsolete(admission) => RejoinRejection::Superseded,
+            RejoinStep::Wait(reason) => return self.ask(Some(Wait::Leader(reason))),
+            RejoinStep::Abandon(reason) => reason,
+        };
+        let then = match self.disk {
+            // An operator may have added a replacement, which the next round finds.
+            DiskState::Empty if reason == RejoinRejection::Superseded => Then::StartOver(reason),
+            DiskState::Empty => Then::Step(Step::Refuse(Refusal::Rejected(reason))),
+            DiskState::Rejoining(..) => Then::Step(Step::Inspect),
+            _ => Then::Step(self.keep_files(NotReplaced::Rejected(reason))),
+        };
+        self.before(Step::Abandon(reason), then)
+    }
+
+    /// Returns the step for files that can neither be served nor replaced.
+    fn keep_files(&self, reason: NotReplaced) -> Step {
+        match &self.disk {
+            DiskState::Unusable { cause, .. } => {
+                Step::Refuse(Refusal::Unusable { cause: cause.clone(), reason: Some(reason) })
+            }
+            _ => Step::Hold(Some(reason)),
+        }
+    }
+
+    fn ask(&self, wait: Option<Wait>) -> Step {
+        let admission = self.admission.as_ref().expect("the members are discovered first");
+        let mut urls = admission.peer_urls();
+        urls.extend(self.rejoin.iter().flat_map(|rejoin| rejoin.peer_urls().iter().cloned()));
+        // A member that has been part of a cluster must not help to found another.
+        let is_new = matches!(self.disk, DiskState::Empty) && self.rejoin.is_none();
+        let rejoin = self.rejoin.as_ref().map(|rejoin| rejoin.request().clone());
+        Step::Ask(Ask { urls, rejoin, report: is_new.then(|| admission.own_report()), wait })
+    }
+
+    fn before(&mut self, first: Step, then: Then) -> Step {
+        self.then = then;
+        first
+    }
+
+    fn admission(&mut self) -> &mut Admission {
+        self.admission.as_mut().expect("the members are discovered first")
+    }
+}
+
+fn join(cluster: ClusterId, own: MemberId) -> Step {
+    Step::Load(Some(InitialMembership { cluster, own, founders: Vec::new() }))
+}

@@ -1,0 +1,108 @@
+//! Tests of the order of the steps. The simulator runs the loop.
+
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    admission::{AdmissionPolicy, Applicant, rejoin::Reply},
+    storage::{
+        mvcc::Member,
+        roster::{Caller, StoreSummary},
+    },
+    types::{ClusterId, MemberId, UnixNanos},
+    wire::{
+        rejoin::{RejoinRejection, RejoinResponse},
+        report::{ClusterView, PeerReport},
+    },
+};
+
+fn member(id: u64) -> Member {
+    Member { id: MemberId(id), peer_urls: vec![format!("m{id}")], ..Member::default() }
+}
+
+fn unusable(is_failing: bool) -> DiskState {
+    let (cause, found_at) = ("bad".to_owned(), UnixNanos(1));
+    DiskState::Unusable { cause, found_at, is_failing, known: None, roster: None }
+}
+
+fn superseded() -> DiskState {
+    let Member { id: member, peer_urls, .. } = member(2);
+    DiskState::Superseded(Caller { member, peer_urls, store: StoreSummary::default() })
+}
+
+fn refusal(reason: Option<NotReplaced>) -> Step {
+    Step::Refuse(Refusal::Unusable { cause: "bad".to_owned(), reason })
+}
+
+fn answer(startup: &mut Startup, answer: Answer, has_disk_changed: bool) -> Step {
+    let (answers, now) = (vec![("m2".to_owned(), answer)], Duration::ZERO);
+    startup.next(Input::Answered { answers, now, is_same: &|a, b| a == b, has_disk_changed })
+}
+
+fn reply(response: RejoinResponse) -> Answer {
+    Answer::Reply(Reply::Response(response))
+}
+
+/// Returns the startup of member 1 at its first rejoin request.
+fn rejoining(disk: DiskState) -> Startup {
+    let is_empty = matches!(disk, DiskState::Empty);
+    let mut startup = Startup::new(StartupOptions { may_rejoin: true, ..Default::default() });
+    assert!(matches!(startup.next(Input::Found(disk)), Step::Discover(_)));
+    let (initial, policy) = ([1, 2, 3].map(member).to_vec(), AdmissionPolicy::AllFounders);
+    let applicant = Applicant { own: member(1), initial: initial.clone(), is_new: true, policy };
+    let Step::Ask(ask) = startup.next(Input::Discovered(applicant)) else { panic!() };
+    assert_eq!((ask.report.is_some(), ask.urls.len()), (is_empty, 2));
+    let (cluster, connected) = (ClusterId(9), [MemberId(1)].into());
+    let view = ClusterView { cluster, members: initial, connected, ..ClusterView::default() };
+    let step = answer(&mut startup, Answer::Report(PeerReport::Running(view)), false);
+    assert!(matches!(step, Step::RequestRejoin(_)), "{step:?}");
+    let Step::Ask(ask) = startup.next(Input::Done) else { panic!() };
+    assert!(ask.rejoin.is_some() && ask.report.is_none());
+    startup
+}
+
+#[test]
+fn the_first_step_follows_from_the_disk_and_the_options() {
+    for (disk, may_rejoin, is_forced, expected) in [
+        (DiskState::Empty, false, false, Step::Discover(None)),
+        (DiskState::Etcd, true, false, Step::Adopt),
+        (DiskState::Member, true, true, Step::Load(None)),
+        (unusable(false), true, true, refusal(None)),
+        (unusable(false), false, false, refusal(Some(NotReplaced::Disabled))),
+        (unusable(true), true, false, refusal(Some(NotReplaced::FailingDisk))),
+        (unusable(false), true, false, Step::Discover(Some(Vec::new()))),
+        (superseded(), false, false, Step::Hold(None)),
+        (superseded(), true, false, Step::Discover(Some(vec![member(2)]))),
+    ] {
+        let mut startup =
+            Startup::new(StartupOptions { may_rejoin, is_forced, ..Default::default() });
+        assert_eq!(startup.next(Input::Found(disk)), expected);
+    }
+}
+
+#[test]
+fn a_rejected_rejoin_keeps_the_files() {
+    let reason = RejoinRejection::Mismatch;
+    for (disk, expected) in [
+        (DiskState::Empty, Step::Refuse(Refusal::Rejected(reason))),
+        (unusable(false), refusal(Some(NotReplaced::Rejected(reason)))),
+        (superseded(), Step::Hold(Some(NotReplaced::Rejected(reason)))),
+    ] {
+        let mut startup = rejoining(disk);
+        let rejection = reply(RejoinResponse::Rejected { reason, peers: Vec::new() });
+        assert_eq!(answer(&mut startup, rejection, false), Step::Abandon(reason));
+        assert_eq!(startup.next(Input::Done), expected);
+    }
+}
+
+#[test]
+fn a_volume_that_appears_is_inspected_whatever_the_leader_says() {
+    let agreement = reply(RejoinResponse::Agreed { successor: MemberId(7) });
+    let mut startup = rejoining(DiskState::Empty);
+    assert!(matches!(answer(&mut startup, agreement.clone(), true), Step::Abandon(_)));
+    assert_eq!(startup.next(Input::Done), Step::Inspect);
+    assert_eq!(
+        answer(&mut rejoining(DiskState::Empty), agreement, false),
+        Step::Record(MemberId(7))
+    );
+}
