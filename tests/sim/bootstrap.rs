@@ -236,7 +236,12 @@ impl World {
     pub fn reachable_at(&self, m: usize, url: &str) -> Option<usize> {
         let host = url.strip_prefix("http://m")?.split(['.', ':']).next()?;
         let other = self.on_machine_of(number_of(MemberId(host.parse().ok()?)));
-        self.can_talk(m, other).then_some(other)
+        self.can_dial(m, other).then_some(other)
+    }
+
+    /// Returns whether member `m` can open a connection to `other`.
+    pub fn can_dial(&self, m: usize, other: usize) -> bool {
+        self.can_talk(m, other) && !self.links.firewalled.contains(&other)
     }
 
     /// Returns whether member `other` responds to member `m`, provided that it is running.

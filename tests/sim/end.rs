@@ -18,6 +18,8 @@ impl World {
         self.trace.line(self.now, || "all faults end".to_owned());
         self.links.cut.clear();
         self.links.clogged_until.clear();
+        self.links.firewalled.clear();
+        self.links.bytes_per_second.clear();
         (self.links.lost, self.links.twice, self.links.late) = (0, 0, 0);
         self.crash_after_vote = None;
         for m in 0..self.members.len() {

@@ -57,6 +57,14 @@ impl World {
             Fault::Clog { from, to, long } => {
                 self.links.clogged_until.insert((from, to), self.now + long);
             }
+            Fault::Firewall { member, long } => {
+                self.links.firewalled.insert(member);
+                self.after(long, Event::Undo { number });
+            }
+            Fault::Throttle { member, bytes_per_second, long } => {
+                self.links.bytes_per_second.insert(member, bytes_per_second);
+                self.after(long, Event::Undo { number });
+            }
             Fault::Lossy { lost, twice, late, long } => {
                 (self.links.lost, self.links.twice, self.links.late) = (lost, twice, late);
                 self.after(long, Event::Undo { number });
@@ -205,6 +213,8 @@ impl World {
                 }
                 self.trace.line(self.now, || "a partition heals".to_owned());
             }
+            Fault::Firewall { member, .. } => _ = self.links.firewalled.remove(&member),
+            Fault::Throttle { member, .. } => _ = self.links.bytes_per_second.remove(&member),
             Fault::Lossy { .. } => {
                 (self.links.lost, self.links.twice, self.links.late) = (0, 0, 0);
             }

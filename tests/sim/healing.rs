@@ -214,7 +214,7 @@ impl World {
         let life = self.members[m].life;
         let active = self.up().into_iter().filter(|&other| self.can_talk(m, other));
         let lost =
-            self.lost.filter(|&lost| id_of(lost) == request.member && self.can_talk(m, lost));
+            self.lost.filter(|&lost| id_of(lost) == request.member && self.can_dial(m, lost));
         let at_peer_url = match self.options.planted {
             Some(Planted::UncheckedPeerUrl) => request.process,
             _ => lost.and_then(|lost| Some(self.members[lost].starting.as_ref()?.process)),

@@ -1,5 +1,5 @@
-//! The network between members, with delay, loss, duplication, reordering, and links that are down
-//! in one or both directions. Snapshots are sent as files over separate connections.
+//! The network between members, with delay, loss, duplication, reordering, limited bandwidth,
+//! firewalls, and links that are down in one or both directions. Snapshots are sent as files over separate connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -55,6 +55,10 @@ pub struct Links {
     /// By how many partitions each link is cut now.
     pub cut: BTreeMap<(usize, usize), u64>,
     pub clogged_until: BTreeMap<(usize, usize), u64>,
+    /// The members to which nobody can connect. Their own connections carry messages both ways.
+    pub firewalled: BTreeSet<usize>,
+    /// The bandwidth of the links to a member, if it is limited.
+    pub bytes_per_second: BTreeMap<usize, u64>,
     last_arrival: BTreeMap<(usize, usize), u64>,
     pub lost: u64,
     pub twice: u64,
@@ -70,6 +74,8 @@ impl Links {
             streams: BTreeMap::new(),
             cut: BTreeMap::new(),
             clogged_until: BTreeMap::new(),
+            firewalled: BTreeSet::new(),
+            bytes_per_second: BTreeMap::new(),
             last_arrival: BTreeMap::new(),
             lost: 0,
             twice: 0,
@@ -86,6 +92,7 @@ impl Links {
 
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut.get(&(from, to)).is_some_and(|&by| by > 0)
+            || (self.firewalled.contains(&from) && self.firewalled.contains(&to))
     }
 }
 
@@ -121,7 +128,7 @@ impl World {
         if self.links.is_cut(m, to) {
             self.reject_on_cut_link(m, to);
         }
-        if lost || self.links.is_cut(m, to) {
+        if lost || self.links.is_cut(m, to) || !self.transmit(m, to, &parcel) {
             return self.unreachable(m, to);
         }
         if twice {
@@ -130,6 +137,24 @@ impl World {
         }
         let delay = self.delay(m, to);
         self.after(delay, Event::Deliver { from: m, to, parcel: Box::new(parcel) });
+    }
+
+    /// Occupies a slow link for as long as a frame takes. Returns false if the send buffer is full.
+    fn transmit(&mut self, from: usize, to: usize, parcel: &Parcel) -> bool {
+        const BACKLOG_MAX: u64 = 3 * SECOND;
+        let (Some(rate), Parcel::Frame(frame)) = (self.links.bytes_per_second.get(&to), parcel)
+        else {
+            return true;
+        };
+        let mut bytes = Vec::new();
+        peer_frame::encode(frame, &mut bytes);
+        let busy_until = self.links.clogged_until.entry((from, to)).or_default();
+        let has_room = *busy_until < self.now + BACKLOG_MAX;
+        if has_room {
+            let duration = (bytes.len() as u64 * SECOND / rate).min(SECOND);
+            *busy_until = self.now.max(*busy_until) + duration;
+        }
+        has_room
     }
 
     fn delay(&mut self, from: usize, to: usize) -> u64 {
@@ -240,7 +265,8 @@ impl World {
             return self.after(MS, failed);
         };
         self.after(3 * SECOND, failed);
-        if self.links.is_cut(m, receiver) || self.links.is_cut(receiver, m) {
+        let is_cut = self.links.is_cut(m, receiver) || self.links.is_cut(receiver, m);
+        if is_cut || self.links.firewalled.contains(&receiver) {
             return;
         }
         let lost = self.links.lost / 2;

@@ -96,6 +96,8 @@ impl World {
         let membership = Arc::clone(self.ledger.state.membership());
         let links = &self.links;
         let quiet = self.cuts.is_empty()
+            && links.firewalled.is_empty()
+            && links.bytes_per_second.is_empty()
             && (links.lost, links.late) == (0, 0)
             && links.clogged_until.values().all(|&until| until <= now);
         let mut well = quiet && self.leader().is_some();

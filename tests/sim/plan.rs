@@ -103,6 +103,17 @@ pub enum Fault {
         to: usize,
         long: u64,
     },
+    /// No other member can connect to this one, which can still connect to them.
+    Firewall {
+        member: usize,
+        long: u64,
+    },
+    /// The links to a member have this bandwidth.
+    Throttle {
+        member: usize,
+        bytes_per_second: u64,
+        long: u64,
+    },
     /// So many of a thousand messages are lost, duplicated or late.
     Lossy {
         lost: u64,
@@ -205,6 +216,8 @@ impl Fault {
             Fault::Pause { .. } => "pause",
             Fault::Partition { .. } => "partition",
             Fault::Clog { .. } => "clogged link",
+            Fault::Firewall { .. } => "one-way links",
+            Fault::Throttle { .. } => "limited bandwidth",
             Fault::Lossy { .. } => "lossy network",
             Fault::SlowDisk { .. } => "slow disk",
             Fault::SlowDisks { .. } => "slow disks everywhere",
@@ -328,6 +341,16 @@ fn add_deployment_faults(r: &mut Random, settings: &Settings, plan: &mut Vec<Pla
     for fault in [Fault::Clone { member, long }, Fault::SlowDisks { latency, long }] {
         if r.per_mille(200) {
             plan.push(Planned { at: r.below(settings.duration), fault });
+        }
+    }
+    for member in 0..settings.members as usize {
+        let (bytes_per_second, long) = (r.pick(&[2_000, 20_000]), r.between(3, 20) * SECOND);
+        for fault in
+            [Fault::Firewall { member, long }, Fault::Throttle { member, bytes_per_second, long }]
+        {
+            if r.per_mille(80) {
+                plan.push(Planned { at: r.below(settings.duration), fault });
+            }
         }
     }
 }

@@ -31,7 +31,14 @@ fn no_seed_breaks_an_invariant() {
         assert!(takeovers > Some(&20), "too few backup takeovers: {}", summary.text());
         assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
         assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
-        for kind in ["late founder", "slow disks everywhere", "clone"] {
+        for kind in [
+            "late founder",
+            "slow disks everywhere",
+            "clone",
+            "one-way links",
+            "limited bandwidth",
+            "rolled-back majority",
+        ] {
             assert!(stats.faults.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
         }
         let histories = [stats.diverged, stats.superseded, stats.handed_over];
