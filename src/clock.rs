@@ -1,6 +1,9 @@
 //! The wall clock, for actors and APIs. Engines and storage receive the time as an input.
 
-use std::time::SystemTime;
+use std::{
+    sync::LazyLock,
+    time::{Instant, SystemTime},
+};
 
 use crate::types::UnixNanos;
 
@@ -14,4 +17,11 @@ pub fn unix_seconds() -> i64 {
 pub fn wall_clock() -> UnixNanos {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     UnixNanos(since.as_nanos() as u64)
+}
+
+/// Returns the time of a clock that is set from the wall clock once, and never jumps afterward.
+#[allow(clippy::disallowed_methods, reason = "measures the time since it was set")]
+pub fn steady_clock() -> UnixNanos {
+    static START: LazyLock<(UnixNanos, Instant)> = LazyLock::new(|| (wall_clock(), Instant::now()));
+    UnixNanos(START.0.0 + START.1.elapsed().as_nanos() as u64)
 }

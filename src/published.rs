@@ -150,7 +150,7 @@ pub const ROUND_TRIP_BOUNDS: [f64; 16] = [
 /// The status of another member, as this one sees it.
 #[derive(Debug, Default)]
 pub struct PeerStatus {
-    /// When the peer became active, as Unix time in nanoseconds, or 0 while it is not responding.
+    /// When the peer became active, by the steady clock, or 0 while it is not responding.
     pub active_since: AtomicU64,
     /// Whether the peer has opened the stream to itself, because this member cannot reach it.
     pub is_reversed: AtomicBool,

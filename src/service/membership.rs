@@ -6,7 +6,7 @@ pub(crate) mod rejoin_log;
 use std::{fmt::Display, time::Duration};
 
 use crate::{
-    clock::wall_clock,
+    clock::{steady_clock, wall_clock},
     command::{Command, MemberChange},
     identity,
     service::{ApiContext, error::RequestError},
@@ -93,7 +93,7 @@ fn check_safety<E: Display>(
     let membership = state.membership();
     if api.settings.strict_reconfig_check {
         let (own, peers) = (api.published.identity.member_id, api.published.peers.load());
-        let steady_since = wall_clock().0.saturating_sub(HEALTHY_AFTER.as_nanos() as u64);
+        let steady_since = steady_clock().0.saturating_sub(HEALTHY_AFTER.as_nanos() as u64);
         let health_of = |id| match peers.get(&id).and_then(|peer| peer.active_since()) {
             None => PeerHealth::Unreachable,
             Some(since) if since < steady_since => PeerHealth::Healthy,

@@ -21,6 +21,7 @@ mod operator_access;
 mod packaging;
 mod peer_stream;
 mod rejoin;
+mod rolling_options;
 mod snapshot_state;
 mod snapshot_transfer;
 #[path = "../support/mod.rs"]

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     actors::mailbox::MailboxPermit,
-    clock::wall_clock,
+    clock::steady_clock,
     published::{PeerStatus, PublishedState},
     tls::Dialer,
     types::MemberId,
@@ -192,7 +192,7 @@ impl PeerTask {
                 PeerEffect::Active(active) => {
                     let was_active = self.status.active_since().is_some();
                     if active && !was_active {
-                        self.status.mark_active(wall_clock());
+                        self.status.mark_active(steady_clock());
                         info!(peer = peer(), "peer became active");
                     } else if !active && was_active {
                         self.status.mark_inactive();

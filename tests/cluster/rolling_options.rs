@@ -1,0 +1,53 @@
+//! Options that should be equal on all members survive a change that restarts one member at a time.
+
+use crate::support::{
+    cluster::{Cluster, FAST},
+    http::Request,
+};
+
+const OLD: [&str; 4] = [
+    "--max-request-bytes=100000",
+    "--max-txn-ops=4",
+    "--quota-backend-bytes=100000000",
+    "--wal-segment-bytes=1048576",
+];
+const NEW: [&str; 13] = [
+    "--max-request-bytes=8000000",
+    "--max-txn-ops=16",
+    "--quota-backend-bytes=200000000",
+    "--heartbeat-interval=50",
+    "--election-timeout=500",
+    "--pre-vote=false",
+    "--auto-compaction-mode=revision",
+    "--auto-compaction-retention=2",
+    "--max-learners=2",
+    "--promote-learners=true",
+    "--strict-reconfig-check=false",
+    "--services-prefix=/other/",
+    "--auth-token-ttl=60",
+];
+
+#[test]
+fn requests_that_only_the_changed_members_allow_reach_all() {
+    let mut cluster = Cluster::start(3, &[&FAST[..], &OLD].concat());
+    // 5.1 MB, which is more than a frame had room for under the old limit.
+    let large = format!(r#"{{"key":"bGFyZ2U=","value":"{}"}}"#, "AAAA".repeat(1_700_000));
+    let puts = ('a'..='h').map(|key| format!(r#"{{"request_put":{{"key":"AAA{key}"}}}}"#));
+    let txn = format!(r#"{{"success":[{}]}}"#, puts.collect::<Vec<_>>().join(","));
+    for n in 0..3 {
+        cluster.member(n).terminate();
+        cluster.member(n).spawn_with(&NEW);
+        for (path, body) in [("/v3/kv/put", &large), ("/v3/kv/txn", &txn)] {
+            let request = Request::new("POST", path).body(body.as_str());
+            cluster
+                .eventually(n, |client| client.send(&request).ok().filter(|it| it.status() == 200));
+        }
+        for other in 0..3 {
+            cluster.put(other, "/step", &n.to_string());
+            cluster.eventually(other, |client| {
+                client.get("/readyz").ok().filter(|it| it.status() == 200)
+            });
+        }
+        cluster.agree();
+    }
+}
