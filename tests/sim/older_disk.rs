@@ -149,8 +149,11 @@ impl World {
     /// limit, from which the member has not recovered: a wrong election, or none because no voter
     /// has all committed entries.
     pub fn is_exempt(&self, invariant: Invariant) -> bool {
-        let has_committed =
-            |id| self.members[number_of(id)].log.persisted.last.1 >= self.ledger.last();
+        // A log may be long enough, and still end with the entries of an earlier leader.
+        let has_committed = |id| {
+            let (term, index) = self.members[number_of(id)].log.persisted.last;
+            index >= self.ledger.last() && term >= self.ledger.state.applied_term.0
+        };
         let is_consequence = match invariant {
             Invariant::ElectionSafety
             | Invariant::LogMatching
