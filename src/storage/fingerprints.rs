@@ -2,8 +2,9 @@
 //!
 //! If a quorum returns to older copies of its disks, it can elect a leader in a term that it has used
 //! before, and write other entries under the same terms and indexes. The first proposal of a term has
-//! a random ID and a timestamp, so its checksum identifies that leadership. Members keep these
-//! fingerprints for the most recent terms, and compare them when they connect.
+//! a random ID and a timestamp, so its checksum identifies that leadership. Members keep it,
+//! and the place at which the term began, for the most recent terms, and compare these fingerprints
+//! when they connect.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -17,13 +18,30 @@ const TERMS_MAX: usize = 64;
 /// The term and index of a log entry.
 pub type Position = (Term, Index);
 
-/// Identifies the second entry of a term. The first is always empty.
+/// Identifies the leadership of a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
+    /// The term's first entry, which is always empty.
     pub position: Position,
-    pub checksum: u32,
-    /// Whether the entry is known to be committed.
+    /// The term of the entry before it.
+    pub previous: Term,
+    /// The checksum of the term's second entry, if it is known to have one.
+    pub checksum: Option<u32>,
+    /// Whether the first entry is known to be committed.
     pub is_committed: bool,
+}
+
+impl Fingerprint {
+    /// Returns the entries on both sides of the term's beginning.
+    fn entries(&self) -> [Position; 2] {
+        [(self.previous, Index(self.position.1.0.saturating_sub(1))), self.position]
+    }
+
+    /// Returns whether two fingerprints of one term can come from the same leader.
+    fn agrees_with(&self, other: &Fingerprint) -> bool {
+        self.entries() == other.entries()
+            && self.checksum.zip(other.checksum).is_none_or(|(ours, theirs)| ours == theirs)
+    }
 }
 
 /// The fingerprints of the most recent terms.
@@ -50,8 +68,13 @@ impl Fingerprints {
     /// such as the entries that `force-new-cluster` has discarded.
     pub fn record(&mut self, own: Fingerprint) {
         if own.is_committed {
+            let fits = |entry: Position| own.entries().into_iter().all(|it| is_ordered(it, entry));
             self.0.retain(|&term, it| {
-                term != own.position.0 && is_ordered(it.position, own.position)
+                if term == own.position.0 {
+                    it.agrees_with(&own)
+                } else {
+                    it.entries().into_iter().all(fits)
+                }
             });
         }
         self.add(own);
@@ -64,7 +87,10 @@ impl Fingerprints {
 
     fn add(&mut self, new: Fingerprint) {
         let known = self.0.entry(new.position.0).or_insert(new);
-        if !known.is_committed {
+        if known.agrees_with(&new) {
+            known.checksum = known.checksum.or(new.checksum);
+            known.is_committed |= new.is_committed;
+        } else if !known.is_committed {
             *known = new;
         }
         if self.0.len() > TERMS_MAX {
@@ -77,25 +103,26 @@ impl Fingerprints {
     pub fn conflicts_with(&self, applied: Position, other: (&Fingerprints, Position)) -> bool {
         let has_two_leaders = self.0.iter().any(|(term, ours)| {
             let theirs = other.0.0.get(term);
-            theirs.is_some_and(|it| (it.position, it.checksum) != (ours.position, ours.checksum))
+            theirs.is_some_and(|it| !it.agrees_with(ours))
         });
         let is_contradicted = |ours| other.0.committed(other.1).any(|it| !is_ordered(ours, it));
         has_two_leaders || self.committed(applied).any(is_contradicted)
     }
 
     fn committed(&self, applied: Position) -> impl Iterator<Item = Position> {
-        let known = self.0.values().filter(|it| it.is_committed).map(|it| it.position);
+        let known = self.0.values().filter(|it| it.is_committed).flat_map(Fingerprint::entries);
         known.chain([applied]).filter(|(_, index)| index.0 > 0)
     }
 }
 
-/// Formats each as `term:index:checksum` in hexadecimal, followed by `?` unless it is committed.
+/// Formats each as `term:index:previous[:checksum]` in hexadecimal, with a `?` unless it is committed.
 impl fmt::Display for Fingerprints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.values().enumerate().try_for_each(|(at, it)| {
             let ((term, index), separator) = (it.position, if at == 0 { "" } else { "," });
             let doubt = if it.is_committed { "" } else { "?" };
-            write!(f, "{separator}{:x}:{:x}:{:x}{doubt}", term.0, index.0, it.checksum)
+            let checksum = it.checksum.map(|checksum| format!(":{checksum:x}")).unwrap_or_default();
+            write!(f, "{separator}{:x}:{:x}:{:x}{checksum}{doubt}", term.0, index.0, it.previous.0)
         })
     }
 }
@@ -106,10 +133,14 @@ impl FromStr for Fingerprints {
     fn from_str(text: &str) -> Result<Fingerprints, InvalidFingerprints> {
         let parse = |text: &str| {
             let numbers = text.strip_suffix('?').unwrap_or(text);
-            let mut fields = numbers.splitn(3, ':').map(|it| u64::from_str_radix(it, 16).ok());
+            let mut fields = numbers.splitn(4, ':').map(|it| u64::from_str_radix(it, 16).ok());
             let position = (Term(fields.next()??), Index(fields.next()??));
-            let checksum = fields.next()??.try_into().ok()?;
-            Some(Fingerprint { position, checksum, is_committed: numbers == text })
+            let previous = Term(fields.next()??);
+            let checksum = match fields.next() {
+                Some(number) => Some(u32::try_from(number?).ok()?),
+                None => None,
+            };
+            Some(Fingerprint { position, previous, checksum, is_committed: numbers == text })
         };
         let mut all = Fingerprints::default();
         for text in text.split_terminator(',') {
@@ -144,13 +175,15 @@ mod tests {
     #[test]
     fn histories_conflict_if_no_log_can_have_the_entries_of_both() {
         for (ours, applied, theirs, their_applied, expected) in [
-            ("2:3:a,3:7:b", (3, 9), "2:3:a", (2, 5), false),
-            ("2:3:a,3:7:b", (3, 9), "", (0, 0), false),
-            ("2:3:a,3:7:b", (3, 9), "2:3:a,3:7:c", (3, 8), true),
-            ("2:3:a,3:7:b?", (2, 5), "2:3:a,3:7:c", (3, 8), true),
-            ("2:3:a,3:7:b", (3, 9), "2:3:a,3:8:b", (3, 8), true),
-            ("2:3:a,3:7:b", (3, 40), "2:3:a", (2, 8), true), // they lack entries 7 and 8
-            ("2:3:a,3:7:b?", (2, 5), "2:3:a", (2, 8), false), // term 3 has committed nothing
+            ("2:2:1:a,3:7:2:b", (3, 9), "2:2:1:a", (2, 5), false),
+            ("2:2:1:a,3:7:2:b", (3, 9), "", (0, 0), false),
+            ("3:7:2:b", (3, 9), "3:7:2", (3, 7), false),
+            ("3:7:2:b", (3, 9), "3:7:2:c", (3, 8), true),
+            ("3:7:2:b?", (2, 5), "3:7:2:c", (3, 8), true),
+            ("3:7:2:b", (3, 12), "3:9:2", (3, 9), true), // their term 3 has no write
+            ("3:7:2:b", (3, 9), "4:20:2:c", (4, 40), true), // their log has no term 3
+            ("3:7:2:b", (3, 40), "", (2, 8), true),
+            ("3:7:2:b?", (2, 5), "", (2, 8), false), // term 3 has committed nothing
             ("", (3, 8), "", (2, 8), true),
         ] {
             let [applied, their_applied] =
@@ -163,16 +196,17 @@ mod tests {
 
     #[test]
     fn own_committed_entries_prevail_and_only_committed_ones_spread() {
-        let mut own = parse("2:3:a,3:9:b?");
-        own.merge(&parse("3:9:b,4:c:c,5:f:d?"));
-        assert_eq!(own.to_string(), "2:3:a,3:9:b,4:c:c");
-        own.record(Fingerprint { position: (Term(4), Index(8)), checksum: 1, is_committed: true });
-        assert_eq!(own.to_string(), "2:3:a,4:8:1");
+        let mut own = parse("2:2:1:a,3:9:2?");
+        own.merge(&parse("3:9:2:b,4:c:3:c,5:f:4:d?"));
+        assert_eq!(own.to_string(), "2:2:1:a,3:9:2:b,4:c:3:c");
+        let (position, previous) = ((Term(4), Index(8)), Term(2));
+        own.record(Fingerprint { position, previous, checksum: None, is_committed: true });
+        assert_eq!(own.to_string(), "2:2:1:a,4:8:2");
     }
 
     #[test]
     fn the_text_is_checked_and_bounded() {
-        for text in ["2", "2:3", "2:3:x", "2:3:4:5", "2:3:100000000", "2:3:a??", ",2:3:a"] {
+        for text in ["2", "2:3", "2:3:x", "2:3:1:4:5", "2:3:1:100000000", "2:3:a??", ",2:3:a"] {
             assert_eq!(text.parse::<Fingerprints>(), Err(InvalidFingerprints), "{text}");
         }
         let many: Vec<String> = (1..200).map(|term| format!("{term:x}:{term:x}:0")).collect();

@@ -1,12 +1,18 @@
 //! Reports why members cannot serve, as they themselves say.
 
 use super::{Problem, Severity, names};
-use crate::cluster::{ClusterState, MemberState, Unavailable};
+use crate::cluster::{ClusterState, MemberState, Role, Unavailable};
 
 /// Returns the reason that a member gives, unless another check has more to say about it.
-fn stated_reason(member: &MemberState) -> Option<Unavailable> {
+fn stated_reason(state: &ClusterState, member: &MemberState) -> Option<Unavailable> {
+    // Behind a slow link, a member loses sight of a leader that has the entries.
+    let has_leader = state.members.iter().any(|other| other.role == Role::Leader);
+    let reason = member.unavailable.map(|reason| match reason {
+        Unavailable::LacksCommitted if has_leader => Unavailable::CatchingUp,
+        reason => reason,
+    });
     let is_set = |metric| member.metrics.value(metric) == Some(1.0);
-    member.unavailable.filter(|reason| match reason {
+    reason.filter(|reason| match reason {
         Unavailable::Corrupt | Unavailable::DifferentHistory => false,
         Unavailable::NoLeader => !member.is_up(),
         Unavailable::DiskUnwritable => {
@@ -24,7 +30,7 @@ pub fn has_explained(member: &MemberState) -> bool {
 /// Every member that runs should be able to serve.
 pub fn check(state: &ClusterState) -> Vec<Problem> {
     let problems = Unavailable::ALL.into_iter().filter_map(|reason| {
-        let has_reason = |member: &&MemberState| stated_reason(member) == Some(reason);
+        let has_reason = |member: &&MemberState| stated_reason(state, member) == Some(reason);
         let members: Vec<&MemberState> = state.members.iter().filter(has_reason).collect();
         // Clients do not depend on a learner that is still being added.
         let is_expected = matches!(reason, Unavailable::NoData | Unavailable::CatchingUp)
@@ -41,7 +47,7 @@ pub fn check(state: &ClusterState) -> Vec<Problem> {
 mod tests {
     use super::*;
     use crate::{
-        cluster::{EndpointState, Metrics, ProbeError, Role},
+        cluster::{EndpointState, Metrics, ProbeError},
         diagnostics::find,
     };
 
@@ -78,5 +84,7 @@ mod tests {
             assert!(text.contains(&format!("n3 cannot serve: {reason}")), "{text}");
             assert!(!text.contains(guess), "{text}");
         }
+        let text = advice([Leader, Follower, Down], Unavailable::LacksCommitted);
+        assert!(text.contains("catching up") && !text.contains("older"), "{text}");
     }
 }

@@ -95,7 +95,10 @@ impl RaftEngine {
         let limits = &self.elections.limits;
         if limits.contradicted_at == Some(self.commit()) {
             Some(Unavailable::ContradictsLeader)
-        } else if limits.skipped_elections > 0 && self.leader().is_none() && !self.has_committed() {
+        } else if limits.skipped_elections >= SKIPPED_ELECTIONS_MAX
+            && self.leader().is_none()
+            && !self.has_committed()
+        {
             Some(Unavailable::LacksCommitted)
         } else {
             let is_stuck = limits.stalled_commit.1 > self.config.proposal_ticks;

@@ -10,11 +10,11 @@ use crate::{
     types::{Index, Term},
 };
 
-/// Watches the log for the second entry of each term.
+/// Watches the log for the first two entries of each term.
 #[derive(Debug, Default)]
 pub(super) struct FingerprintFinder {
-    /// The term and index of the latest entry that began a term.
-    term_start: (u64, u64),
+    /// That of the latest entry that began a term.
+    latest: Option<Fingerprint>,
     uncommitted: Vec<Fingerprint>,
     /// Those that were appended or committed since they were last taken.
     news: Vec<Fingerprint>,
@@ -24,15 +24,26 @@ impl FingerprintFinder {
     /// Handles entries that are appended after one of the term `previous`.
     pub(super) fn appended(&mut self, mut previous: u64, entries: &[Entry]) {
         for entry in entries {
-            if mem::replace(&mut previous, entry.term) != entry.term {
-                self.term_start = (entry.term, entry.index);
-            } else if self.term_start == (entry.term, entry.index - 1) {
+            let before = mem::replace(&mut previous, entry.term);
+            if before != entry.term {
                 let found = Fingerprint {
                     position: (Term(entry.term), Index(entry.index)),
-                    checksum: crc32c::crc32c_append(crc32c::crc32c(&entry.data), &entry.context),
+                    previous: Term(before),
+                    checksum: None,
                     is_committed: false,
                 };
+                self.latest = Some(found);
                 self.uncommitted.push(found);
+                self.news.push(found);
+            } else if let Some(mut found) = self.latest
+                && found.position == (Term(entry.term), Index(entry.index - 1))
+            {
+                let data = crc32c::crc32c(&entry.data);
+                found.checksum = Some(crc32c::crc32c_append(data, &entry.context));
+                match self.uncommitted.iter_mut().rfind(|it| it.position == found.position) {
+                    Some(pending) => *pending = found,
+                    None => found.is_committed = true,
+                }
                 self.news.push(found);
             }
         }
