@@ -57,7 +57,7 @@ fn read_json(number: u8, json: &[u8]) {
         && let Ok(request) = to_protobuf(path, json)
         && let Err(error) = rpc.read(&Json::Unary, request)
     {
-        assert!(error.message.contains("recursion limit"), "{error}");
+        assert!(error.message().contains("recursion limit"), "{error}");
     }
     for (_, path, _) in Streaming::ALL {
         _ = to_protobuf(path, json);

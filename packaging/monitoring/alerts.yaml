@@ -57,7 +57,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} and a peer have different histories"
-          description: "A peer has a different history under the same cluster ID. Each side may have the only copy of its writes."
+          description: "A peer has a different history. Each side may have the only copy of its writes."
           command: "callboard doctor"
       - alert: CallboardMemberRestarts
         expr: changes(process_start_time_seconds{job=~".*callboard.*"}[1h]) >= 2

@@ -3,12 +3,13 @@
 //! The documented bound is 1.5 times the quota plus a base. The data takes 21/16 of the quota, which
 //! includes the allocator's rounding and an eighth for compacted versions. The rest is divided here.
 
-use callboard_common::sizes::{base_memory, quota_for_memory};
+use callboard_common::sizes::{base_memory, memory_for_quota, quota_for_memory};
 
 use super::{Config, build::QUOTA_DEFAULT_BYTES};
 
 /// The parts into which the memory is divided. With the default quota, a part is 4 MiB.
 const PARTS: u64 = 160;
+const SMALL_WRITES_MAX: u64 = 256 << 20;
 
 /// The limits on a member's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,9 @@ pub struct MemoryTable {
     pub large_requests: usize,
     /// The large writes that this member has proposed. Those of five members fit in `raft_log`.
     pub large_writes: usize,
+    /// The smaller writes in flight. Like connections, they come on top of the bound, so they get
+    /// little unless the member has memory to spare.
+    pub small_writes: usize,
     /// The entries of the Raft log that are in memory, and so the uncommitted ones.
     pub raft_log: usize,
     /// The queued messages to peers, and likewise those from peers.
@@ -41,8 +45,9 @@ impl MemoryTable {
     /// Returns the table of a member that may use `memory`.
     pub fn new(quota: Option<u64>, memory: u64, has_backup: bool) -> MemoryTable {
         let store = quota_for_memory(memory, has_backup);
-        // Larger queues would gain nothing.
-        let quota = quota.unwrap_or(u64::MAX).min(store).min(QUOTA_DEFAULT_BYTES);
+        let quota = quota.unwrap_or(QUOTA_DEFAULT_BYTES).min(store);
+        let spare = memory.saturating_sub(memory_for_quota(quota, has_backup));
+        let quota = quota.min(QUOTA_DEFAULT_BYTES); // larger queues would gain nothing
         let part = ((base_memory(memory) + quota / 16 * 3) / PARTS) as usize;
         // The remaining parts are for the program, its threads and its file buffers.
         MemoryTable {
@@ -51,6 +56,7 @@ impl MemoryTable {
             responses: 32 * part,
             large_requests: 6 * part,
             large_writes: 3 * part,
+            small_writes: (4 * part).max((spare / 8).min(SMALL_WRITES_MAX) as usize),
             raft_log: 16 * part,
             peer_messages: 16 * part,
             backup_log: 16 * part,
@@ -93,6 +99,7 @@ mod tests {
             responses,
             large_requests,
             large_writes,
+            small_writes: _,
             raft_log,
             peer_messages,
             backup_log,
@@ -128,6 +135,7 @@ mod tests {
         for memory in [256, 384, 512, 1024, 3000].map(|memory| memory * MIB) {
             let table = MemoryTable::new(Some(QUOTA_DEFAULT_BYTES), memory, false);
             assert!(total(table, table.store) <= memory, "{memory}");
+            assert!(table.small_writes as u64 <= memory / 64, "{memory}");
             assert!(table.large_writes > 2 << 20 && 5 * table.large_writes < table.raft_log);
         }
     }

@@ -1,8 +1,16 @@
 //! Reads request bodies, enforcing size and time limits.
 
-use std::time::Duration;
+use std::{
+    convert::Infallible,
+    future::{Ready, ready},
+    time::Duration,
+};
 
-use actix_http::{Payload, RequestHead, header};
+use actix_web::{
+    FromRequest, HttpMessage as _, HttpRequest,
+    dev::{Payload, RequestHead},
+    http::header,
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -35,6 +43,33 @@ pub enum BodyError {
     /// The body did not get its turn.
     #[error(transparent)]
     NoTurn(#[from] RequestError),
+}
+
+/// Extracts a request's body. Until a handler takes it, it stays in the request's extensions, so that
+/// the middleware can discard it and reuse the connection.
+pub struct RequestBody(HttpRequest);
+
+impl FromRequest for RequestBody {
+    type Error = Infallible;
+    type Future = Ready<Result<RequestBody, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        ready(Ok(RequestBody(request.clone())))
+    }
+}
+
+impl RequestBody {
+    /// Returns the stream of chunks, and its declared length.
+    pub fn take(self) -> (Payload, Option<u64>) {
+        let payload = self.0.extensions_mut().remove::<Payload>();
+        (payload.unwrap_or(Payload::None), declared_len(self.0.head()))
+    }
+
+    /// See [`read`].
+    pub async fn read(self, limit: usize, api: Option<&ApiContext>) -> Result<Bytes, BodyError> {
+        let (payload, declared) = self.take();
+        read(payload, declared, limit, api).await
+    }
 }
 
 /// Returns the request's `Content-Length`, if it has one.

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actix_http::{Method, Request, StatusCode, header};
+use actix_web::{http::StatusCode, web::ServiceConfig};
 use callboard_common::{
     cluster::{
         Alarm, ClusterJson, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
@@ -22,16 +22,16 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::{
-    credentials::{self, v2_credentials},
     probes::alarm_name,
-    response::{self, ApiResponse, RouteOutcome},
-    rest::{RestError, authenticate},
+    response::{self, ApiResponse},
+    rest::{HttpCaller, RestError},
+    routing::{Api, get_only},
     scrape,
     v2::members::unauthorized,
     v3::error::RpcError,
 };
 use crate::{
-    service::{ApiContext, caller::RequestContext},
+    service::{ApiContext, v2_access::Credentials},
     storage::mvcc::Member,
     tls::PeerAddress,
 };
@@ -51,35 +51,27 @@ struct ResponseJson<'a> {
     cluster: ClusterJson<'a, diagnostics::Problem>,
 }
 
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(get_only("/cluster", handle));
+}
+
 /// Handles `/cluster`. With authentication enabled it requires an authenticated user; with
 /// `--metrics-auth` it requires `root`.
-pub fn handle(api: &Arc<ApiContext>, request: &Request) -> RouteOutcome {
-    if request.method() != Method::GET {
-        return RouteOutcome::Now(response::method_not_allowed(Some("GET")));
-    }
-    let api = Arc::clone(api);
-    let mut caller = RequestContext { api: "http", ..credentials::caller(request) };
-    let credentials = v2_credentials(request);
-    let password = request.head().headers().get(header::AUTHORIZATION);
-    let password = password.and_then(|value| credentials::basic(value.as_bytes()));
-    RouteOutcome::later(async move {
-        if api.settings.metrics_auth {
-            if let Err(error) = credentials.authorize_root_or_token(&api).await {
-                return unauthorized(error);
-            }
-        } else {
-            if let Some((user, password)) = password
-                && let Err(error) = authenticate(&api, &mut caller, &user, &password).await
-            {
-                return error.to_response();
-            }
-            api.wait_for_token(&caller).await;
-            if let Err(error) = api.authorize_user(&caller) {
-                return RestError::from(RpcError::from(error)).to_response();
-            }
+async fn handle(api: Api, credentials: Credentials, mut caller: HttpCaller) -> ApiResponse {
+    if api.settings.metrics_auth {
+        if let Err(error) = credentials.authorize_root_or_token(&api).await {
+            return unauthorized(error);
         }
-        respond(&api).await
-    })
+    } else {
+        if let Err(error) = caller.check_password(&api).await {
+            return error.to_response();
+        }
+        api.wait_for_token(&caller.context).await;
+        if let Err(error) = api.authorize_user(&caller.context) {
+            return RestError::from(RpcError::from(error)).to_response();
+        }
+    }
+    respond(&api).await
 }
 
 async fn respond(api: &ApiContext) -> ApiResponse {

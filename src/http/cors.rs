@@ -5,15 +5,17 @@
 //! WebSocket handshake. Withholding response headers would not stop those, so every transport calls
 //! [`Cors::check`] before it runs a handler.
 
-use actix_http::{
-    HttpMessage as _, Method, Request, RequestHead,
-    header::{self, HeaderName, HeaderValue},
+use actix_web::{
+    dev::RequestHead,
+    http::{
+        Method,
+        header::{self, HeaderMap, HeaderName, HeaderValue},
+    },
 };
 use url::Origin;
 
 pub use self::source::RequestView;
 use self::source::{Source, parse_origin};
-use super::response::ApiResponse;
 
 mod source;
 
@@ -95,16 +97,16 @@ impl Cors {
     }
 
     /// Applies [`Cors::check`] to a non-gRPC request.
-    pub fn check_http(&self, request: &Request) -> Result<(), CrossOriginError> {
-        if !is_from_browser(request.head()) || opens_dashboard(request.head()) {
+    pub fn check_http(
+        &self,
+        request: &RequestHead,
+        has_certificate: impl FnOnce() -> bool,
+    ) -> Result<(), CrossOriginError> {
+        if !is_from_browser(request) || opens_dashboard(request) {
             return Ok(());
         }
-        let headers = request.head().headers();
-        self.check(RequestView {
-            header: &|name| headers.get(name).map(HeaderValue::as_bytes),
-            has_certificate: request.conn_data::<HasCertificate>().is_some()
-                || request.extensions().contains::<HasCertificate>(),
-        })
+        let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
+        self.check(RequestView { header: &header, has_certificate: has_certificate() })
     }
 
     /// Returns the origin that may read the response, or `None` if cross-origin reads are not
@@ -151,7 +153,7 @@ const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
 );
 
 /// Adds the CORS headers to a response.
-pub fn allow(response: &mut ApiResponse, allowed: Option<AllowedOrigin>) {
+pub fn allow(headers: &mut HeaderMap, allowed: Option<AllowedOrigin>) {
     const FIXED: [(HeaderName, HeaderValue); 2] = [
         (
             header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -163,7 +165,6 @@ pub fn allow(response: &mut ApiResponse, allowed: Option<AllowedOrigin>) {
         ),
     ];
     let Some(AllowedOrigin { origin, sender }) = allowed else { return };
-    let headers = response.headers_mut();
     for (name, value) in FIXED {
         headers.insert(name, value);
     }
@@ -273,11 +274,11 @@ mod tests {
     #[test]
     fn responses_name_the_allowed_origin() {
         let origin = |list: &str, sent: Option<&'static str>| {
-            let mut request = Request::new();
+            let mut request = RequestHead::default();
             if let Some(sent) = sent {
                 request.headers_mut().insert(header::ORIGIN, HeaderValue::from_static(sent));
             }
-            let allowed = cors(list).allowed(request.head());
+            let allowed = cors(list).allowed(&request);
             allowed.map(|allowed| allowed.origin.to_str().expect("ASCII").to_owned())
         };
         assert_eq!(origin("*", None).as_deref(), Some("*"));

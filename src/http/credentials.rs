@@ -1,9 +1,18 @@
 //! Extracts credentials from HTTP requests: tokens, usernames and passwords, and client
 //! certificates. Also builds the challenge that asks for them.
 
-use actix_http::{
-    HttpMessage as _, Request, StatusCode, Version,
-    header::{self, HeaderMap, HeaderName, HeaderValue},
+use std::{
+    convert::Infallible,
+    future::{Ready, ready},
+};
+
+use actix_web::{
+    FromRequest, HttpMessage as _, HttpRequest,
+    dev::Payload,
+    http::{
+        StatusCode, Version,
+        header::{self, HeaderMap, HeaderName, HeaderValue},
+    },
 };
 use base64::Engine as _;
 
@@ -16,8 +25,8 @@ use crate::service::{
 
 /// Identifies the sender of a request. A `Grpc-Metadata-NAME` header maps to the gRPC metadata key
 /// NAME.
-pub fn caller(request: &Request) -> RequestContext {
-    let headers = request.head().headers();
+pub fn caller(request: &HttpRequest) -> RequestContext {
+    let headers = request.headers();
     let metadata = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
     let token = metadata("grpc-metadata-token").or_else(|| metadata("authorization"));
     RequestContext {
@@ -61,27 +70,32 @@ impl Challenge {
 }
 
 /// Extracts the credentials of a `/v2` request.
-pub fn v2_credentials(request: &Request) -> Credentials {
-    let authorization = match request.head().headers().get(header::AUTHORIZATION) {
-        None => Authorization::Missing,
-        Some(value) => match basic(value.as_bytes()) {
-            Some((user, password)) => Authorization::Password { user, password },
-            None => Authorization::Token(bare_token(value.as_bytes())),
-        },
-    };
-    let remote = request.peer_addr().map(|peer| peer.ip());
-    Credentials { authorization, remote, certificate: common_name(request) }
+impl FromRequest for Credentials {
+    type Error = Infallible;
+    type Future = Ready<Result<Credentials, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let authorization = match request.headers().get(header::AUTHORIZATION) {
+            None => Authorization::Missing,
+            Some(value) => match basic(value.as_bytes()) {
+                Some((user, password)) => Authorization::Password { user, password },
+                None => Authorization::Token(bare_token(value.as_bytes())),
+            },
+        };
+        let remote = request.peer_addr().map(|peer| peer.ip());
+        ready(Ok(Credentials { authorization, remote, certificate: common_name(request) }))
+    }
 }
 
 /// Returns the common name of the client certificate on the request's connection.
-fn common_name(request: &Request) -> Option<CommonName> {
+fn common_name(request: &HttpRequest) -> Option<CommonName> {
     // actix does not manage HTTP/2 connections, so each request carries the name itself.
     let name = if request.version() == Version::HTTP_2 {
         request.extensions().get::<CommonName>().cloned()
     } else {
         request.conn_data::<CommonName>().cloned()
     };
-    let headers = request.head().headers();
+    let headers = request.headers();
     name.map(|name| name.of_request_with(|header| headers.contains_key(header)))
 }
 

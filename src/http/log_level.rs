@@ -1,20 +1,19 @@
 //! `PUT /config/local/log` with `{"Level":"DEBUG"}` changes the member's log level until it
 //! restarts, as in etcd 2 through 3.4. With authentication enabled, it is restricted to `root`.
 
-use std::sync::Arc;
-
-use actix_http::{Method, Request, StatusCode};
+use actix_web::{
+    http::StatusCode,
+    web::{self, ServiceConfig},
+};
 use serde::Deserialize;
 
 use super::{
-    body,
+    body::RequestBody,
     response::{self, ApiResponse},
+    routing::{Api, only},
     v2::members::unauthorized,
 };
-use crate::{
-    http::{credentials::v2_credentials, response::RouteOutcome},
-    service::ApiContext,
-};
+use crate::service::v2_access::Credentials;
 
 #[derive(Deserialize)]
 struct LevelRequest {
@@ -22,30 +21,18 @@ struct LevelRequest {
     level: String,
 }
 
-/// Handles a request to change the log level.
-pub fn handle(api: &Arc<ApiContext>, request: &mut Request) -> RouteOutcome {
-    const BODY_BYTES_MAX: usize = 1024;
-    if request.method() != Method::PUT {
-        return RouteOutcome::Now(response::method_not_allowed(Some("PUT")));
-    }
-    let (api, declared) = (Arc::clone(api), body::declared_len(request.head()));
-    let credentials = v2_credentials(request);
-    let payload = request.take_payload();
-    RouteOutcome::later(async move {
-        // Authorize after reading the body, because users may change in the meantime.
-        let body = body::read(payload, declared, BODY_BYTES_MAX, None).await;
-        if let Err(error) = credentials.authorize_root_or_token(&api).await {
-            return unauthorized(error);
-        }
-        match body {
-            Ok(bytes) => change(&api, &bytes),
-            Err(_) => bad_request("expected a JSON body such as {\"Level\":\"DEBUG\"}"),
-        }
-    })
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::resource("/config/local/log").put(change).default_service(only("PUT")));
 }
 
-fn change(api: &ApiContext, bytes: &[u8]) -> ApiResponse {
-    let Ok(LevelRequest { level }) = serde_json::from_slice(bytes) else {
+async fn change(api: Api, credentials: Credentials, body: RequestBody) -> ApiResponse {
+    const BODY_BYTES_MAX: usize = 1024;
+    // Authorize after reading the body, because users may change in the meantime.
+    let body = body.read(BODY_BYTES_MAX, None).await.unwrap_or_default();
+    if let Err(error) = credentials.authorize_root_or_token(&api).await {
+        return unauthorized(error);
+    }
+    let Ok(LevelRequest { level }) = serde_json::from_slice(&body) else {
         return bad_request("expected a JSON body such as {\"Level\":\"DEBUG\"}");
     };
     let Some(telemetry) = &api.monitoring.telemetry else { return response::not_found() };

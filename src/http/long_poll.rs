@@ -1,9 +1,5 @@
-//! The parts common to long polls: the `timeout` parameter, the conditions that end a poll, and
-//! waiting for a change to a range of keys ([`key_watch`]), once for all polls that wait for the
-//! same ([`shared`]).
-
-pub mod key_watch;
-pub mod shared;
+//! The parts common to the long polls of `/kv` and `/services`: the `timeout` parameter, and the
+//! conditions that end a poll.
 
 use std::{
     pin::{Pin, pin},
@@ -17,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     availability,
     response::{self, ApiResponse},
-    v3::error::{NO_LEADER, RpcError, TIMEOUT},
+    v3::error::RpcError,
 };
 use crate::service::{
     ApiContext,
@@ -70,7 +66,7 @@ impl LongPoll {
         let Some(deadline) = self.deadline else { return event.await.map(Some) };
         match timeout_at(deadline, event).await {
             Ok(result) => result.map(Some),
-            Err(_) if api.has_no_leader() => Err(NO_LEADER),
+            Err(_) if api.has_no_leader() => Err(RpcError::NoLeader),
             Err(_) => Ok(None),
         }
     }
@@ -82,7 +78,7 @@ impl LongPoll {
         api: &ApiContext,
         read: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
     ) -> Result<T, RpcError> {
-        self.wait(api, pin!(availability::read(api, read))).await?.ok_or(TIMEOUT)
+        self.wait(api, pin!(availability::read(api, read))).await?.ok_or(RpcError::Timeout)
     }
 }
 

@@ -1,6 +1,6 @@
-//! The HTTP layer. [`server`] accepts connections and routes requests; [`v2`], [`v3`] and [`rest`]
-//! are the APIs; [`grpc`] and [`gateway`] are the two v3 transports; [`peer`] serves other members.
-//! [`startup`] stands in for the servers until the member is ready.
+//! The HTTP layer. [`server`] accepts connections, and [`app`] is the actix-web application; [`v2`],
+//! [`v3`] and [`rest`] are the APIs; [`grpc`] and [`gateway`] are the two v3 transports; [`peer`]
+//! serves other members. [`startup`] stands in for the servers until the member is ready.
 //!
 //! A handler parses a request, calls [`crate::service`] and encodes the response. The top-level
 //! files contain code shared by several APIs, and the small routes: [`probes`], [`scrape`]
@@ -9,11 +9,13 @@
 
 mod activity;
 mod api_set;
+pub mod app;
 mod availability;
 mod blocking;
 pub(crate) mod body;
 mod chunked;
 mod cluster;
+pub(crate) mod connection;
 pub(crate) mod cors;
 pub mod credentials;
 mod find_byte;
@@ -22,14 +24,16 @@ pub mod grpc;
 mod json;
 mod log_level;
 mod long_poll;
+mod metrics_route;
 pub mod path;
 pub mod peer;
 mod probes;
 pub(crate) mod response;
 pub mod rest;
+pub(crate) mod routing;
 pub(crate) mod scrape;
 pub mod server;
-mod services;
+pub(crate) mod services;
 pub mod stall;
 pub(crate) mod startup;
 mod ui;

@@ -1,17 +1,21 @@
 //! Health checks for load balancers, service managers and monitoring (`/health`, `/livez` and
-//! `/readyz`), and `/version`.
+//! `/readyz`), and `/version`. Every listener serves them, also during shutdown.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::fmt::Write as _;
 
-use actix_http::StatusCode;
+use actix_web::{
+    HttpRequest,
+    http::StatusCode,
+    web::{self, ServiceConfig},
+};
 
 use super::{
     json,
     response::{self, ApiResponse},
+    routing::{Api, get_only},
 };
 use crate::{
     command::AlarmKind,
-    http::response::RouteOutcome,
     published::Unavailable,
     service::{ApiContext, error::RequestError},
 };
@@ -22,9 +26,27 @@ pub const ETCD_VERSION: &str = "3.6.0";
 /// The error that a corrupt member returns for reads.
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 
-/// `GET /version`.
-pub fn version() -> ApiResponse {
-    response::json(StatusCode::OK, version_json())
+/// The name of the resources that are served during shutdown, and are not audited.
+pub const PROBE: &str = "probe";
+
+pub fn routes(config: &mut ServiceConfig) {
+    let version = async || response::json(StatusCode::OK, version_json());
+    config.service(get_only("/version", version).name(PROBE));
+    config.service(get_only("/health", health).name(PROBE));
+    for (path, all) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
+        let resource = |path: &str, checks| {
+            get_only(path, move |api, request| run_checks(api, request, checks)).name(PROBE)
+        };
+        let single = all.chunks(1).map(|one| resource(&format!("/{}", one[0].name()), one));
+        config.service(
+            web::scope(path).service(resource("", all)).service(single.collect::<Vec<_>>()),
+        );
+    }
+}
+
+/// Whether a request, which need not have been routed yet, is for a resource named [`PROBE`].
+pub fn is_probe(request: &HttpRequest) -> bool {
+    request.resource_map().match_name(request.match_info().as_str()) == Some(PROBE)
 }
 
 /// The body of `/version`, also used by the peer port.
@@ -47,34 +69,34 @@ const UNHEALTHY: [(Unavailable, &str); 5] = [
 /// `GET /health`: healthy if no alarm is active (except excluded ones), nothing in `UNHEALTHY`
 /// applies, and a linearizable read succeeds. With `serializable=true` only alarms are checked. A
 /// corrupt member serves no reads, so it is unhealthy even if its alarm is excluded.
-pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
+async fn health(api: Api, request: HttpRequest) -> ApiResponse {
+    health_response(&api, unhealthy_reason(&api, request.query_string()).await.as_deref())
+}
+
+async fn unhealthy_reason(api: &ApiContext, query: &str) -> Option<String> {
     let availability = api.published.availability();
     if availability.is(Unavailable::Stopping) {
-        return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
+        return Some("SERVER STOPPING".to_owned());
     }
     let state = api.published.state.load();
     let excluded = excluded(query);
     let raised = state.alarms().iter().map(|(_, kind)| alarm_name(*kind));
     if let Some(alarm) = raised.into_iter().find(|name| !excluded.iter().any(|not| not == name)) {
-        return RouteOutcome::Now(health_response(api, Some(&format!("ALARM {alarm}"))));
+        return Some(format!("ALARM {alarm}"));
     }
     if availability.is(Unavailable::Corrupt) {
-        let reason = format!("RANGE ERROR:{CORRUPT}");
-        return RouteOutcome::Now(health_response(api, Some(&reason)));
+        return Some(format!("RANGE ERROR:{CORRUPT}"));
     }
     let mut parameters = form_urlencoded::parse(query.as_bytes());
     if parameters.find(|(name, _)| name == "serializable").is_some_and(|(_, value)| value == "true")
     {
-        return RouteOutcome::Now(health_response(api, None));
+        return None;
     }
     if let Some((_, text)) = UNHEALTHY.iter().find(|(reason, _)| availability.is(*reason)) {
-        return RouteOutcome::Now(health_response(api, Some(text)));
+        return Some((*text).to_owned());
     }
-    let api = Arc::clone(api);
-    RouteOutcome::later(async move {
-        let reason = api.read_index().await.err().map(|error| format!("RANGE ERROR:{error}"));
-        health_response(&api, reason.as_deref())
-    })
+    drop(state); // it keeps old versions alive
+    api.read_index().await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
 fn health_response(api: &ApiContext, reason: Option<&str>) -> ApiResponse {
@@ -105,7 +127,7 @@ pub fn alarm_name(kind: AlarmKind) -> &'static str {
 
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+enum Check {
     /// No member has a CORRUPT alarm. As in etcd, any such alarm fails this check on all members,
     /// because they all reject v3 writes.
     DataCorruption,
@@ -181,52 +203,32 @@ const READYZ: &[Check] = &[
     Check::Replication,
 ];
 
-/// Returns the checks for a path: all checks of `/livez` or `/readyz`, or a single one such as
-/// `/readyz/non_learner`.
-pub fn checks_at(path: &[u8]) -> Option<&'static [Check]> {
-    let (all, rest) = if let Some(rest) = path.strip_prefix(b"/livez") {
-        (LIVEZ, rest)
-    } else {
-        (READYZ, path.strip_prefix(b"/readyz")?)
-    };
-    if rest.is_empty() {
-        return Some(all);
-    }
-    let name = rest.strip_prefix(b"/")?;
-    let at = all.iter().position(|check| check.name().as_bytes() == name)?;
-    Some(&all[at..=at])
-}
-
 /// Runs the checks not excluded by the query. The response lists them if any fails or if `verbose`
 /// is set.
-pub fn checks(api: &Arc<ApiContext>, checks: &'static [Check], query: &str) -> RouteOutcome {
-    let (verbose, excluded) = parse_query(query);
-    let api = Arc::clone(api);
-    RouteOutcome::later(async move {
-        let mut lines = String::new();
-        let mut failed = false;
-        for check in checks.iter().filter(|check| !excluded.iter().any(|name| name == check.name()))
-        {
-            match check.failure(&api).await {
-                // These are not listed, because etcd has no such checks.
-                None if matches!(check, Check::NotDraining | Check::Disk | Check::Replication) => {}
-                None => _ = writeln!(lines, "[+]{} ok", check.name()),
-                Some(reason) => {
-                    failed = true;
-                    _ = writeln!(lines, "[-]{} failed: {reason}", check.name());
-                }
+async fn run_checks(api: Api, request: HttpRequest, checks: &[Check]) -> ApiResponse {
+    let (verbose, excluded) = parse_query(request.query_string());
+    let mut lines = String::new();
+    let mut failed = false;
+    for check in checks.iter().filter(|check| !excluded.iter().any(|name| name == check.name())) {
+        match check.failure(&api).await {
+            // These are not listed, because etcd has no such checks.
+            None if matches!(check, Check::NotDraining | Check::Disk | Check::Replication) => {}
+            None => _ = writeln!(lines, "[+]{} ok", check.name()),
+            Some(reason) => {
+                failed = true;
+                _ = writeln!(lines, "[-]{} failed: {reason}", check.name());
             }
         }
-        if failed {
-            lines.push('\n'); // as in etcd, where `http.Error` adds another line break
-            return response::error_text(StatusCode::SERVICE_UNAVAILABLE, lines);
-        }
-        if !verbose {
-            lines.clear();
-        }
-        lines.push_str("ok\n");
-        response::error_text(StatusCode::OK, lines)
-    })
+    }
+    if failed {
+        lines.push('\n'); // as in etcd, where `http.Error` adds another line break
+        return response::error_text(StatusCode::SERVICE_UNAVAILABLE, lines);
+    }
+    if !verbose {
+        lines.clear();
+    }
+    lines.push_str("ok\n");
+    response::error_text(StatusCode::OK, lines)
 }
 
 /// Parses the `verbose` and `exclude` parameters.
@@ -243,16 +245,6 @@ fn excluded(query: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn paths_of_checks() {
-        assert_eq!(checks_at(b"/livez"), Some(LIVEZ));
-        assert_eq!(checks_at(b"/readyz"), Some(READYZ));
-        assert_eq!(checks_at(b"/readyz/non_learner"), Some(&[Check::NonLearner][..]));
-        for path in [&b"/livez/non_learner"[..], b"/readyz/", b"/readyzz", b"/ready", b"/livez/x"] {
-            assert_eq!(checks_at(path), None, "{path:?}");
-        }
-    }
 
     #[test]
     fn query_parameters() {

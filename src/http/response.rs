@@ -6,10 +6,13 @@ use std::{
     task::{Context, Poll},
 };
 
-use actix_http::{
-    Response, StatusCode,
-    body::{BodySize, MessageBody},
-    header::{self, HeaderName, HeaderValue},
+use actix_web::{
+    HttpResponse,
+    body::{BodySize, BoxBody, MessageBody},
+    http::{
+        StatusCode,
+        header::{self, HeaderName, HeaderValue},
+    },
 };
 use bytes::Bytes;
 use futures_util::Stream;
@@ -17,7 +20,7 @@ use futures_util::Stream;
 use super::json;
 
 /// An HTTP API response.
-pub type ApiResponse = Response<ApiBody>;
+pub type ApiResponse = HttpResponse<ApiBody>;
 
 /// The JSON content type.
 pub const JSON: &str = "application/json";
@@ -79,6 +82,44 @@ impl MessageBody for ApiBody {
         };
         Poll::Ready(chunk.map(Ok))
     }
+
+    fn try_into_bytes(self) -> Result<Bytes, ApiBody> {
+        match self {
+            ApiBody::Whole(bytes) if bytes.len() <= CHUNK_BYTES => Ok(bytes),
+            body => Err(body),
+        }
+    }
+}
+
+/// Returns a body whose chunks come from a function.
+pub fn body_fn(
+    size: BodySize,
+    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Unpin + 'static,
+) -> BoxBody {
+    struct BodyFn<F>(BodySize, F);
+    impl<F: FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Unpin> MessageBody for BodyFn<F> {
+        type Error = Infallible;
+
+        fn size(&self) -> BodySize {
+            self.0
+        }
+
+        fn poll_next(
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+        ) -> Poll<Option<Result<Bytes, Infallible>>> {
+            (self.1)(cx).map(|chunk| chunk.map(Ok))
+        }
+    }
+    BoxBody::new(BodyFn(size, poll))
+}
+
+/// Polls a body for its next chunk. No body of this server fails.
+pub fn poll_chunk(
+    body: &mut (impl MessageBody + Unpin),
+    cx: &mut Context<'_>,
+) -> Poll<Option<Bytes>> {
+    Pin::new(body).poll_next(cx).map(|chunk| chunk.and_then(Result::ok))
 }
 
 /// Builds a response with a complete body.
@@ -97,7 +138,7 @@ const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering
 /// disabled.
 pub fn with_body(status: StatusCode, content_type: &'static str, body: ApiBody) -> ApiResponse {
     let is_whole = body.is_whole();
-    let mut response = Response::with_body(status, body);
+    let mut response = HttpResponse::with_body(status, body);
     response.head_mut().set_camel_case_headers(true); // like etcd: scripts search for these names
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     if !is_whole {
@@ -108,7 +149,7 @@ pub fn with_body(status: StatusCode, content_type: &'static str, body: ApiBody) 
 
 /// Builds a response without a body.
 pub fn empty(status: StatusCode) -> ApiResponse {
-    let mut response = Response::with_body(status, ApiBody::Whole(Bytes::new()));
+    let mut response = HttpResponse::with_body(status, ApiBody::Whole(Bytes::new()));
     response.head_mut().set_camel_case_headers(true);
     response
 }
@@ -164,21 +205,4 @@ pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: Vec<u8>)
 /// Adds a header with a numeric value.
 pub fn set_number(response: &mut ApiResponse, name: &HeaderName, number: u64) {
     set_header(response, name, number.to_string().into_bytes());
-}
-
-/// The result of routing a request. Most reads complete immediately, without a boxed future.
-pub enum RouteOutcome {
-    /// The response is ready.
-    Now(ApiResponse),
-    /// The response is ready once a body has been read or an actor has replied.
-    Later(Pin<Box<dyn Future<Output = ApiResponse>>>),
-    /// The response depends on an event that may never occur.
-    Awaiting(Pin<Box<dyn Future<Output = ApiResponse>>>),
-}
-
-impl RouteOutcome {
-    /// Returns an outcome that is pending until `future` yields the response.
-    pub fn later(future: impl Future<Output = ApiResponse> + 'static) -> RouteOutcome {
-        RouteOutcome::Later(Box::pin(future))
-    }
 }

@@ -1,12 +1,19 @@
 //! Serves the dashboard at `/ui/` from static files embedded in the binary. The dashboard gets all
 //! its data from the documented APIs.
 
-use actix_http::{
-    Method, Request, StatusCode,
-    header::{self, HeaderName, HeaderValue},
+use actix_web::{
+    HttpRequest,
+    http::{
+        Method, StatusCode,
+        header::{self, HeaderName, HeaderValue},
+    },
+    web::{self, ServiceConfig},
 };
 
-use super::response::{self, ApiResponse};
+use super::{
+    response::{self, ApiResponse},
+    routing::path_tail,
+};
 
 /// An embedded file from the `ui/` directory.
 struct UiFile {
@@ -36,12 +43,16 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// Handles `/ui` and everything below it.
-pub fn handle(path: &[u8], request: &Request) -> ApiResponse {
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::scope("/ui").default_service(web::to(file))).route("/", web::to(root));
+}
+
+async fn file(request: HttpRequest) -> ApiResponse {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         return response::method_not_allowed(Some("GET, HEAD"));
     }
-    let Some(name) = path.strip_prefix(b"/ui/") else { return redirect() };
+    let path = path_tail(&request);
+    let Some(name) = path.strip_prefix(b"/") else { return redirect() };
     let name = if name.is_empty() { b"index.html" } else { name };
     let Some(UiFile { content_type, etag, content, .. }) = find(name) else {
         return response::not_found();
@@ -65,16 +76,19 @@ fn find(name: &[u8]) -> Option<&'static UiFile> {
     Some(&FILES[index])
 }
 
-/// Returns whether a request accepts HTML, as a browser's does. Such a request for `/` is
-/// redirected to the dashboard; any other gets 404, as in etcd.
-pub fn accepts_html(request: &Request) -> bool {
-    let accept = request.head().headers().get(header::ACCEPT);
-    accept.and_then(|accept| accept.to_str().ok()).is_some_and(|types| types.contains("text/html"))
+/// Redirects browsers to the dashboard. Other clients get 404, as in etcd.
+async fn root(request: HttpRequest) -> ApiResponse {
+    let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    if accept.is_some_and(|types| types.contains("text/html")) {
+        redirect()
+    } else {
+        response::not_found()
+    }
 }
 
 /// Returns a redirect from `/` or `/ui` to the dashboard. The location is relative, so it also
 /// works behind a proxy that serves this member under a sub-path.
-pub fn redirect() -> ApiResponse {
+fn redirect() -> ApiResponse {
     let mut response = response::empty(StatusCode::FOUND);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("ui/"));
     response

@@ -82,6 +82,7 @@ pub(super) fn limits(config: &Config) -> LimitsConfig {
         response_bytes,
         large_request_bytes: memory.large_requests,
         large_write_bytes: memory.large_writes,
+        small_write_bytes: memory.small_writes,
         queued_write_bytes: 4 * memory.raft_log,
         store_bytes: config.keyspace.quota_backend_bytes.map(|quota| quota.min(memory.store)),
         compacted_bytes: memory.compacted_versions,

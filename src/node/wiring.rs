@@ -79,7 +79,6 @@ impl Actors {
         let Actors { store, store_limiter, .. } = self;
         StoreHandle {
             subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(store_limiter)),
-            subscribe_range: Mailbox::new(store.clone().recipient(), Arc::clone(store_limiter)),
             request_progress: store.clone().recipient(),
             cancel: store.clone().recipient(),
             lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(store_limiter)),

@@ -23,6 +23,7 @@ pub mod refresh;
 pub mod server;
 mod share;
 mod upstream;
+mod waiting;
 
 use std::sync::Arc;
 

@@ -32,6 +32,7 @@ use super::{
     refresh::{self, MemberSource},
     share::{self, JoinedWatch, WatchTarget},
     upstream::{UpstreamRequest, UpstreamResponse},
+    waiting::awaits_event,
 };
 use crate::{
     clock::unix_seconds,
@@ -39,13 +40,13 @@ use crate::{
     http::stall::StallTimer,
     http::{
         body::{self, BodyError},
+        connection::{ConnectionState, NO_EVENT, end_with_connection},
         cors::{HasCertificate, is_from_browser},
+        gateway,
         server::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
-            connection::{ConnectionState, NO_EVENT, end_with_connection},
             files_max, fit_connections,
             rejections::Rejections,
-            route::awaits_event,
             stream::ClientStream,
         },
     },
@@ -240,7 +241,7 @@ fn connection_service(
 
 /// Handles a request, and adapts the response to the HTTP version of the client.
 async fn respond(proxy: Arc<Proxy>, request: Request) -> ProxyResponse {
-    let connection = ConnectionState::of(&request);
+    let connection = request.conn_data::<Rc<ConnectionState>>().cloned();
     let is_http10 = request.version() == Version::HTTP_10;
     let watch_connection = connection.clone().filter(|_| awaits_event(request.head()));
     let handling = handle(proxy, request);
@@ -265,7 +266,9 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     let method = request.method().clone();
     proxy.metrics.request(&method);
     let payload = request.take_payload();
-    let local_response = if let Err(error) = proxy.cors.check_http(&request) {
+    let has_certificate = || request.conn_data::<HasCertificate>().is_some();
+    let local_response = if let Err(error) = proxy.cors.check_http(request.head(), has_certificate)
+    {
         proxy.metrics.dropped(&method, "cross_origin");
         Some(local::message(StatusCode::FORBIDDEN, &error.to_string()))
     } else if proxy.settings.mode == ProxyMode::ReadOnly && method != Method::GET {
@@ -309,25 +312,27 @@ async fn read_request(
     let (mut bytes, mut permit) = (Bytes::new(), None);
     if !matches!(payload, Payload::None) {
         let declared = body::declared_len(request.head());
-        let len_max = declared.map_or(proxy.body_bytes_max, |len| len as usize);
-        let kib =
-            u32::try_from(len_max.min(proxy.body_bytes_max).div_ceil(1024)).unwrap_or(u32::MAX);
+        let mut limit = proxy.body_bytes_max;
+        if gateway::is_gateway(target.path().as_bytes()) {
+            limit = gateway::body_bytes_max(limit);
+        }
+        let len_max = declared.map_or(limit, |len| len as usize);
+        let kib = u32::try_from(len_max.min(limit).div_ceil(1024)).unwrap_or(u32::MAX);
         let busy = "the proxy has too many request bodies in memory; try again";
         permit = Some(
             Arc::clone(&proxy.body_permits)
                 .try_acquire_many_owned(kib)
                 .map_err(|_| (local::message(StatusCode::SERVICE_UNAVAILABLE, busy), "busy"))?,
         );
-        bytes =
-            body::read(payload, declared, proxy.body_bytes_max, None).await.map_err(|error| {
-                let status = match error {
-                    BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-                    BodyError::Broken => StatusCode::BAD_REQUEST,
-                    BodyError::Slow => StatusCode::REQUEST_TIMEOUT,
-                    BodyError::NoTurn(_) => StatusCode::TOO_MANY_REQUESTS,
-                };
-                (local::message(status, &error.to_string()), "body")
-            })?;
+        bytes = body::read(payload, declared, limit, None).await.map_err(|error| {
+            let status = match error {
+                BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+                BodyError::Broken => StatusCode::BAD_REQUEST,
+                BodyError::Slow => StatusCode::REQUEST_TIMEOUT,
+                BodyError::NoTurn(_) => StatusCode::TOO_MANY_REQUESTS,
+            };
+            (local::message(status, &error.to_string()), "body")
+        })?;
     }
     Ok((UpstreamRequest { method, target, headers, body: bytes }, permit))
 }
@@ -397,7 +402,8 @@ fn with_headers(mut response: ProxyResponse, headers: &hyper::HeaderMap) -> Prox
 /// Returns a future that completes when a watch must end without an event: on proxy shutdown, or
 /// when the client has half-closed the connection.
 fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
-    let (proxy, connection) = (Arc::clone(proxy), ConnectionState::of(request));
+    let (proxy, connection) =
+        (Arc::clone(proxy), request.conn_data::<Rc<ConnectionState>>().cloned());
     Box::pin(async move {
         let half_closed = async {
             match connection {

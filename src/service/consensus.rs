@@ -114,6 +114,20 @@ impl ApiContext {
         }
     }
 
+    /// Whether the member has had no leader for longer than an ordinary failover takes.
+    pub fn is_cut_off(&self) -> bool {
+        self.published.raft.leader_absence.duration() >= self.leaderless_max()
+    }
+
+    /// Completes when the member [is cut off](Self::is_cut_off), immediately if it already is.
+    pub async fn cut_off(&self) {
+        self.published.raft.leader_absence.exceeds(self.leaderless_max()).await;
+    }
+
+    fn leaderless_max(&self) -> std::time::Duration {
+        LEADERLESS_TIMEOUTS_MAX * self.settings.election_timeout
+    }
+
     /// Completes once there has been no leader for three election timeouts.
     pub async fn leader_lost(&self) {
         let mut leaderless_timeouts = 0;

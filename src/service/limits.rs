@@ -52,8 +52,9 @@ pub struct LimitsConfig {
     pub large_request_bytes: usize,
     /// The memory of the large writes that are in flight.
     pub large_write_bytes: usize,
-    /// The memory of the large writes that wait. The small ones in flight may take as much, because
-    /// each is held twice.
+    /// The size of the smaller writes that are in flight.
+    pub small_write_bytes: usize,
+    /// The memory of the large writes that wait.
     pub queued_write_bytes: usize,
     /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
     pub store_bytes: Option<u64>,
@@ -78,6 +79,7 @@ impl Default for LimitsConfig {
             response_bytes: 128 << 20,
             large_request_bytes: 24 << 20,
             large_write_bytes: 12 << 20,
+            small_write_bytes: 256 << 20,
             queued_write_bytes: 256 << 20,
             store_bytes: None,
             compacted_bytes: 32 << 20,
@@ -346,7 +348,7 @@ impl Limits {
             large_reads,
             large_requests: of_bytes("large-requests", settings.large_request_bytes),
             large_writes: of_bytes("large-writes", settings.large_write_bytes),
-            small_writes: Limiter::new(settings.queued_write_bytes / 2),
+            small_writes: Limiter::new(settings.small_write_bytes),
             store_bytes_max: settings.store_bytes,
             compacted_bytes_max: settings.compacted_bytes as u64,
             large_writes_rejected: AtomicU64::new(0),

@@ -1,5 +1,5 @@
 //! API-independent request handling: limits, quota, authentication, authorization, consensus,
-//! subscriptions and membership changes. This layer uses actor messages and the published state,
+//! the change feed and membership changes. This layer uses actor messages and the published state,
 //! and does not depend on HTTP or Protobuf.
 
 use std::{
@@ -19,9 +19,7 @@ use crate::{
         lease_keeper::LeaderLeaseRequest,
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
-        store::{
-            Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, Subscribe, SubscribeRange,
-        },
+        store::{Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, Subscribe},
     },
     audit_log::AuditLog,
     command::AlarmKind,
@@ -40,6 +38,7 @@ pub mod caller;
 mod consensus;
 pub mod drain;
 pub(crate) mod error;
+pub(crate) mod feed;
 pub mod history_index;
 pub mod limits;
 pub(crate) mod membership;
@@ -48,7 +47,7 @@ pub(crate) mod overload;
 mod page_cache;
 pub mod quota;
 pub mod rpc_metrics;
-pub(crate) mod subscription;
+pub(crate) mod shared_future;
 pub(crate) mod v2_access;
 pub mod write_turns;
 
@@ -96,13 +95,9 @@ pub struct RaftNodeHandle {
 
 /// Sends requests to the Store.
 pub struct StoreHandle {
-    /// Subscribes to v2 paths.
     pub subscribe: Mailbox<Subscribe>,
-    /// Subscribes to v3 key ranges.
-    pub subscribe_range: Mailbox<SubscribeRange>,
-    /// Requests a progress notification for v3 watches.
     pub request_progress: Recipient<RequestProgress>,
-    /// Cancels v2 and v3 subscriptions.
+    /// Cancels a subscription.
     pub cancel: Recipient<Cancel>,
     /// Lists leases by expiry, according to this member's clock.
     pub lease_expiries: Mailbox<ListLeaseExpiries>,

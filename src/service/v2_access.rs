@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},
-    published::PublishedState,
     service::budget::BudgetClient,
     storage::{
         mvcc::State,
@@ -248,15 +247,5 @@ impl ReadGrant {
         permissions::is_authorized(state, &self.caller, |held| {
             permissions::may_read_path(state, held, at, *recursive)
         })
-    }
-
-    /// Completes when the read is no longer allowed.
-    pub async fn revoked(&self, published: &PublishedState) {
-        let mut changes = published.auth_stamp.subscribe();
-        while self.is_still_valid(&published.state.load()) {
-            if changes.changed().await.is_err() {
-                std::future::pending::<()>().await; // shutting down; no further changes
-            }
-        }
     }
 }

@@ -17,12 +17,9 @@ use crate::support::{
     tunnel::{make_certificates, tunnel},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::http::{
-    server::route::Route,
-    v3::{
-        methods::{Streaming, Unary},
-        pb::{authpb, etcdserverpb as pb},
-    },
+use callboard::http::v3::{
+    methods::{Streaming, Unary},
+    pb::{authpb, etcdserverpb as pb},
 };
 use prost::Message;
 
@@ -375,13 +372,9 @@ fn with_body(request: Request, target: &str, body: &str) -> Request {
 
 #[test]
 fn every_http_route_is_in_the_table() {
-    for (route, _) in Route::ALL {
-        let is_named = |target: &str| {
-            let path = target.split('?').next().expect("split returns at least one part");
-            Route::of(path.as_bytes()) == Some(route)
-        };
-        let is_gateway = matches!(route, Route::Gateway | Route::GatewayRoot);
-        assert_eq!(ROUTES.iter().any(|row| is_named(row.1)), !is_gateway, "{route:?}");
+    for path in crate::routes::paths() {
+        let is_named = ROUTES.iter().any(|row| crate::routes::leads_to(row.1, &path));
+        assert_eq!(is_named, !path.starts_with("/v3"), "{path}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use callboard::http::{server::route::Route, v3::pb::etcdserverpb as pb};
+use callboard::http::v3::pb::etcdserverpb as pb;
 
 use crate::support::{
     grpc::Grpc,
@@ -88,7 +88,7 @@ fn an_unlisted_origin_is_rejected_on_every_transport_and_route() {
     let before = revision(&server);
     for headers in [FOREIGN, &[("origin", "http://other")], &[("origin", "null")]] {
         assert_eq!(use_every_transport(addr, headers), REJECTED, "{headers:?}");
-        for (_, path) in Route::ALL {
+        for path in &crate::routes::paths() {
             for method in ["GET", "POST", "PUT", "DELETE", "OPTIONS"] {
                 let status = status(addr, Request::new(method, path), headers);
                 assert_eq!(status, 403, "{method} {path} {headers:?}");

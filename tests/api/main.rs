@@ -24,6 +24,7 @@ mod request_limits;
 mod rest_api;
 mod rest_poll;
 mod rest_ttl;
+mod routes;
 #[path = "../support/mod.rs"]
 mod support;
 mod v2_bad_input;

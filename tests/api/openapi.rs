@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard::http::{rest::params::PARAMETER_NAMES, server::route::Route};
+use callboard::http::rest::params::PARAMETER_NAMES;
 use serde_json::Value;
 
 use crate::support::{
@@ -68,14 +68,16 @@ fn send(server: &Server, request: &Request) -> Head {
 #[test]
 fn the_documented_paths_are_the_routes() {
     let spec = Spec::load();
-    let route_of = |target: &str| Route::of(target.split('?').next().unwrap().as_bytes());
-    let targets = spec.paths().flat_map(|path| spec.targets(path));
-    let documented: Vec<Route> = targets.map(|target| route_of(&target).expect(&target)).collect();
-    for (route, path) in Route::ALL {
+    let (paths, leads_to) = (crate::routes::paths(), crate::routes::leads_to);
+    let targets: Vec<String> = spec.paths().flat_map(|path| spec.targets(path)).collect();
+    for target in &targets {
+        assert!(paths.iter().any(|path| leads_to(target, path)), "{target}");
+    }
+    for path in paths {
         // The file leaves out etcd's APIs and the dashboard.
         let is_covered =
             path != "/" && !["/v2", "/v3", "/ui"].iter().any(|it| path.starts_with(it));
-        assert_eq!(documented.contains(&route), is_covered, "{path}");
+        assert_eq!(targets.iter().any(|target| leads_to(target, &path)), is_covered, "{path}");
     }
 }
 

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use callboard::actors::mailbox::{ReplyReceiver, ReplySender};
 use callboard::actors::store::SubscriptionId;
 use callboard::actors::store::{
-    SubscribeRange, SubscribeRangeError,
+    Subscribe, SubscribeError,
     watch_channel::{WatchChannel, WatchMessage, WatchReceiver},
 };
 use callboard::command::KeyRange;
-use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::storage::mvcc::{record::RevisionRecord, watch::Topic};
 use callboard::types::Revision;
 use prometheus::IntGauge;
 
@@ -42,7 +42,7 @@ pub struct Stream {
     receiver: WatchReceiver,
     pub watches: Vec<Watch>,
     /// The watch for which a subscription was requested, and the reply.
-    subscribing: Option<(usize, ReplyReceiver<Result<SubscriptionId, SubscribeRangeError>>)>,
+    subscribing: Option<(usize, ReplyReceiver<Result<SubscriptionId, SubscribeError>>)>,
     /// The number of subscriptions when a progress report was requested, until it comes.
     progress_request: Option<u64>,
     subscriptions: u64,
@@ -243,8 +243,8 @@ impl World {
             let (state, next) = (run.state(), watch.next);
             let (compacted, revision) = (state.compacted, state.revision);
             if next > revision {
-                let request = SubscribeRange {
-                    keys: watch.keys.clone(),
+                let request = Subscribe {
+                    topic: Topic::Keys(watch.keys.clone()),
                     after: Revision(next.0 - 1),
                     tag: tag as u64,
                     channel: Arc::clone(&self.streams[s].channel),
@@ -252,7 +252,7 @@ impl World {
                 let (caller, reply) = ReplySender::channel();
                 self.streams[s].subscribing = Some((tag, reply));
                 return self.tell_store(m, |store, outputs| {
-                    store.subscribe_range(request, caller, outputs);
+                    store.subscribe(request, caller, outputs);
                 });
             }
             let of_compacted = state.compacted_record().filter(|_| next == compacted).cloned();

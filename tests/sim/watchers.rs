@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard::actors::mailbox::{ReplyReceiver, ReplySender};
-use callboard::actors::store::{EventSink, Subscribe, SubscribeError, SubscriptionId};
-use callboard::storage::mvcc::watch::{SharedEvent, WatchPattern};
+use callboard::actors::store::watch_channel::{WatchChannel, WatchMessage, WatchReceiver};
+use callboard::actors::store::{Subscribe, SubscribeError, SubscriptionId};
+use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::storage::mvcc::watch::{DeliveryMode, Topic, WatchPattern};
 use callboard::types::Revision;
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use prometheus::IntGauge;
 
 use super::invariants::watches::{self, Progress};
 use super::random::Random;
@@ -15,7 +17,7 @@ use super::replies::try_reply;
 use super::settings::MS;
 use super::world::{Event, World, id_of};
 
-/// The number of events read from history at a time.
+/// The number of revisions read from history at a time.
 const CATCH_UP: usize = 1000;
 
 /// A watcher with its subscription at some member.
@@ -23,18 +25,17 @@ pub struct Watcher {
     random: Random,
     pub pattern: WatchPattern,
     pub progress: Progress,
-    /// Events of the current revision that it saw already, and that a new subscription sends again.
-    again: usize,
     subscription: Option<Subscription>,
     slots: usize,
     pace: u64,
 }
 
-/// A subscription at member `m`.
+/// A subscription at member `m`, during one of its lives.
 struct Subscription {
     m: usize,
+    life: u64,
     reply: ReplyReceiver<Result<SubscriptionId, SubscribeError>>,
-    events: mpsc::Receiver<Arc<SharedEvent>>,
+    receiver: WatchReceiver,
 }
 
 impl Watcher {
@@ -45,7 +46,6 @@ impl Watcher {
         Watcher {
             pattern: WatchPattern { path: Bytes::from_static(path.as_bytes()), recursive },
             progress: Progress::at(Revision(1)),
-            again: 0,
             subscription: None,
             slots,
             pace: random.pick(&[5 * MS, 50 * MS, 500 * MS]),
@@ -53,45 +53,42 @@ impl Watcher {
         }
     }
 
-    /// Takes the events that have arrived. The subscription ends with its member, or because the
+    /// Takes the revisions that have arrived. The subscription ends if it is rejected, or because the
     /// watcher was slow.
-    fn take_events(&mut self) -> Vec<Arc<SharedEvent>> {
+    fn take_revisions(&mut self) -> Vec<Arc<RevisionRecord>> {
         let mut arrived = Vec::new();
-        let Some(Subscription { reply, events, .. }) = &mut self.subscription else {
+        let Some(Subscription { reply, receiver, .. }) = &mut self.subscription else {
             return arrived;
         };
-        if let Some(Ok(Err(SubscribeError::Compacted { compacted }))) = try_reply(reply) {
-            // The client reads all keys, and watches from there.
-            self.progress = self.progress.max(Progress::at(compacted.next()));
-        }
-        loop {
-            match events.try_recv() {
-                Ok(event) => arrived.push(event),
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => {
-                    self.subscription = None;
-                    break;
-                }
+        while let Some(message) = receiver.try_next() {
+            if let WatchMessage::Record { record, .. } = message {
+                arrived.push(Arc::clone(&record.record));
             }
+        }
+        let is_rejected = matches!(try_reply(reply), Some(Ok(Err(_))));
+        if is_rejected || !receiver.take_missed().watches.is_empty() {
+            self.subscription = None;
         }
         arrived
     }
 }
 
 impl World {
+    /// Checks the events of a revision that a watcher has got.
+    fn watched(&mut self, w: usize, record: &RevisionRecord) {
+        let pattern = self.watchers[w].pattern.clone();
+        for part in pattern.events(record, None, DeliveryMode::Live) {
+            let progress = self.watchers[w].progress;
+            self.check(watches::is_next(&self.ledger.history, &pattern, progress, (record, part)));
+            self.watchers[w].progress = progress.saw(record.revision);
+            self.stats.watched += 1;
+        }
+    }
+
     /// Checks the events that arrived. Without a subscription the watcher goes to some member.
     pub fn watcher(&mut self, w: usize) {
-        for event in self.watchers[w].take_events() {
-            let watcher = &mut self.watchers[w];
-            if watcher.again > 0 && event.revision() == watcher.progress.revision {
-                watcher.again -= 1;
-                continue;
-            }
-            let (pattern, progress) = (&watcher.pattern, watcher.progress);
-            let result = watches::is_next(&self.ledger.history, pattern, progress, &event);
-            self.check(result);
-            self.watchers[w].progress = progress.saw(event.revision());
-            self.stats.watched += 1;
+        for record in self.watchers[w].take_revisions() {
+            self.watched(w, &record);
         }
         self.subscribe(w);
         let pace = self.watchers[w].pace;
@@ -109,37 +106,36 @@ impl World {
         }
         let watcher = &mut self.watchers[w];
         let stays =
-            watcher.subscription.as_ref().is_some_and(|s| !self.ending || up.contains(&s.m));
+            watcher.subscription.as_ref().is_some_and(|&Subscription { m, life, .. }| {
+                self.members[m].life == life && up.contains(&m)
+            });
         if stays || up.is_empty() {
             return;
         }
         let m = watcher.random.pick(&up);
         let Some(run) = &self.members[m].run else { return };
         let state = run.state();
-        let (pattern, mut progress) = (watcher.pattern.clone(), watcher.progress);
-        if progress.revision <= state.compacted {
-            // The client reads all keys, and watches from there.
-            progress = Progress::at(state.compacted.next());
-        }
-        let missed = state.replay(&pattern, progress.revision).skip(progress.events);
-        let missed: Vec<_> = missed.take(CATCH_UP).collect();
-        for event in &missed {
-            let result = watches::is_next(&self.ledger.history, &pattern, progress, event);
-            progress = progress.saw(event.revision());
-            self.stats.watched += 1;
-            self.check(result);
+        let Progress { revision, events } = watcher.progress;
+        // After a compaction, the client reads all keys, and watches from there.
+        let next = if events > 0 { revision.next() } else { revision }.max(state.oldest_revision());
+        (watcher.progress, watcher.subscription) = (Progress::at(next), None);
+        let missed: Vec<_> = state.history_from(next).take(CATCH_UP).cloned().collect();
+        let last = missed.last().map_or(state.revision, |record| record.revision);
+        for record in &missed {
+            self.watched(w, record);
         }
         let watcher = &mut self.watchers[w];
-        watcher.progress = progress;
+        // This member may be behind the events that the watcher saw at another.
+        watcher.progress = Progress::at(next.max(last.next()));
         if missed.len() < CATCH_UP {
-            watcher.progress = progress.max(Progress::at(state.revision.next()));
-            // This member may be behind the events that the watcher saw at another.
-            watcher.again = watcher.progress.events;
-            let after = Revision(watcher.progress.revision.0 - 1);
-            let (sink, events) = mpsc::channel(watcher.slots);
+            let pending = IntGauge::new("pending", "pending").expect("the name is valid");
+            let (channel, receiver) = WatchChannel::new(watcher.slots, pending);
             let (caller, reply) = ReplySender::channel();
-            watcher.subscription = Some(Subscription { m, reply, events });
-            let request = Subscribe { pattern, after, sink: EventSink::Stream(sink) };
+            watcher.subscription =
+                Some(Subscription { m, life: self.members[m].life, reply, receiver });
+            let (topic, after) =
+                (Topic::Path(watcher.pattern.clone()), Revision(watcher.progress.revision.0 - 1));
+            let request = Subscribe { topic, after, tag: 0, channel };
             self.tell_store(m, |store, outputs| store.subscribe(request, caller, outputs));
         }
     }

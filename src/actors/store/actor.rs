@@ -5,7 +5,7 @@ use actix::{Actor, Context, Handler};
 use super::{
     AppliedUpTo, ApplyBatch, Cancel, CheckpointLeases, ConnectRaftNode, FailWaiting, Install,
     ListLeaseExpiries, LocalLeaseRequest, ProposeInternal, RelocateKeys, RequestProgress,
-    Subscribe, SubscribeRange, Tick,
+    Subscribe, Tick,
     driver::{StoreDriver, StoreOutput},
 };
 use crate::{
@@ -104,15 +104,6 @@ impl Handler<Envelope<Subscribe>> for Store {
     fn handle(&mut self, request: Envelope<Subscribe>, _ctx: &mut Self::Context) {
         let (request, caller) = request.take();
         self.driver.subscribe(request, caller, &mut self.raft_node);
-    }
-}
-
-impl Handler<Envelope<SubscribeRange>> for Store {
-    type Result = ();
-
-    fn handle(&mut self, request: Envelope<SubscribeRange>, _ctx: &mut Self::Context) {
-        let (request, caller) = request.take();
-        self.driver.subscribe_range(request, caller, &mut self.raft_node);
     }
 }
 

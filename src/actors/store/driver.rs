@@ -9,11 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::mpsc::error::TrySendError;
 
 use super::{
-    EventSink, LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscribeRange,
-    SubscribeRangeError, SubscriptionId,
+    LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
     apply_timer::ApplyTimer,
     engine::{
         Committed, LeaseEvent, LocalLeaseResponse, StatEvent, StoreEffect, StoreEngine, StoreInput,
@@ -29,10 +27,7 @@ use crate::{
     },
     command::{Command, ProposalId, UnsupportedCommand},
     published::{PublishedState, TokenSession},
-    storage::{
-        mvcc::{State, watch::SharedEvent},
-        v2_tree::stats::V2Stats,
-    },
+    storage::{mvcc::State, v2_tree::stats::V2Stats},
     types::{Index, LeaseId, Term},
     wire::{LeaseRequest, LeaseState},
 };
@@ -62,7 +57,7 @@ pub struct StoreDriverConfig {
     pub timer: ApplyTimer,
 }
 
-type Subscriber<E, S> = (ReplySender<Result<SubscriptionId, E>>, S);
+type SubscribeReply = ReplySender<Result<SubscriptionId, SubscribeError>>;
 
 /// The mailbox-independent part of the Store; see the module documentation.
 pub struct StoreDriver {
@@ -73,9 +68,7 @@ pub struct StoreDriver {
     /// Callers whose proposals are not applied yet.
     proposing: AscendingMap<ProposalId, ProposeReply>,
     /// Callers whose subscription the engine has not confirmed yet.
-    subscribing: BTreeMap<SubscriptionId, Subscriber<SubscribeError, EventSink>>,
-    subscribing_ranges: BTreeMap<SubscriptionId, Subscriber<SubscribeRangeError, RangeSubscriber>>,
-    sinks: BTreeMap<SubscriptionId, EventSink>,
+    subscribing: BTreeMap<SubscriptionId, (SubscribeReply, RangeSubscriber)>,
     range_subscribers: RangeSubscribers,
     ids: SubscriptionIdAllocator,
 }
@@ -90,8 +83,6 @@ impl StoreDriver {
             timer,
             proposing: AscendingMap::default(),
             subscribing: BTreeMap::new(),
-            subscribing_ranges: BTreeMap::new(),
-            sinks: BTreeMap::new(),
             range_subscribers: RangeSubscribers::default(),
             ids: SubscriptionIdAllocator::default(),
         }
@@ -129,39 +120,22 @@ impl StoreDriver {
         self.timer.metrics.installing_snapshot.set(0);
     }
 
-    /// Subscribes `caller` to events of v2 paths.
+    /// Subscribes `caller` to the revisions that change a topic.
     pub fn subscribe(
         &mut self,
-        Subscribe { pattern, after, sink }: Subscribe,
-        caller: ReplySender<Result<SubscriptionId, SubscribeError>>,
-        output: &mut impl StoreOutput,
-    ) {
-        let id = self.ids.single();
-        let once = matches!(sink, EventSink::Once(_));
-        self.subscribing.insert(id, (caller, sink));
-        self.handle(StoreInput::Subscribe { id, pattern, after, once }, output);
-        self.count_watchers();
-    }
-
-    /// Subscribes `caller` to revisions of a range of keys.
-    pub fn subscribe_range(
-        &mut self,
-        SubscribeRange { keys, after, tag, channel }: SubscribeRange,
-        caller: ReplySender<Result<SubscriptionId, SubscribeRangeError>>,
+        Subscribe { topic, after, tag, channel }: Subscribe,
+        caller: SubscribeReply,
         output: &mut impl StoreOutput,
     ) {
         let id = self.ids.for_channel(&channel);
-        self.subscribing_ranges.insert(id, (caller, RangeSubscriber { tag, channel }));
-        self.handle(StoreInput::SubscribeRange { id, keys, after }, output);
+        self.subscribing.insert(id, (caller, RangeSubscriber { tag, channel }));
+        self.handle(StoreInput::Subscribe { id, topic, after }, output);
     }
 
-    /// Cancels a subscription of either kind.
     pub fn cancel(&mut self, id: SubscriptionId) {
-        self.sinks.remove(&id);
         self.range_subscribers.remove(id);
         let effects = self.engine.handle(StoreInput::Cancel(id));
         debug_assert!(effects.is_empty(), "a subscription that ends changes nothing else");
-        self.count_watchers();
     }
 
     /// Notifies a channel's watches that they have received all events so far.
@@ -237,18 +211,7 @@ impl StoreDriver {
                 output.applied(index);
             }
             StoreEffect::Subscribed(id, result) => {
-                let Some((caller, sink)) = self.subscribing.remove(&id) else { return };
-                if result.is_ok() {
-                    self.sinks.insert(id, sink);
-                }
-                if caller.send(result.map(|()| id)).is_err() {
-                    self.cancel(id); // the receiver was dropped
-                }
-            }
-            StoreEffect::RangeSubscribed(id, result) => {
-                let Some((caller, subscriber)) = self.subscribing_ranges.remove(&id) else {
-                    return;
-                };
+                let Some((caller, subscriber)) = self.subscribing.remove(&id) else { return };
                 if result.is_ok() {
                     self.range_subscribers.insert(id, subscriber);
                 }
@@ -258,24 +221,17 @@ impl StoreDriver {
             }
             StoreEffect::EndSubscriptions(ids) => {
                 for id in ids {
-                    self.sinks.remove(&id); // the owner resumes from history, if available
                     if let Some(RangeSubscriber { tag, channel }) =
                         self.range_subscribers.remove(id)
                     {
-                        channel.end(tag);
+                        channel.end(tag); // the owner resumes from history, if available
                     }
                 }
-                self.count_watchers();
             }
-            StoreEffect::NotifyPaths(event, ids) => {
-                for id in ids {
-                    self.notify_path(id, &event);
-                }
-                self.count_watchers();
-            }
-            StoreEffect::NotifyRanges(record, ids) => {
-                self.timer.metrics.watch_events.inc_by(ids.len() as u64);
-                for id in self.range_subscribers.notify(ids, &record) {
+            StoreEffect::Notify { record, mut of_keys, of_paths } => {
+                self.timer.metrics.watch_events.inc_by(of_keys.len() as u64);
+                of_keys.extend(of_paths);
+                for id in self.range_subscribers.notify(of_keys, &record) {
                     self.cancel(id);
                 }
             }
@@ -306,23 +262,6 @@ impl StoreDriver {
         }
     }
 
-    fn notify_path(&mut self, id: SubscriptionId, event: &Arc<SharedEvent>) {
-        match self.sinks.get(&id) {
-            Some(EventSink::Once(_)) => {
-                if let Some(EventSink::Once(sender)) = self.sinks.remove(&id) {
-                    _ = sender.send(Arc::clone(event)); // the watcher may be dropped
-                }
-            }
-            Some(EventSink::Stream(sender)) => match sender.try_send(Arc::clone(event)) {
-                Ok(()) => {}
-                // Either the watcher is slow, in which case its subscription ends and its owner
-                // resumes from history, or the owner was dropped.
-                Err(TrySendError::Full(_) | TrySendError::Closed(_)) => self.cancel(id),
-            },
-            None => {}
-        }
-    }
-
     fn count(&self, event: StatEvent) {
         let leases = &self.timer.metrics.leases;
         match event {
@@ -337,9 +276,5 @@ impl StoreDriver {
             StatEvent::Lease(LeaseEvent::Revoked) => leases.revoked.inc(),
             StatEvent::Lease(LeaseEvent::Expired(count)) => leases.expired.inc_by(count as u64),
         }
-    }
-
-    fn count_watchers(&self) {
-        self.stats.watchers.store(self.engine.watchers() as u64, Ordering::Relaxed);
     }
 }

@@ -5,30 +5,29 @@
 
 mod leases;
 
-use std::{mem, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{
-    SubscribeError, SubscribeRangeError, SubscriptionId, TICKS_PER_SECOND,
+    SubscribeError, SubscriptionId, TICKS_PER_SECOND,
     compactor::{Compactor, HistorySize},
     lessor::Lessor,
     range_hub::RangeHub,
     v3_lessor::V3Lessor,
-    watch_hub::{EVENTS_MAX, WatchHub},
 };
 use crate::{
     command::{
-        AlarmKind, AuthChange, Command, KeyRange, Proposal, ProposalId, TokenHash,
-        UnsupportedCommand, V2Op, V3Command, V3Op,
+        AlarmKind, AuthChange, Command, Proposal, ProposalId, TokenHash, UnsupportedCommand, V2Op,
+        V3Command, V3Op,
     },
     storage::{
         apply::Applied,
         mvcc::{
             State,
             record::RevisionRecord,
-            watch::{SharedEvent, SharedRecord, WatchPattern},
+            watch::{DeliveryMode, SharedRecord, Topic, WatchPattern},
         },
         v3::V3Applied,
     },
@@ -53,26 +52,14 @@ pub enum StoreInput {
     Apply(Vec<Committed>),
     /// Replace the state with that of a peer's snapshot.
     Install(Box<State>),
-    /// Subscribe to events of v2 paths.
+    /// Subscribe to the revisions that change a topic.
     Subscribe {
         /// A fresh id.
         id: SubscriptionId,
-        /// Selects the events.
-        pattern: WatchPattern,
-        /// Only later revisions are sent.
-        after: Revision,
-        /// Whether the subscription ends with its first event.
-        once: bool,
-    },
-    /// Subscribe to revisions that change a range of keys.
-    SubscribeRange {
-        /// A fresh id.
-        id: SubscriptionId,
-        keys: KeyRange,
+        topic: Topic,
         /// Only later revisions are sent.
         after: Revision,
     },
-    /// End a subscription of either kind.
     Cancel(SubscriptionId),
     /// 100 ms have elapsed.
     Tick {
@@ -93,15 +80,15 @@ pub enum StoreEffect {
     Applied(Index),
     /// Respond to a [`StoreInput::Subscribe`].
     Subscribed(SubscriptionId, Result<(), SubscribeError>),
-    /// End subscriptions as if they were slow, because they have too many events at once, history has
-    /// a gap after their last event, or this member's data must not be served.
+    /// End subscriptions as if they were slow, because history has a gap after their last event, or
+    /// this member's data must not be served.
     EndSubscriptions(Vec<SubscriptionId>),
-    /// Send an event to subscribers of v2 paths.
-    NotifyPaths(Arc<SharedEvent>, Vec<SubscriptionId>),
-    /// Respond to a [`StoreInput::SubscribeRange`].
-    RangeSubscribed(SubscriptionId, Result<(), SubscribeRangeError>),
-    /// Send a revision to range subscribers.
-    NotifyRanges(Arc<SharedRecord>, Vec<SubscriptionId>),
+    /// Send a revision to the subscribers of keys and of v2 paths.
+    Notify {
+        record: Arc<SharedRecord>,
+        of_keys: Vec<SubscriptionId>,
+        of_paths: Vec<SubscriptionId>,
+    },
     /// Propose a command, ignoring the outcome.
     Propose(Command),
     /// Hash the state, for the comparison between members.
@@ -147,8 +134,11 @@ pub enum LeaseEvent {
 pub struct StoreEngine {
     member: MemberId,
     state: State,
-    hub: WatchHub,
-    ranges: RangeHub,
+    /// The subscriptions to keys.
+    keys: RangeHub,
+    /// The subscriptions to v2 paths, by the keys that they may concern.
+    paths: RangeHub,
+    patterns: BTreeMap<SubscriptionId, WatchPattern>,
     lessor: Lessor,
     v3_lessor: V3Lessor,
     compactor: Compactor,
@@ -158,7 +148,7 @@ pub struct StoreEngine {
 /// takes about two milliseconds.
 const FREE_PER_TICK: usize = 2000;
 
-/// The maximum number of revisions replayed to a new range subscription. A subscriber that is
+/// The maximum number of revisions replayed to a new subscription. A subscriber that is
 /// further behind must read history itself.
 const REPLAY_MAX: u64 = 256;
 
@@ -172,8 +162,8 @@ impl StoreEngine {
             left_ticks.min(lease.ttl.saturating_mul(TICKS_PER_SECOND))
         });
         let v3_lessor = v3_lessor_of(&state, V3Lessor::default());
-        let (hub, ranges) = (WatchHub::default(), RangeHub::default());
-        StoreEngine { member, state, hub, ranges, lessor, v3_lessor, compactor }
+        let (keys, paths, patterns) = Default::default();
+        StoreEngine { member, state, keys, paths, patterns, lessor, v3_lessor, compactor }
     }
 
     /// Sets the checkpoint interval of v3 leases, in ticks.
@@ -189,7 +179,7 @@ impl StoreEngine {
 
     /// Returns the number of subscriptions to v2 paths.
     pub fn watchers(&self) -> usize {
-        self.hub.len()
+        self.patterns.len()
     }
 
     /// Returns whether a size limit has recently cut the history shorter than its retention.
@@ -211,13 +201,10 @@ impl StoreEngine {
         match input {
             StoreInput::Apply(entries) => self.apply(&entries),
             StoreInput::Install(state) => self.install(*state),
-            StoreInput::Subscribe { id, pattern, after, once } => {
-                self.subscribe(id, pattern, after, once)
-            }
-            StoreInput::SubscribeRange { id, keys, after } => self.subscribe_range(id, keys, after),
+            StoreInput::Subscribe { id, topic, after } => self.subscribe(id, topic, after),
             StoreInput::Cancel(id) => {
-                self.hub.remove(id);
-                self.ranges.remove(id);
+                let is_path = self.patterns.remove(&id).is_some();
+                if is_path { &mut self.paths } else { &mut self.keys }.remove(id);
                 Vec::new()
             }
             StoreInput::Tick { is_leader, term } => self.tick(is_leader, term),
@@ -316,23 +303,20 @@ impl StoreEngine {
     }
 
     fn notify(&mut self, record: &Arc<RevisionRecord>, effects: &mut Vec<StoreEffect>) {
-        for (part, ids) in self.hub.notify(record) {
-            effects.push(StoreEffect::NotifyPaths(SharedEvent::new(Arc::clone(record), part), ids));
-        }
-        let overflowed = self.hub.take_overflowed();
-        if !overflowed.is_empty() {
-            effects.push(StoreEffect::EndSubscriptions(overflowed));
-        }
-        let ids = self.ranges.notify(record);
-        if !ids.is_empty() {
-            effects.push(StoreEffect::NotifyRanges(SharedRecord::new(Arc::clone(record)), ids));
+        let of_keys = self.keys.notify(record);
+        let mut of_paths = self.paths.notify_keys(record.revision, record.paths());
+        of_paths.retain(|id| {
+            self.patterns[id].events(record, None, DeliveryMode::Live).next().is_some()
+        });
+        if !of_keys.is_empty() || !of_paths.is_empty() {
+            let record = SharedRecord::new(Arc::clone(record));
+            effects.push(StoreEffect::Notify { record, of_keys, of_paths });
         }
     }
 
     fn end_all(&mut self) -> StoreEffect {
-        let mut ids = self.hub.clear();
-        ids.extend(self.ranges.clear());
-        StoreEffect::EndSubscriptions(ids)
+        self.patterns.clear();
+        StoreEffect::EndSubscriptions([self.paths.clear(), self.keys.clear()].concat())
     }
 
     /// Returns whether this member's data has diverged from the other members'. If so, it is not
@@ -342,60 +326,36 @@ impl StoreEngine {
         !alarms.is_empty() && alarms.contains(&(self.member, AlarmKind::Corrupt))
     }
 
-    fn subscribe(
-        &mut self,
-        id: SubscriptionId,
-        pattern: WatchPattern,
-        after: Revision,
-        once: bool,
-    ) -> Vec<StoreEffect> {
-        if self.is_corrupt() {
-            return vec![StoreEffect::Subscribed(id, Err(SubscribeError::Corrupt))];
-        }
-        let compacted = self.state.compacted;
-        if after < compacted {
-            return vec![StoreEffect::Subscribed(id, Err(SubscribeError::Compacted { compacted }))];
-        }
-        let mut effects = vec![StoreEffect::Subscribed(id, Ok(()))];
-        let missed = self.state.replay(&pattern, after.next());
-        let missed = missed.take(if once { 1 } else { EVENTS_MAX });
-        effects.extend(missed.map(|event| StoreEffect::NotifyPaths(event, vec![id])));
-        let served = once && effects.len() > 1;
-        if effects.len() > EVENTS_MAX {
-            effects.push(StoreEffect::EndSubscriptions(vec![id]));
-        } else if !served {
-            self.hub.add(id, pattern, after.max(self.state.revision), once);
-        }
-        effects
-    }
-
-    fn subscribe_range(
-        &mut self,
-        id: SubscriptionId,
-        keys: KeyRange,
-        after: Revision,
-    ) -> Vec<StoreEffect> {
+    fn subscribe(&mut self, id: SubscriptionId, topic: Topic, after: Revision) -> Vec<StoreEffect> {
         let behind = self.state.revision.0.saturating_sub(after.0);
         let error = if self.is_corrupt() {
-            Some(SubscribeRangeError::Corrupt)
+            Some(SubscribeError::Corrupt)
         } else if after < self.state.compacted || behind > REPLAY_MAX {
-            Some(SubscribeRangeError::Behind)
+            Some(SubscribeError::Behind)
         } else {
             None
         };
         if let Some(error) = error {
-            return vec![StoreEffect::RangeSubscribed(id, Err(error))];
+            return vec![StoreEffect::Subscribed(id, Err(error))];
         }
-        let mut effects = vec![StoreEffect::RangeSubscribed(id, Ok(()))];
-        for record in self.state.history_from(after.next()) {
-            if record.changes.iter().any(|change| keys.contains(change.key())) {
-                effects.push(StoreEffect::NotifyRanges(
-                    SharedRecord::new(Arc::clone(record)),
-                    vec![id],
-                ));
+        let mut effects = vec![StoreEffect::Subscribed(id, Ok(()))];
+        let missed = self.state.history_from(after.next());
+        for record in missed.filter(|record| topic.is_changed_by(record, DeliveryMode::Live)) {
+            let (of_keys, of_paths) = match topic {
+                Topic::Keys(_) => (vec![id], Vec::new()),
+                Topic::Path(_) => (Vec::new(), vec![id]),
+            };
+            let record = SharedRecord::new(Arc::clone(record));
+            effects.push(StoreEffect::Notify { record, of_keys, of_paths });
+        }
+        let after = after.max(self.state.revision);
+        match topic {
+            Topic::Keys(keys) => self.keys.add(id, keys, after),
+            Topic::Path(pattern) => {
+                self.paths.add(id, pattern.keys(), after);
+                self.patterns.insert(id, pattern);
             }
         }
-        self.ranges.add(id, keys, after.max(self.state.revision));
         effects
     }
 

@@ -61,9 +61,8 @@ fn a_corrupt_member_sends_no_events() {
         StoreEngine::new(MemberId(1), State::new(vec![member]), compactor, UnixNanos(0));
     let subscribe = |id| StoreInput::Subscribe {
         id: SubscriptionId(id),
-        pattern: WatchPattern { path: Bytes::from_static(b"/key"), recursive: false },
+        topic: Topic::Path(WatchPattern { path: Bytes::from_static(b"/key"), recursive: false }),
         after: Revision(1),
-        once: false,
     };
     engine.handle(subscribe(1));
     assert_eq!(engine.watchers(), 1);
@@ -74,7 +73,7 @@ fn a_corrupt_member_sends_no_events() {
     let ended = |effect: &StoreEffect| matches!(effect, StoreEffect::EndSubscriptions(ids) if *ids == [SubscriptionId(1)]);
     assert!(effects.iter().any(ended), "{effects:?}");
     assert!(
-        !effects.iter().any(|effect| matches!(effect, StoreEffect::NotifyPaths(..))),
+        !effects.iter().any(|effect| matches!(effect, StoreEffect::Notify { .. })),
         "{effects:?}"
     );
     let effects = engine.handle(subscribe(2));

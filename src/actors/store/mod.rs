@@ -16,12 +16,10 @@ mod range_hub;
 mod range_subscribers;
 pub(crate) mod v3_lessor;
 pub mod watch_channel;
-mod watch_hub;
 
 use std::sync::Arc;
 
 use actix::Recipient;
-use tokio::sync::{mpsc, oneshot};
 
 use self::{engine::Committed, watch_channel::WatchChannel};
 use crate::{
@@ -31,11 +29,8 @@ use crate::{
         mailbox::ActorRequest,
         proposal::{ProposeError, ProposeReply},
     },
-    command::{Command, KeyRange, ProposalId},
-    storage::mvcc::{
-        State,
-        watch::{SharedEvent, WatchPattern},
-    },
+    command::{Command, ProposalId},
+    storage::mvcc::{State, watch::Topic},
     types::{Index, LeaseId, Revision, Term},
     wire::LeaseRequest,
 };
@@ -46,21 +41,6 @@ pub const TICKS_PER_SECOND: u64 = 10;
 /// Identifies a subscription. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubscriptionId(pub u64);
-
-/// Subscribes to events on v2 paths. Past events after `after` are first replayed from history. The
-/// subscription fails if history starts after `after`.
-#[derive(Debug)]
-pub struct Subscribe {
-    /// Selects the events.
-    pub pattern: WatchPattern,
-    /// Only events with a later revision are sent. May be a future revision.
-    pub after: Revision,
-    pub sink: EventSink,
-}
-
-impl ActorRequest for Subscribe {
-    type Response = Result<SubscriptionId, SubscribeError>;
-}
 
 /// Renews v3 leases, or queries their remaining TTL, as the leader of a term; see
 /// [`engine::StoreEngine::handle_lease_requests`].
@@ -93,32 +73,7 @@ pub struct RemainingTtls {
     pub leases: Vec<(LeaseId, u64)>,
 }
 
-/// Receives the events of a subscription.
-#[derive(Debug)]
-pub enum EventSink {
-    /// Receives one event, after which the subscription ends.
-    Once(oneshot::Sender<Arc<SharedEvent>>),
-    /// Receives all events. When the channel is full, the subscription ends and the sender is
-    /// dropped. The receiver then drains the channel, catches up from history, and resubscribes
-    /// after the last revision it saw.
-    Stream(mpsc::Sender<Arc<SharedEvent>>),
-}
-
-/// The reason why the Store rejected a [`Subscribe`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SubscribeError {
-    /// History begins after the compacted revision.
-    #[error("required revision has been compacted: {compacted}")]
-    Compacted {
-        /// The last compacted revision.
-        compacted: Revision,
-    },
-    /// This member's data has diverged from the other members' and is not served.
-    #[error("corrupt cluster")]
-    Corrupt,
-}
-
-/// Cancels a subscription of either kind. Its owner sends this at most once, so it needs no permit.
+/// Cancels a subscription. Its owner sends this at most once, so it needs no permit.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct Cancel(pub SubscriptionId);
@@ -140,11 +95,11 @@ pub struct AppliedUpTo(pub Index);
 #[rtype(result = "Option<bytes::Bytes>")]
 pub struct RelocateKeys(pub Option<bytes::Bytes>);
 
-/// Subscribes to every revision after `after` that changes one of `keys`. Past revisions are
+/// Subscribes to every revision after `after` that changes the topic. Past revisions are
 /// replayed first, unless there are too many.
 #[derive(Debug)]
-pub struct SubscribeRange {
-    pub keys: KeyRange,
+pub struct Subscribe {
+    pub topic: Topic,
     /// Only later revisions are sent. May be a future revision.
     pub after: Revision,
     /// The subscriber's tag for the watch.
@@ -153,13 +108,13 @@ pub struct SubscribeRange {
     pub channel: Arc<WatchChannel>,
 }
 
-impl ActorRequest for SubscribeRange {
-    type Response = Result<SubscriptionId, SubscribeRangeError>;
+impl ActorRequest for Subscribe {
+    type Response = Result<SubscriptionId, SubscribeError>;
 }
 
-/// The reason why the Store rejected a [`SubscribeRange`].
+/// The reason why the Store rejected a [`Subscribe`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SubscribeRangeError {
+pub enum SubscribeError {
     /// There are too many revisions to replay. The subscriber must read them from history first.
     #[error("too far behind")]
     Behind,

@@ -130,26 +130,35 @@ impl RangeHub {
 
     /// Returns the watchers of `record`, each only once regardless of how many of its keys changed.
     pub fn notify(&mut self, record: &RevisionRecord) -> Vec<SubscriptionId> {
+        self.notify_keys(record.revision, record.changes.iter().map(Change::key))
+    }
+
+    /// Like [`Self::notify`], for a revision that has changed these keys.
+    pub fn notify_keys<'a>(
+        &mut self,
+        revision: Revision,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Vec<SubscriptionId> {
         let mut found = Vec::new();
         if self.watched.is_empty() {
             return found;
         }
-        let mut keys: Vec<&[u8]> = record.changes.iter().map(Change::key).collect();
+        let mut keys: Vec<&[u8]> = keys.collect();
         keys.sort_unstable();
         keys.dedup();
         if !self.keys.is_empty() {
             for &key in &keys {
                 if let Some(watchers) = self.keys.get_mut(key) {
-                    watchers.collect(record.revision, &mut found);
+                    watchers.collect(revision, &mut found);
                 }
             }
         }
         if keys.len() <= LOOKUPS_MAX {
             for key in keys.chunks(1) {
-                visit(&mut self.ranges, key, record.revision, &mut found);
+                visit(&mut self.ranges, key, revision, &mut found);
             }
         } else {
-            visit(&mut self.ranges, &keys, record.revision, &mut found);
+            visit(&mut self.ranges, &keys, revision, &mut found);
         }
         found
     }

@@ -1,4 +1,4 @@
-//! The channel from the Store to a v3 watch stream. All watches of the stream share one queue.
+//! The channel from the Store to a subscriber. All watches of a v3 stream share one queue.
 //!
 //! This keeps events in order across watches and bounds memory with a single capacity. When the
 //! queue is full, watches that miss an event are unsubscribed and reported to the receiver. The
@@ -65,7 +65,6 @@ pub struct WatchChannel {
 /// can group them.
 #[derive(Debug, Default)]
 pub struct SubscriptionIdAllocator {
-    single: u64,
     blocks: u64,
 }
 
@@ -73,12 +72,6 @@ pub struct SubscriptionIdAllocator {
 const BLOCK_IDS: u64 = 1 << 20;
 
 impl SubscriptionIdAllocator {
-    /// Returns an id for a subscription without a channel.
-    pub fn single(&mut self) -> SubscriptionId {
-        self.single += 1;
-        SubscriptionId(1 << 63 | self.single)
-    }
-
     /// Returns an id for the next subscription of this channel.
     pub fn for_channel(&mut self, channel: &WatchChannel) -> SubscriptionId {
         let mut id = channel.next_id.load(Ordering::Relaxed);
@@ -306,8 +299,8 @@ pub(super) mod tests {
             allocated.iter().map(|(_, channel)| *channel).collect::<Vec<_>>(),
             [1, 1, 1, 2, 2, 2]
         );
-        let mut all: Vec<SubscriptionId> = (0..10).map(|_| ids.single()).collect();
-        all.extend((0..2 * BLOCK_IDS).map(|_| ids.for_channel(&first)));
+        let mut all: Vec<SubscriptionId> =
+            (0..2 * BLOCK_IDS).map(|_| ids.for_channel(&first)).collect();
         all.extend((0..10).map(|_| ids.for_channel(&second)));
         let count = all.len();
         all.sort_unstable();

@@ -4,25 +4,24 @@
 //! [`query`] parses the parameters, [`members`] exchanges the members' parts of a report, and
 //! [`combine`] merges them.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use actix_http::{Method, Request, StatusCode, header};
+use actix_web::{HttpRequest, http::StatusCode, web::ServiceConfig};
 use bytes::Bytes;
 
 use self::{members::PartError, query::QueryError};
 use super::{
-    credentials::{self, Challenge},
     long_poll::{self, LongPoll},
-    response::{self, ApiResponse, CHUNK_BYTES, RouteOutcome},
-    rest::{RestError, check_credentials},
-    v3::error::{CORRUPT, RpcError, STOPPED},
+    response::{self, ApiResponse, CHUNK_BYTES},
+    rest::{HttpCaller, RestError},
+    routing::{Api, get_only},
+    v3::error::RpcError,
 };
 use crate::{
     clock::wall_clock,
     service::{
         ApiContext,
         activity::{lag, usage},
-        caller::RequestContext,
         limits::LimitExceeded,
     },
 };
@@ -36,12 +35,9 @@ const SEND_TIME: Duration = Duration::from_millis(50);
 
 /// The subject of a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Report {
-    /// `/clients`
+enum Report {
     Clients,
-    /// `/usage`
     Usage,
-    /// `/watchers`
     Watchers,
 }
 
@@ -62,36 +58,35 @@ impl From<RpcError> for ReportError {
     }
 }
 
-/// Handles a request for a report. With authentication enabled, it requires `root`.
-pub fn handle(
-    api: &Arc<ApiContext>,
-    report: Report,
-    query: &str,
-    request: &Request,
-) -> RouteOutcome {
-    if request.method() != Method::GET {
-        return RouteOutcome::Now(response::method_not_allowed(Some("GET")));
+pub fn routes(config: &mut ServiceConfig) {
+    for (path, report) in
+        [("/clients", Report::Clients), ("/usage", Report::Usage), ("/watchers", Report::Watchers)]
+    {
+        config.service(get_only(path, move |api, request, caller| {
+            handle(api, request, caller, report)
+        }));
     }
-    let (api, query, headers) = (Arc::clone(api), query.to_owned(), request.head().headers());
-    let mut caller = RequestContext { api: "http", ..credentials::caller(request) };
-    let password = headers.get(header::AUTHORIZATION);
-    let password = password.and_then(|value| credentials::basic(value.as_bytes()));
-    let challenge = Challenge::for_request(headers);
-    RouteOutcome::later(async move {
-        let response = async {
-            let checked = check_credentials(&api, &mut caller, password, LongPoll::start(None));
-            checked.await.map_err(ReportError::Rejected)?;
-            api.authorize_root(&caller).map_err(RpcError::from)?;
-            respond(&api, report, &query).await
+}
+
+/// Handles a request for a report. With authentication enabled, it requires `root`.
+async fn handle(
+    api: Api,
+    request: HttpRequest,
+    mut caller: HttpCaller,
+    report: Report,
+) -> ApiResponse {
+    let response = async {
+        caller.authenticate(&api, LongPoll::start(None)).await.map_err(ReportError::Rejected)?;
+        api.authorize_root(&caller.context).map_err(RpcError::from)?;
+        respond(&api, report, request.query_string()).await
+    };
+    response.await.unwrap_or_else(|error| {
+        let status = match &error {
+            ReportError::Rejected(error) => return caller.error_response(error),
+            ReportError::Query(_) => StatusCode::BAD_REQUEST,
+            ReportError::Part(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        response.await.unwrap_or_else(|error| {
-            let status = match &error {
-                ReportError::Rejected(error) => return challenge.add_to(error.to_response()),
-                ReportError::Query(_) => StatusCode::BAD_REQUEST,
-                ReportError::Part(_) => StatusCode::SERVICE_UNAVAILABLE,
-            };
-            response::error_text(status, format!("{error}\n"))
-        })
+        response::error_text(status, format!("{error}\n"))
     })
 }
 
@@ -100,7 +95,8 @@ async fn respond(
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _permit = api.monitoring.activity.requests.acquire().await.map_err(|_| STOPPED)?;
+    let _permit =
+        api.monitoring.activity.requests.acquire().await.map_err(|_| RpcError::Stopped)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
         Report::Usage => prefixes(api, query).await?,
@@ -127,18 +123,18 @@ async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> 
     let query = query::clients(query)?;
     let parts = members::collect(api, members::CLIENTS_PATH, members::own_clients(api)).await;
     let report = api.monitoring.activity.scan(move || combine::clients(parts, &query)).await;
-    Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
+    Ok(members::encode(api, report.ok_or(RpcError::Stopped)?).await?)
 }
 
 /// All members have the same keys and history, so this one's state is enough.
 async fn prefixes(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let (query, state) = (query::usage(query)?, api.published.state.load_full());
     if api.is_corrupt(&state) {
-        return Err(CORRUPT.into());
+        return Err(RpcError::Corrupt.into());
     }
     let report =
         api.monitoring.activity.scan(move || usage::report(&state, &query, wall_clock())).await;
-    Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
+    Ok(members::encode(api, report.ok_or(RpcError::Stopped)?).await?)
 }
 
 async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
@@ -149,7 +145,7 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     let wanted = requested.unwrap_or(current);
     let last_change =
         api.monitoring.activity.scan(move || lag::last_change(&state, &keys, wanted)).await;
-    query.revision = last_change.ok_or(STOPPED)?;
+    query.revision = last_change.ok_or(RpcError::Stopped)?;
     if requested.is_none() {
         tokio::time::sleep(SEND_TIME).await;
     }
@@ -157,7 +153,7 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
     let combine = move || combine::watchers(parts, limit, requested.is_some());
     let report = api.monitoring.activity.scan(combine).await;
-    let mut report = report.ok_or(STOPPED)?;
+    let mut report = report.ok_or(RpcError::Stopped)?;
     report.revision = wanted.min(current).0;
     Ok(members::encode(api, report).await?)
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::http::{
     json,
     response::{self, ApiResponse},
-    v3::error::{Code, RpcError, TOO_MANY_REQUESTS},
+    v3::error::{Code, RpcError},
 };
 
 /// Maps a gRPC code to an HTTP status.
@@ -35,16 +35,16 @@ pub fn status(code: Code) -> StatusCode {
 
 /// The response to an RPC that failed before its first response.
 pub fn to_response(error: &RpcError) -> ApiResponse {
-    let text = error.message.as_bytes();
+    let text = error.message().as_bytes();
     let mut body = br#"{"error":"#.to_vec();
     json::push_string(&mut body, text);
     body.extend_from_slice(br#","code":"#);
-    json::push_u64(&mut body, error.code as u64);
+    json::push_u64(&mut body, error.code() as u64);
     body.extend_from_slice(br#","message":"#);
     json::push_string(&mut body, text);
     body.push(b'}');
-    let mut response = response::json(status(error.code), body);
-    if *error == TOO_MANY_REQUESTS {
+    let mut response = response::json(status(error.code()), body);
+    if matches!(error, RpcError::TooManyRequests) {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
     response
@@ -65,17 +65,17 @@ pub fn method_not_allowed() -> ApiResponse {
 
 /// The last line of a stream that fails after its first response.
 pub fn line(error: &RpcError) -> Bytes {
-    let status = status(error.code);
+    let status = status(error.code());
     let mut line = br#"{"error":{"grpc_code":"#.to_vec();
-    json::push_u64(&mut line, error.code as u64);
+    json::push_u64(&mut line, error.code() as u64);
     line.extend_from_slice(br#","http_code":"#);
     json::push_u64(&mut line, u64::from(status.as_u16()));
     line.extend_from_slice(br#","message":"#);
-    json::push_string(&mut line, error.message.as_bytes());
+    json::push_string(&mut line, error.message().as_bytes());
     line.extend_from_slice(br#","http_status":"#);
     json::push_string(&mut line, status.canonical_reason().unwrap_or("").as_bytes());
     line.extend_from_slice(br#","code":"#);
-    json::push_u64(&mut line, error.code as u64);
+    json::push_u64(&mut line, error.code() as u64);
     line.extend_from_slice(b"}}\n");
     Bytes::from(line)
 }
@@ -83,7 +83,7 @@ pub fn line(error: &RpcError) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::v3::error::{COMPACTED, NO_LEADER};
+    use crate::http::v3::error::RpcError;
 
     #[test]
     fn every_code_has_its_status() {
@@ -112,11 +112,11 @@ mod tests {
     #[test]
     fn stream_errors_are_encoded_as_a_final_line() {
         assert_eq!(
-            line(&NO_LEADER),
+            line(&RpcError::NoLeader),
             r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable","code":14}}"#
                 .to_owned()
                 + "\n",
         );
-        assert_eq!(to_response(&COMPACTED).status(), StatusCode::BAD_REQUEST);
+        assert_eq!(to_response(&RpcError::Compacted).status(), StatusCode::BAD_REQUEST);
     }
 }

@@ -11,28 +11,32 @@
 //!
 //! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use actix_http::{Payload, Request, StatusCode, header::HeaderMap};
-
+use actix_web::{
+    HttpRequest, HttpResponse,
+    dev::Payload,
+    http::{StatusCode, header::HeaderMap},
+    web::{self, ServiceConfig},
+};
 use tokio::time::Instant;
 
 use self::codec::Json;
 use super::{
-    body::{self, BodyError},
+    body::{self, BodyError, RequestBody},
     chunked::EncodedResponse,
+    connection::{await_event, stream_events},
+    credentials::caller,
     grpc::{metadata, methods::Method},
     response::{self, ApiResponse},
+    routing::{Api, decoded_path, redirect},
     v3::{
         Services,
-        error::{Code, DEADLINE_EXCEEDED, NO_LEADER, RpcError},
+        error::{Code, RpcError},
         methods::{Streaming, Unary},
     },
 };
-use crate::{
-    http::{credentials::caller, response::RouteOutcome},
-    service::{ApiContext, caller::RequestContext, rpc_metrics::CallMetricsGuard},
-};
+use crate::service::{ApiContext, caller::RequestContext, rpc_metrics::CallMetricsGuard};
 
 pub mod codec;
 pub(crate) mod error;
@@ -45,13 +49,13 @@ mod streaming;
 pub(crate) mod websocket;
 
 /// The prefixes of gateway paths. Older clients use the last two.
-const PREFIXES: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
+const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 /// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Whether a path has a gateway prefix. It does not necessarily match an RPC.
 pub fn is_gateway(path: &[u8]) -> bool {
-    PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
 }
 
 /// The RPC that a path maps to.
@@ -72,30 +76,50 @@ impl From<Rpc> for Method {
 
 impl Rpc {
     fn from_path(path: &[u8]) -> Option<Rpc> {
-        let rest = PREFIXES.iter().find_map(|prefix| path.strip_prefix(*prefix))?;
+        let rest = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix.as_bytes()))?;
         let path = format!("/v3/{}", std::str::from_utf8(rest).ok()?);
         let unary = Unary::of_gateway(&path).map(Rpc::Unary);
         unary.or_else(|| Streaming::of_gateway(&path).map(Rpc::Streaming))
     }
+
+    /// Whether the RPC waits for an event, rather than just for its own processing.
+    fn awaits_event(self) -> bool {
+        matches!(
+            self,
+            Rpc::Unary(Unary::Lock | Unary::Campaign)
+                | Rpc::Streaming(Streaming::Watch | Streaming::Observe)
+        )
+    }
 }
 
-/// Handles a request for a gateway path.
-pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> RouteOutcome {
-    let Some(rpc) = Rpc::from_path(path) else { return RouteOutcome::Now(error::no_such_path()) };
-    if websocket::is_wanted(request.head()) {
-        return websocket::handle(api, rpc, request);
+pub fn routes(config: &mut ServiceConfig) {
+    for prefix in PREFIXES {
+        config.service(web::scope(prefix.trim_end_matches('/')).default_service(web::to(handle)));
     }
-    if request.method() != actix_http::Method::POST {
-        return RouteOutcome::Now(error::method_not_allowed());
-    }
-    let caller = caller(request);
-    let timeout = match timeout(request.head().headers()) {
-        Ok(timeout) => timeout,
-        Err(error) => return RouteOutcome::Now(error::to_response(&error)),
+}
+
+async fn handle(api: Api, request: HttpRequest, body: RequestBody) -> HttpResponse {
+    let path = decoded_path(&request);
+    let response = match (Rpc::from_path(&path), timeout(request.headers())) {
+        (None, _) if *path == *b"/v3" => redirect(b"/v3/", request.uri().query(), request.method()),
+        (None, _) if !is_gateway(&path) => response::not_found(),
+        (None, _) => error::no_such_path(),
+        (Some(rpc), _) if websocket::is_wanted(request.head()) => {
+            return stream_events(&request, websocket::handle(&api, rpc, &request, body));
+        }
+        _ if request.method() != actix_web::http::Method::POST => error::method_not_allowed(),
+        (_, Err(error)) => error::to_response(&error),
+        (Some(rpc), Ok(timeout)) => {
+            let (payload, declared) = body.take();
+            let response =
+                pin!(run(api.into_inner(), rpc, caller(&request), timeout, payload, declared));
+            if rpc.awaits_event() {
+                return await_event(&request, response).await;
+            }
+            response.await
+        }
     };
-    let declared = body::declared_len(request.head());
-    let payload = request.take_payload();
-    RouteOutcome::later(run(Arc::clone(api), rpc, caller, timeout, payload, declared))
+    response.map_into_boxed_body()
 }
 
 /// Runs an RPC with the messages in a request's body.
@@ -112,7 +136,7 @@ async fn run(
         Rpc::Unary(rpc) => {
             let unary_call = run_unary(api, rpc, &caller, payload, declared, &metrics);
             let result = with_deadline(timeout, unary_call).await;
-            metrics.end(result.as_ref().err().map(|error| error.code as usize));
+            metrics.end(result.as_ref().err().map(|error| error.code() as usize));
             result
         }
         Rpc::Streaming(rpc) => {
@@ -132,7 +156,7 @@ async fn with_deadline<T>(
     match timeout {
         None => future.await,
         Some(timeout) => {
-            tokio::time::timeout(timeout, future).await.unwrap_or(Err(DEADLINE_EXCEEDED))
+            tokio::time::timeout(timeout, future).await.unwrap_or(Err(RpcError::DeadlineExceeded))
         }
     }
 }
@@ -170,19 +194,24 @@ async fn read_message(
     body::read(payload, declared, limit, Some(api)).await.map_err(|error| match error {
         BodyError::TooLarge => objects::too_large(limit),
         BodyError::Broken => RpcError::new(Code::InvalidArgument, "unexpected EOF"),
-        BodyError::Slow => DEADLINE_EXCEEDED,
+        BodyError::Slow => RpcError::DeadlineExceeded,
         BodyError::NoTurn(error) => error.into(),
     })
 }
 
-/// Maximum size of a JSON request message. Base64 encoding adds a third to the size of its bytes.
-fn message_bytes_max(api: &ApiContext) -> usize {
-    let message = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
+/// Returns the maximum size of a JSON request message, and so of any body, for a
+/// `--max-request-bytes`. Base64 encoding adds a third to the size of its bytes.
+pub fn body_bytes_max(max_request_bytes: usize) -> usize {
+    let message = max_request_bytes.saturating_add(OVERHEAD_BYTES);
     message.saturating_add(message / 3)
 }
 
+fn message_bytes_max(api: &ApiContext) -> usize {
+    body_bytes_max(api.settings.max_request_bytes)
+}
+
 fn require_leader(api: &ApiContext, caller: &RequestContext) -> Result<(), RpcError> {
-    if caller.has_leader && api.has_no_leader() { Err(NO_LEADER) } else { Ok(()) }
+    if caller.has_leader && api.has_no_leader() { Err(RpcError::NoLeader) } else { Ok(()) }
 }
 
 /// Parses the `Grpc-Timeout` header.

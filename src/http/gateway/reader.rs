@@ -289,12 +289,12 @@ mod tests {
             (&deep, "exceeded max depth"),
         ] {
             let error_of =
-                |text: &str| JsonReader::new(text.as_bytes()).skip().map_err(|e| e.message);
+                |text: &str| JsonReader::new(text.as_bytes()).skip().map_err(|e| e.to_string());
             assert_eq!(error_of(text), Err(error.into()), "{text}");
         }
         for (text, hint) in [(&b"\xff\xfe{\0"[..], "UTF-16"), (b"\x1f\x8b\x08", "compressed")] {
             let error = JsonReader::new(text).skip().expect_err(hint);
-            assert!(error.message.contains(hint), "{error}");
+            assert!(error.message().contains(hint), "{error}");
         }
     }
 }

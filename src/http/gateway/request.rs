@@ -248,8 +248,8 @@ mod tests {
 
     fn error_of(path: &str, json: &str) -> String {
         let error = to_protobuf(path, json.as_bytes()).expect_err(json);
-        assert_eq!(error.code, crate::http::v3::error::Code::InvalidArgument, "{json}");
-        error.message.into_owned()
+        assert_eq!(error.code(), crate::http::v3::error::Code::InvalidArgument, "{json}");
+        error.to_string()
     }
 
     #[test]
@@ -468,6 +468,6 @@ mod tests {
         }
         let error =
             to_protobuf("/etcdserverpb.Auth/UserAdd", b"{\"name\":\"\xff\"}").expect_err("no text");
-        assert!(error.message.ends_with("invalid UTF-8"), "{error}");
+        assert!(error.message().ends_with("invalid UTF-8"), "{error}");
     }
 }

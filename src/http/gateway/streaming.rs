@@ -13,7 +13,6 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::{
-    DEADLINE_EXCEEDED,
     codec::{Json, split_len},
     error, message_bytes_max,
     objects::Objects,
@@ -27,7 +26,7 @@ use crate::{
         response::{self, ApiBody, ApiResponse},
         v3::{
             RequestStream, ResponseStream, Services,
-            error::{NO_LEADER, RpcError, STOPPED},
+            error::RpcError,
             methods::{EncodedMessages, Streaming},
         },
     },
@@ -60,14 +59,14 @@ pub async fn handle(
     let started = start(&api, &call, payload, declared);
     let started = match call.deadline {
         None => started.await,
-        Some(deadline) => {
-            tokio::time::timeout_at(deadline, started).await.unwrap_or(Err(DEADLINE_EXCEEDED))
-        }
+        Some(deadline) => tokio::time::timeout_at(deadline, started)
+            .await
+            .unwrap_or(Err(RpcError::DeadlineExceeded)),
     };
     let (first, responses) = match started {
         Ok(started) => started,
         Err(error) => {
-            call.metrics.end(Some(error.code as usize));
+            call.metrics.end(Some(error.code() as usize));
             return Err(error);
         }
     };
@@ -138,7 +137,7 @@ impl JsonLines {
             }
             Some(Err(error)) => {
                 self.responses = None;
-                self.metrics.end(Some(error.code as usize));
+                self.metrics.end(Some(error.code() as usize));
                 Some(error::line(&error))
             }
             None => {
@@ -175,8 +174,8 @@ async fn cancelled(
         }
     };
     tokio::select! {
-        () = api.drain.triggered() => STOPPED,
-        () = api.leader_lost(), if needs_leader => NO_LEADER,
-        () = deadline_passed => DEADLINE_EXCEEDED,
+        () = api.drain.triggered() => RpcError::Stopped,
+        () = api.leader_lost(), if needs_leader => RpcError::NoLeader,
+        () = deadline_passed => RpcError::DeadlineExceeded,
     }
 }

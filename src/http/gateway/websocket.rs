@@ -16,12 +16,13 @@ use std::{
 };
 
 use actix_http::{
-    BoxedPayloadStream, Payload, Request, RequestHead, StatusCode,
+    BoxedPayloadStream, Payload, RequestHead, StatusCode,
     body::MessageBody as _,
     error::PayloadError,
     header::{self, HeaderMap, HeaderValue},
     ws::{self, CloseCode, Codec, Frame, Item, Message},
 };
+use actix_web::HttpRequest;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, stream};
 use tokio_util::codec::{Decoder as _, Encoder as _};
@@ -29,8 +30,9 @@ use tokio_util::codec::{Decoder as _, Encoder as _};
 use super::{Rpc, error, message_bytes_max, run, timeout};
 use crate::{
     http::{
+        body::RequestBody,
         credentials::caller,
-        response::{self, ApiBody, ApiResponse, RouteOutcome},
+        response::{self, ApiBody, ApiResponse},
     },
     service::{ApiContext, auth::bare_token},
 };
@@ -42,17 +44,22 @@ pub fn is_wanted(request: &RequestHead) -> bool {
 }
 
 /// Handles a WebSocket upgrade request.
-pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> RouteOutcome {
+pub(super) fn handle(
+    api: &Arc<ApiContext>,
+    rpc: Rpc,
+    request: &HttpRequest,
+    body: RequestBody,
+) -> ApiResponse {
     let mut upgrade_response = match ws::handshake(request.head()) {
         Ok(upgrade_response) => upgrade_response,
         Err(invalid) => {
             let text = format!("Bad Request: {invalid}\n");
-            return RouteOutcome::Now(response::error_text(StatusCode::BAD_REQUEST, text));
+            return response::error_text(StatusCode::BAD_REQUEST, text);
         }
     };
     let timeout = match timeout(request.head().headers()) {
         Ok(timeout) => timeout,
-        Err(error) => return RouteOutcome::Now(error::to_response(&error)),
+        Err(error) => return error::to_response(&error),
     };
     let mut caller = caller(request);
     if let Some(token) = token(request.head().headers()) {
@@ -62,7 +69,7 @@ pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> 
     }
     let bytes_max = message_bytes_max(api);
     let reader = Rc::new(RefCell::new(WebSocketReader {
-        payload: request.take_payload(),
+        payload: body.take().0,
         codec: Codec::new().max_size(bytes_max),
         bytes_max,
         buffer: BytesMut::new(),
@@ -88,8 +95,8 @@ pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> 
         Some((frames, session))
     });
     match upgrade_response.message_body(ApiBody::Stream(Box::pin(frames))) {
-        Ok(response) => RouteOutcome::Now(response),
-        Err(_) => RouteOutcome::Now(response::empty(StatusCode::INTERNAL_SERVER_ERROR)), // impossible: fixed headers
+        Ok(response) => response.into(),
+        Err(_) => response::empty(StatusCode::INTERNAL_SERVER_ERROR), // impossible: fixed headers
     }
 }
 

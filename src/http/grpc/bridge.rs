@@ -1,4 +1,4 @@
-//! Passes non-gRPC HTTP/2 requests to the HTTP/1.1 API handlers.
+//! Passes non-gRPC HTTP/2 requests to the application.
 //!
 //! Bodies are streamed in both directions under HTTP/2 flow control. Headers specific to an
 //! HTTP/1.1 connection are dropped.
@@ -16,6 +16,7 @@ use actix_http::{
     error::PayloadError,
     header as http1,
 };
+use actix_web::HttpResponse;
 use bytes::Bytes;
 use futures_util::Stream;
 use h2::{Reason, RecvStream, server::SendResponse};
@@ -32,11 +33,7 @@ use super::{
 use crate::{
     clock::wall_clock,
     http::stall::StallTimer,
-    http::{
-        cors::HasCertificate,
-        path::escape,
-        response::{self, ApiResponse},
-    },
+    http::{cors::HasCertificate, path::escape, response},
     service::{activity::connection::TrackedConnection, auth::certificate::ClientInfo},
 };
 
@@ -55,11 +52,12 @@ pub async fn handle(
     let (head, body) = request.into_parts();
     let (is_head, stall_timer) = (head.method == Method::HEAD, context.stall_timer(from.address));
     let response = match to_http1_request(&head, body, from) {
-        None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n"),
+        None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n")
+            .map_into_boxed_body(),
         Some(request) => {
             drop(head);
             request.extensions_mut().insert(tracked);
-            let mut pending = (context.http)(request);
+            let mut pending = context.http.call(request);
             let response = poll_fn(|cx| {
                 if let Poll::Ready(response) = pending.as_mut().poll(cx) {
                     return Poll::Ready(Some(response));
@@ -67,7 +65,7 @@ pub async fn handle(
                 respond.poll_reset(cx).map(|_| None)
             });
             match response.await {
-                Some(response) => response,
+                Some(response) => response.map_or_else(HttpResponse::from, HttpResponse::from),
                 None => return, // the client reset the stream
             }
         }
@@ -132,7 +130,7 @@ impl Stream for Body {
 }
 
 async fn send(
-    response: ApiResponse,
+    response: HttpResponse,
     is_head: bool,
     mut stall_timer: StallTimer,
     respond: &mut SendResponse<TrackedBytes>,
@@ -166,7 +164,7 @@ async fn send(
     }
 }
 
-fn head(response: &actix_http::Response<()>, size: BodySize) -> Response<()> {
+fn head(response: &HttpResponse<()>, size: BodySize) -> Response<()> {
     let mut head = Response::new(());
     let status = StatusCode::from_u16(response.status().as_u16());
     *head.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

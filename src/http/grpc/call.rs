@@ -27,7 +27,7 @@ use super::{
 use crate::{
     http::{
         chunked::EncodedResponse,
-        v3::error::{Code, DEADLINE_EXCEEDED, NO_LEADER, RpcError},
+        v3::error::{Code, RpcError},
     },
     service::{
         activity::{connection::TrackedConnection, trace::RequestTrace},
@@ -109,7 +109,7 @@ async fn run_unary(
         let mut rpc_future = pin!(async {
             let request = poll_fn(|cx| incoming.poll_single(cx)).await?;
             if metadata.caller.has_leader && context.api.has_no_leader() {
-                return Err(NO_LEADER);
+                return Err(RpcError::NoLeader);
             }
             let Method::Unary(rpc) = method else {
                 return health::check(&context.api, request).map(EncodedResponse::from);
@@ -123,7 +123,7 @@ async fn run_unary(
             if let Poll::Ready(client_gone) = responder.poll_gone(cx) {
                 return Poll::Ready(Err(client_gone));
             }
-            poll_deadline(&mut deadline, cx).map(|()| Ok(Err(DEADLINE_EXCEEDED)))
+            poll_deadline(&mut deadline, cx).map(|()| Ok(Err(RpcError::DeadlineExceeded)))
         })
         .await?
     };
@@ -192,7 +192,7 @@ mod tests {
             ("/", "malformed method name: \"/\""),
             ("/x", "malformed method name: \"/x\""),
         ] {
-            assert_eq!(unknown_method(path).message, text, "{path}");
+            assert_eq!(unknown_method(path).message(), text, "{path}");
         }
     }
 }

@@ -117,8 +117,8 @@ mod tests {
         ] {
             let decoded = decode::<PutRequest>(&codec, Bytes::from_static(b"\xff"));
             let error = decoded.expect_err("nonsense");
-            assert_eq!(error.code, Code::Internal);
-            assert!(error.message.starts_with(text), "{error}");
+            assert_eq!(error.code(), Code::Internal);
+            assert!(error.message().starts_with(text), "{error}");
         }
     }
 }

@@ -269,7 +269,7 @@ mod tests {
             let decompressed = gunzip(&packed, limit);
             match expected {
                 Ok(expected) => assert_eq!(decompressed.unwrap(), expected),
-                Err(text) => assert!(decompressed.unwrap_err().message.contains(text), "{text}"),
+                Err(text) => assert!(decompressed.unwrap_err().message().contains(text), "{text}"),
             }
         }
     }

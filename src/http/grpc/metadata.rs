@@ -327,7 +327,7 @@ mod tests {
         ] {
             let error = read(method, headers).expect_err("bad");
             assert_eq!(error.status, status, "{headers:?}");
-            assert!(error.error.message.contains(text), "{error:?}");
+            assert!(error.error.message().contains(text), "{error:?}");
         }
     }
 }

@@ -12,13 +12,15 @@
 //! | [`keepalive`], [`pings`] | handle pings |
 //! | [`authority`] | rewrites `:authority` values that h2 rejects |
 //! | [`health`], [`reflection`] | implement the standard gRPC services |
-//! | [`bridge`] | passes non-gRPC requests to the HTTP/1.1 handlers |
+//! | [`bridge`] | passes non-gRPC requests to the application |
 //!
 //! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
 use actix_http::Request;
+use actix_service::boxed::BoxService;
+use actix_web::dev::ServiceResponse;
 
 use crate::{
     audit_log::AuditLog,
@@ -26,7 +28,7 @@ use crate::{
     service::{ApiContext, activity::clients::ClientTable},
 };
 
-use super::{api_set::ApiSet, cors::Cors, response::ApiResponse, v3::Services};
+use super::{api_set::ApiSet, cors::Cors, v3::Services};
 
 mod authority;
 mod bridge;
@@ -51,8 +53,8 @@ mod zero_copy;
 /// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Handles a request in the form expected by the HTTP/1.1 routes.
-pub type HttpHandler = Box<dyn Fn(Request) -> Pin<Box<dyn Future<Output = ApiResponse>>>>;
+/// The application.
+pub type HttpHandler = BoxService<Request, ServiceResponse, actix_web::Error>;
 
 /// State shared by all of a listener's connections on one thread.
 pub struct GrpcContext {
@@ -100,10 +102,8 @@ impl GrpcContext {
         StallTimer::new(self.api.settings.stalled_timeout, client)
     }
 
-    /// Maximum request body size for the HTTP/1.1 handlers. JSON encodes message bytes as base64,
-    /// which adds a third.
-    pub fn body_bytes_max(&self) -> usize {
-        self.message_bytes_max.saturating_add(self.message_bytes_max / 3)
+    pub fn max_request_bytes(&self) -> usize {
+        self.api.settings.max_request_bytes
     }
 
     /// Whether the listener also accepts HTTP/1.1.

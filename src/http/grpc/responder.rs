@@ -21,7 +21,7 @@ use super::{
 use crate::{
     http::{
         stall::StallTimer,
-        v3::error::{Code, NOT_SUPPORTED_FOR_LEARNER, RpcError},
+        v3::error::{Code, RpcError},
     },
     service::{
         activity::{clients::Counter, trace},
@@ -76,8 +76,10 @@ impl GrpcResponder {
     /// etcd 3.5 or older retry on another member only if they receive the code that their version
     /// uses.
     fn code_for(&self, error: &RpcError) -> Code {
-        let has_old_code = self.is_client_before_3_6 && *error == NOT_SUPPORTED_FOR_LEARNER;
-        if has_old_code { Code::Unavailable } else { error.code }
+        match error {
+            RpcError::NotSupportedForLearner if self.is_client_before_3_6 => Code::Unavailable,
+            error => error.code(),
+        }
     }
 
     /// Starts recording the call in the metrics for `method`.
@@ -176,15 +178,15 @@ impl GrpcResponder {
     ) -> Result<(), ClientGone> {
         let code = self.code_for(error);
         self.record_end(Some(code));
-        if error.is_rejection || code == Code::ResourceExhausted {
+        if error.is_rejection() || code == Code::ResourceExhausted {
             trace::mark(Counter::Rejections);
         }
         if let Some(stream) = &mut self.stream {
             let mut trailers = HeaderMap::with_capacity(2);
-            put_status(&mut trailers, code, &error.message);
+            put_status(&mut trailers, code, error.message());
             return Ok(stream.send_trailers(trailers)?);
         }
-        put_status(head.headers_mut(), code, &error.message);
+        put_status(head.headers_mut(), code, error.message());
         self.respond.send_response(head, true)?;
         Ok(())
     }

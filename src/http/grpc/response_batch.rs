@@ -105,7 +105,7 @@ mod tests {
     use futures_util::{StreamExt as _, stream};
 
     use super::*;
-    use crate::http::v3::error::STOPPED;
+    use crate::http::v3::error::RpcError;
 
     fn batcher(lens: &[usize], last: Option<RpcError>) -> Vec<(usize, usize)> {
         let frames: Vec<_> =
@@ -138,8 +138,8 @@ mod tests {
         ] {
             assert_eq!(batcher(lens, None), expected, "{lens:?}");
         }
-        assert_eq!(batcher(&[5, 6], Some(STOPPED)), [(2, 11)]);
-        assert_eq!(batcher(&[long], Some(STOPPED)), [(1, long), (0, 0)]);
+        assert_eq!(batcher(&[5, 6], Some(RpcError::Stopped)), [(2, 11)]);
+        assert_eq!(batcher(&[long], Some(RpcError::Stopped)), [(1, long), (0, 0)]);
     }
 
     #[test]

@@ -24,11 +24,7 @@ use super::{
 };
 use crate::{
     http::{
-        v3::{
-            ResponseStream,
-            error::{DEADLINE_EXCEEDED, NO_LEADER, RpcError, STOPPED},
-            methods::EncodedMessages,
-        },
+        v3::{ResponseStream, error::RpcError, methods::EncodedMessages},
         wake_tracker::WakeTracker,
     },
     service::{ApiContext, activity::trace},
@@ -55,7 +51,7 @@ pub(super) async fn handle(
     mut responder: GrpcResponder,
 ) -> Result<(), ClientGone> {
     if metadata.caller.has_leader && context.api.has_no_leader() {
-        return responder.send_error(&NO_LEADER);
+        return responder.send_error(&RpcError::NoLeader);
     }
     let mut cancel = CancelConditions::new(&context.api, metadata);
     match run(context, method, metadata, incoming, &mut responder, &mut cancel).await {
@@ -192,14 +188,16 @@ impl CancelConditions {
         let Some(mut cx) = self.wakes.take_woken(cx) else { return Poll::Pending };
         let cx = &mut cx;
         if self.drained.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(STOPPED);
+            return Poll::Ready(RpcError::Stopped);
         }
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
-            return Poll::Ready(DEADLINE_EXCEEDED);
+            return Poll::Ready(RpcError::DeadlineExceeded);
         }
         let no_leader = self.leader_lost.as_mut();
-        no_leader.map_or(Poll::Pending, |no_leader| no_leader.as_mut().poll(cx).map(|()| NO_LEADER))
+        no_leader.map_or(Poll::Pending, |no_leader| {
+            no_leader.as_mut().poll(cx).map(|()| RpcError::NoLeader)
+        })
     }
 }

@@ -30,7 +30,7 @@ use crate::http::{
     response::{self, ApiBody, ApiResponse},
     v3::{
         ResponseStream,
-        error::{COMPACTED, RpcError, STOPPED, UNWRITABLE},
+        error::RpcError,
         methods::EncodedMessages,
         pb::{
             Event,
@@ -68,7 +68,7 @@ impl RestRequest {
         let compacted = self.api.published.state.load().oldest_watchable().0 as i64;
         let is_compacted = since.is_some_and(|since| since.saturating_add(1) < compacted);
         if is_compacted && last_event_revision.is_none() {
-            return Err(COMPACTED.into());
+            return Err(RpcError::Compacted.into());
         }
         // `EventSource` reconnects automatically, but an error response stops it permanently.
         let is_reset = is_compacted
@@ -85,7 +85,7 @@ impl RestRequest {
         let (mut responses, requests) = self.watch(since, list, encode)?;
         let created = tokio::select! {
             created = next_text(&mut responses) => created?,
-            () = self.api.drain.triggered() => return Err(STOPPED.into()),
+            () = self.api.drain.triggered() => return Err(RpcError::Stopped.into()),
         };
         let mut keep_alive = interval(KEEP_ALIVE_INTERVAL);
         keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -150,7 +150,7 @@ impl RestRequest {
         // The stream carries a single watch and ends when that watch does.
         let encode = move |response: &WatchResponse, cause: Option<&RpcError>| match cause {
             Some(error) => Err(error.clone()),
-            None if response.compact_revision > 0 => Err(COMPACTED),
+            None if response.compact_revision > 0 => Err(RpcError::Compacted),
             None => Ok(encode(response)),
         };
         let responses = self.services.watch(&self.caller, Box::pin(requests), encode, None)?;
@@ -161,7 +161,7 @@ impl RestRequest {
 /// Returns the next encoded response of a watch. End of stream is an error.
 async fn next_text(responses: &mut ResponseStream<EncodedMessages>) -> Result<Bytes, RpcError> {
     loop {
-        let text = responses.next().await.ok_or(STOPPED)??.bytes;
+        let text = responses.next().await.ok_or(RpcError::Stopped)??.bytes;
         if !text.is_empty() {
             return Ok(text);
         }
@@ -194,11 +194,11 @@ impl SseStream {
         };
         let Err(error) = text else { return text.ok() };
         self.responses = None;
-        if error == STOPPED || error == UNWRITABLE {
+        if matches!(error, RpcError::Stopped | RpcError::Unwritable) {
             return None; // the client reconnects, to this member or another
         }
         let mut text = b"event: error\ndata: {\"message\":".to_vec();
-        json::push_string(&mut text, error.message.as_bytes());
+        json::push_string(&mut text, error.message().as_bytes());
         text.extend_from_slice(b"}\n\n");
         Some(Bytes::from(text))
     }

@@ -11,7 +11,7 @@ use crate::http::{
     long_poll::REVISION,
     response::{self, ApiResponse},
     v3::{
-        error::{LEASE_NOT_FOUND, PERMISSION_DENIED, RpcError},
+        error::RpcError,
         pb::{
             Fields, KeyValue,
             etcdserverpb::{
@@ -90,7 +90,7 @@ impl RestRequest {
             (put.lease, put.ignore_lease) = (0, true);
         }
         let response = match (self.put_if(put.clone()).await, self.params.hex_lease) {
-            (Err(error), Some(lease)) if error == LEASE_NOT_FOUND => {
+            (Err(RpcError::LeaseNotFound), Some(lease)) => {
                 self.put_if(PutRequest { lease, ..put }).await?
             }
             (result, _) => result?,
@@ -112,7 +112,7 @@ impl RestRequest {
             RangeRequest { key: put.key.clone(), count_only: true, ..RangeRequest::default() };
         let ops = vec![op(Request::RequestRange(existing)), op(Request::RequestPut(put.clone()))];
         let txn = match self.write_if(&put.key, None, ops).await {
-            Err(error) if error == PERMISSION_DENIED && self.conditions.is_empty() => {
+            Err(RpcError::PermissionDenied) if self.conditions.is_empty() => {
                 // A client with write-only access to the key must not learn whether it existed.
                 let put = self.services.put(&self.caller, put).await?;
                 return Ok(write_response(StatusCode::OK, put.header.as_ref()));

@@ -7,44 +7,40 @@
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
 //! streams changes. All of them apply the same checks as the v3 services, which most of them call.
 
-use std::{borrow::Cow, pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc};
 
-use actix_http::{
-    Method, Payload, Request, StatusCode,
-    header::{self, HeaderValue},
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::{
+        Method, StatusCode,
+        header::{self, HeaderValue},
+    },
+    web::{self, ServiceConfig},
 };
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 
+pub use self::{caller::HttpCaller, error::RestError};
 use self::{conditions::Conditions, params::Params};
 use super::{
     availability,
-    body::{self, BodyError},
-    gateway,
+    body::RequestBody,
+    connection::await_event,
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
-    v3::{
-        Services,
-        error::{
-            COMPACTED, Code, NO_SPACE, NOT_SUPPORTED_FOR_LEARNER, REQUEST_TOO_LARGE, RpcError,
-            TOO_MANY_REQUESTS, USER_EMPTY,
-        },
-        pb::etcdserverpb::RangeRequest,
-    },
+    routing::{Api, path_tail, strip_scope},
+    v3::{Services, error::RpcError, pb::etcdserverpb::RangeRequest},
 };
 use crate::{
     audit_log::AuditedOperation,
     command::prefix_range_end,
-    http::{
-        credentials::{self, Challenge, basic},
-        response::RouteOutcome,
-    },
     metrics::V2RequestKind,
-    service::{ApiContext, auth::PasswordError, caller::RequestContext, limits::LimitExceeded},
+    service::{ApiContext, caller::RequestContext},
 };
 
 pub mod browse;
+mod caller;
 pub mod conditions;
+mod error;
 pub mod events;
 pub mod keys;
 pub mod listing;
@@ -53,86 +49,16 @@ pub mod poll;
 pub mod ttl;
 
 /// The path prefix of this API.
-const PREFIX: &[u8] = b"/kv";
+pub const SCOPE: &str = "/kv";
+
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+}
 
 /// Whether a path belongs to this API. The rest of the path is the key, verbatim: dots and empty
 /// segments are not normalized.
 pub fn is_key(path: &[u8]) -> bool {
-    path.strip_prefix(PREFIX).is_some_and(|key| key.is_empty() || key[0] == b'/')
-}
-
-/// The status and message of an error response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestError {
-    status: StatusCode,
-    text: Cow<'static, str>,
-    /// Whether the client should retry the request.
-    is_temporary: bool,
-}
-
-impl RestError {
-    fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> RestError {
-        RestError { status, text: text.into(), is_temporary: false }
-    }
-
-    /// Returns the error for an invalid request.
-    fn bad(text: impl Into<Cow<'static, str>>) -> RestError {
-        RestError::new(StatusCode::BAD_REQUEST, text)
-    }
-
-    /// Adds what to do next, if this is a 410. The first line remains etcd's message.
-    fn with_listing_advice(mut self) -> RestError {
-        if self.status == StatusCode::GONE {
-            let advice = "list the keys again, and continue from the revision of that list";
-            self.text = format!("{}\n{advice}", self.text).into();
-        }
-        self
-    }
-
-    /// Builds the response.
-    pub fn to_response(&self) -> ApiResponse {
-        let mut response = response::error_text(self.status, format!("{}\n", self.text));
-        if self.is_temporary {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-        }
-        response
-    }
-}
-
-impl From<RpcError> for RestError {
-    fn from(error: RpcError) -> RestError {
-        let status = match error.code {
-            Code::OutOfRange if error == COMPACTED => StatusCode::GONE,
-            Code::InvalidArgument if error == REQUEST_TOO_LARGE => StatusCode::PAYLOAD_TOO_LARGE,
-            // etcd's gateway returns 400 here.
-            Code::InvalidArgument if error == USER_EMPTY => StatusCode::UNAUTHORIZED,
-            Code::ResourceExhausted if error == NO_SPACE => StatusCode::INSUFFICIENT_STORAGE,
-            // Proxies and clients try another member only after 503.
-            _ if error == NOT_SUPPORTED_FOR_LEARNER => StatusCode::SERVICE_UNAVAILABLE,
-            code => gateway::error::status(code),
-        };
-        let is_temporary = error == TOO_MANY_REQUESTS;
-        RestError { is_temporary, ..RestError::new(status, error.message) }
-    }
-}
-
-impl From<LimitExceeded> for RestError {
-    fn from(error: LimitExceeded) -> RestError {
-        RpcError::from(error).into()
-    }
-}
-
-impl From<BodyError> for RestError {
-    fn from(error: BodyError) -> RestError {
-        match error {
-            BodyError::TooLarge => REQUEST_TOO_LARGE.into(),
-            BodyError::Broken => RestError::bad("the request body is incomplete"),
-            BodyError::NoTurn(error) => RpcError::from(error).into(),
-            BodyError::Slow => {
-                RestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
-            }
-        }
-    }
+    strip_scope(path, SCOPE).is_some()
 }
 
 /// A parsed request, with the context common to all handlers.
@@ -159,7 +85,7 @@ pub fn operation(path: &[u8], query: &str, method: &Method) -> AuditedOperation 
         _ => AuditedOperation::rejections_only("read"),
     };
     let params = Params::parse(query).unwrap_or_default();
-    let path_key = path.strip_prefix(PREFIX).unwrap_or_default();
+    let path_key = strip_scope(path, SCOPE).unwrap_or_default();
     let key = params.key.as_deref().unwrap_or(path_key);
     if params.prefix { operation.range(key, &prefix_range_end(key)) } else { operation.key(key) }
 }
@@ -171,52 +97,47 @@ enum Verb {
     Delete,
 }
 
-/// Handles a request for a path that [`is_key`] accepts.
-pub fn handle(
-    api: &Arc<ApiContext>,
-    path: &[u8],
-    query: &str,
-    request: &mut Request,
-) -> RouteOutcome {
+async fn handle(
+    api: Api,
+    request: HttpRequest,
+    mut caller: HttpCaller,
+    body: RequestBody,
+) -> HttpResponse {
     let (verb, kind) = match *request.method() {
         Method::GET | Method::HEAD => (Verb::Get, V2RequestKind::Read),
         Method::PUT => (Verb::Put, V2RequestKind::Write),
         Method::DELETE => (Verb::Delete, V2RequestKind::Write),
         _ => {
-            return RouteOutcome::Now(response::method_not_allowed(Some("GET, HEAD, PUT, DELETE")));
+            return response::method_not_allowed(Some("GET, HEAD, PUT, DELETE"))
+                .map_into_boxed_body();
         }
     };
-    let rest_request = match parse_request(api, path, query, request) {
-        Ok(rest_request) => rest_request,
-        Err(error) => return RouteOutcome::Now(error.to_response()),
+    let mut parsed = match parse_request(&api, &request) {
+        Ok(parsed) => parsed,
+        Err(error) => return error.to_response().map_into_boxed_body(),
     };
-    let declared_len = body::declared_len(request.head());
-    let payload = request.take_payload();
-    let metrics = Arc::clone(api);
-    let password = request.head().headers().get(header::AUTHORIZATION);
-    let password = password.and_then(|value| basic(value.as_bytes()));
-    let challenge = Challenge::for_request(request.head().headers());
-    RouteOutcome::later(async move {
-        let (response, kind) =
-            match rest_request.dispatch(password, verb, payload, declared_len).await {
-                Ok(response) => (response, kind),
-                Err(error) => (challenge.add_to(error.to_response()), V2RequestKind::Rejected),
-            };
-        metrics.monitoring.metrics.count_kv_request(kind, response.status().as_u16());
+    let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
+    let response = pin!(async {
+        let result = async {
+            caller.authenticate(&api, parsed.poll).await?;
+            parsed.caller = RequestContext { api: "kv", ..std::mem::take(&mut caller.context) };
+            parsed.dispatch(verb, body).await
+        };
+        let (response, kind) = match result.await {
+            Ok(response) => (response, kind),
+            Err(error) => (caller.error_response(&error), V2RequestKind::Rejected),
+        };
+        api.monitoring.metrics.count_kv_request(kind, response.status().as_u16());
         response
-    })
+    });
+    if waits { await_event(&request, response).await } else { response.await.map_into_boxed_body() }
 }
 
-fn parse_request(
-    api: &Arc<ApiContext>,
-    path: &[u8],
-    query: &str,
-    request: &Request,
-) -> Result<RestRequest, RestError> {
-    let mut params = Params::parse(query)?;
-    let path_key = path.strip_prefix(PREFIX).unwrap_or_default();
+/// Parses a request, whose caller is still to be authenticated.
+fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestRequest, RestError> {
+    let (mut params, path_key) = (Params::parse(request.query_string())?, path_tail(request));
     let key = match params.key.take() {
-        None => path_key.to_vec(),
+        None => path_key.into_owned(),
         Some(key) if path_key.is_empty() => key,
         Some(_) => {
             return Err(RestError::bad("the key is specified in both the path and the query"));
@@ -230,7 +151,7 @@ fn parse_request(
     Ok(RestRequest {
         api: Arc::clone(api),
         services: Services::new(Arc::clone(api)),
-        caller: RequestContext { api: "kv", ..credentials::caller(request) },
+        caller: RequestContext::default(),
         key,
         poll: LongPoll::start(params.timeout),
         params,
@@ -253,27 +174,12 @@ fn base_path(header: &HeaderValue) -> Option<String> {
 }
 
 impl RestRequest {
-    async fn dispatch(
-        mut self,
-        password: Option<(String, String)>,
-        verb: Verb,
-        payload: Payload,
-        declared_len: Option<u64>,
-    ) -> Result<ApiResponse, RestError> {
-        if let Err(error) =
-            check_credentials(&self.api, &mut self.caller, password, self.poll).await
-        {
-            body::discard(payload, declared_len).await;
-            return Err(error);
-        }
+    async fn dispatch(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
         let api = Arc::clone(&self.api);
         if verb == Verb::Put {
-            let value =
-                body::read(payload, declared_len, api.settings.max_request_bytes, Some(&api))
-                    .await?;
+            let value = body.read(api.settings.max_request_bytes, Some(&api)).await?;
             return availability::write(&api, pin!(self.put(value))).await;
         }
-        body::discard(payload, declared_len).await;
         let Params { prefix, wait, serializable, .. } = self.params;
         match verb {
             Verb::Delete if prefix => availability::write(&api, pin!(self.delete_all())).await,
@@ -359,50 +265,9 @@ impl RestRequest {
     }
 }
 
-/// Checks the caller's password, or waits until this member knows the caller's token.
-pub async fn check_credentials(
-    api: &ApiContext,
-    caller: &mut RequestContext,
-    password: Option<(String, String)>,
-    poll: LongPoll,
-) -> Result<(), RestError> {
-    if let Some((user, password)) = password {
-        authenticate(api, caller, &user, &password).await?;
-    } else if caller.token.is_some() {
-        poll.read(api, pin!(api.wait_for_token(caller).map(Ok))).await?;
-    }
-    Ok(())
-}
-
-/// Checks a user name and password, which this API accepts instead of a token.
-pub async fn authenticate(
-    api: &ApiContext,
-    caller: &mut RequestContext,
-    user: &str,
-    password: &str,
-) -> Result<(), RestError> {
-    let published = &api.published;
-    if !published.state.load().auth().enabled() {
-        return Ok(());
-    }
-    let remote = caller.remote.map(|remote| remote.ip());
-    match api.authenticator.check_password(published, remote, user, password).await {
-        Ok(identity) => {
-            caller.authenticated = Some(identity);
-            Ok(())
-        }
-        // Use the same message for both, to avoid revealing which users exist.
-        Err(PasswordError::Wrong | PasswordError::NoPassword) => {
-            Err(RestError::new(StatusCode::UNAUTHORIZED, PasswordError::Wrong.to_string()))
-        }
-        Err(error) => Err(RpcError::from(error).into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::v3::error::Code;
 
     #[test]
     fn paths_of_keys() {
@@ -420,20 +285,6 @@ mod tests {
             [(&b"/a/"[..], &b"/a0"[..]), (b"a\xff", b"b"), (b"\xff\xff", b"\0"), (b"", b"\0")]
         {
             assert_eq!(prefix_range_end(prefix), end, "{prefix:?}");
-        }
-    }
-
-    #[test]
-    fn statuses() {
-        for (error, status) in [
-            (COMPACTED, 410),
-            (REQUEST_TOO_LARGE, 413),
-            (NO_SPACE, 507),
-            (USER_EMPTY, 401),
-            (RpcError::new(Code::Unavailable, "x"), 503),
-            (RpcError::new(Code::PermissionDenied, "x"), 403),
-        ] {
-            assert_eq!(RestError::from(error).status.as_u16(), status);
         }
     }
 }

@@ -299,7 +299,7 @@ mod tests {
             "rev=%ff",
         ] {
             let rejected = Params::parse(query).expect_err(query);
-            assert_eq!(rejected.status.as_u16(), 400, "{query}");
+            assert_eq!(rejected.to_response().status().as_u16(), 400, "{query}");
         }
     }
 }

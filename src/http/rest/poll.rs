@@ -1,7 +1,7 @@
 //! Long polls: for the next change after a revision, or for a key's state to differ from the
 //! client's copy.
 
-use std::pin::pin;
+use std::{pin::pin, rc::Rc};
 
 use actix_http::StatusCode;
 use bytes::Bytes;
@@ -17,18 +17,26 @@ use crate::{
     command::KeyRange,
     http::{
         json,
-        long_poll::{self, REVISION, key_watch::KeyWatch},
+        long_poll::{self, PollPermit, REVISION},
         response::{self, ApiResponse},
         v3::{
-            error::{COMPACTED, RpcError},
+            error::RpcError,
             pb::{Event, KeyValue, etcdserverpb::RangeRequest},
         },
     },
-    service::activity::{
-        trace,
-        watchers::{Interest, Selection, WatcherGuard},
+    metrics::GaugeGuard,
+    service::{
+        activity::{
+            trace,
+            watchers::{Interest, Selection, WatcherGuard},
+        },
+        auth::AuthenticatedUser,
+        feed::{ChangePoll, PolledChange},
     },
-    storage::mvcc::record::{KeyRecord, RevisionRecord},
+    storage::mvcc::{
+        record::{KeyRecord, RevisionRecord},
+        watch::Topic,
+    },
     types::Revision,
 };
 
@@ -49,8 +57,9 @@ impl RestRequest {
         }
         loop {
             match self.next_events(since).await {
-                Err(error) if error == COMPACTED && has_timeout => {
-                    since = Box::pin(self.unchanged_until(since)).await?.ok_or(COMPACTED)?;
+                Err(RpcError::Compacted) if has_timeout => {
+                    since =
+                        Box::pin(self.unchanged_until(since)).await?.ok_or(RpcError::Compacted)?;
                 }
                 result => return Ok(result?),
             }
@@ -93,37 +102,47 @@ impl RestRequest {
         Ok(modified.header.filter(|_| is_unchanged).map(|header| header.revision))
     }
 
+    /// Authorizes and counts a poll that waits for a change after `after`.
+    fn start_poll(&self, after: Revision) -> Result<KeyPoll<'_>, RpcError> {
+        let (api, keys) = (&self.api, self.key_range());
+        api.authorize_read(&self.caller, &keys)?;
+        Ok(KeyPoll {
+            request: self,
+            user: api.stream_user(&self.caller),
+            _permit: PollPermit::acquire(api)?,
+            _gauge: GaugeGuard::new(&api.monitoring.metrics.watch_streams),
+            poll: ChangePoll::new(api, Topic::Keys(keys.clone()), after),
+            keys,
+        })
+    }
+
     /// Waits for the first change after `since`, or the timeout.
     async fn next_events(&self, since: i64) -> Result<ApiResponse, RpcError> {
-        let (api, keys) = (&self.api, self.key_range());
-        let mut watch = KeyWatch::new(api, &self.caller, keys.clone(), Revision(since as u64))?;
+        let (api, mut watch) = (&self.api, self.start_poll(Revision(since as u64))?);
         let mut listing = self.register(Revision(since as u64));
-        let change = self.poll.wait(api, pin!(watch.next())).await?;
+        let change = watch.next().await?;
         listing.complete();
         let Some(change) = change else {
-            let revision = Box::pin(watch.unchanged_until()).await;
+            let revision = Box::pin(watch.poll.unchanged_until(api)).await;
             if self.params.since.is_some() {
                 listing.advance(revision);
             }
             return Ok(long_poll::timed_out(revision.0 as i64));
         };
         listing.set_live(false);
-        let values = self.params.values;
+        let (record, values) = (&change.shared.record, self.params.values);
         if change.bodies[values as usize].get().is_none() {
-            let written = change.record.changes.iter().filter_map(|change| change.after.as_ref());
-            let len = if change.record.is_large() {
-                usize::MAX
-            } else {
-                written.map(KeyRecord::len).sum()
-            };
+            let written = record.changes.iter().filter_map(|change| change.after.as_ref());
+            let len =
+                if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
             api.limits.responses().wait_for_event_room(len).await;
         }
         let body = change.bodies[values as usize].get_or_init(|| {
-            api.limits.responses().track_response(events_json(&change.record, &keys, values))
+            api.limits.responses().track_response(events_json(record, &watch.keys, values))
         });
         let mut response = response::json(StatusCode::OK, body.clone());
-        trace::attach(listing.receipt(change.record.revision));
-        response::set_number(&mut response, &REVISION, change.record.revision.0);
+        trace::attach(listing.receipt(record.revision));
+        response::set_number(&mut response, &REVISION, record.revision.0);
         long_poll::forbid_caching(&mut response);
         Ok(response)
     }
@@ -144,9 +163,8 @@ impl RestRequest {
             if is_timed_out {
                 break after;
             }
-            let mut watch = KeyWatch::new(&self.api, &self.caller, self.key_range(), after)?;
-            is_timed_out = match self.poll.wait(&self.api, pin!(watch.next())).await {
-                Err(error) if error == COMPACTED => false,
+            is_timed_out = match self.start_poll(after)?.next().await {
+                Err(RpcError::Compacted) => false,
                 change => change?.is_none(),
             };
             // This member's state is at least as new as that of the first, linearizable read.
@@ -168,6 +186,27 @@ impl RestRequest {
         listing.complete();
         long_poll::forbid_caching(&mut response);
         Ok(response)
+    }
+}
+
+/// A request that waits for a change to its keys.
+struct KeyPoll<'a> {
+    request: &'a RestRequest,
+    /// A poll may outlive its token, so it is reauthorized as this user.
+    user: Option<AuthenticatedUser>,
+    keys: KeyRange,
+    poll: ChangePoll,
+    _permit: PollPermit<'a>,
+    /// Counts the poll as a watch stream.
+    _gauge: GaugeGuard,
+}
+
+impl KeyPoll<'_> {
+    /// Returns the change, or `None` at the timeout. Fails as soon as the user may not read the keys.
+    async fn next(&mut self) -> Result<Option<Rc<PolledChange>>, RpcError> {
+        let api = &self.request.api;
+        let authorize = || Ok(api.reauthorize_watch(self.user.as_ref(), &self.keys)?);
+        self.request.poll.wait(api, pin!(self.poll.next(api, authorize))).await
     }
 }
 

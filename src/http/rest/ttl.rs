@@ -26,7 +26,7 @@ use crate::{
         long_poll::REVISION,
         response::{self, ApiResponse},
         v3::{
-            error::{CORRUPT, Code, LEASE_EXISTS, LEASE_NOT_FOUND, RpcError},
+            error::{Code, RpcError},
             pb::etcdserverpb::{
                 Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
                 ResponseHeader,
@@ -86,7 +86,7 @@ impl RestRequest {
                 Ok(Some(outcome)) => break Ok(outcome),
                 Ok(None) => {}
                 // The lease expired before the write was applied.
-                Err(error) if error == LEASE_NOT_FOUND && attempts <= GUARDED_ATTEMPTS_MAX => {
+                Err(RpcError::LeaseNotFound) if attempts <= GUARDED_ATTEMPTS_MAX => {
                     put.granted = None;
                 }
                 Err(error) => break Err(error),
@@ -94,7 +94,7 @@ impl RestRequest {
         };
         // A write that timed out may still be applied, and revoking its lease would delete the key.
         let is_undecided = outcome.as_ref().is_err_and(|error| {
-            matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::Unknown)
+            matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Unknown)
         });
         let is_used =
             matches!(outcome, Ok(Outcome::Stored { lease, .. }) if put.granted == Some(lease));
@@ -113,7 +113,7 @@ impl RestRequest {
         self.api.read_index().await?;
         let state = self.api.published.state.load_full();
         if self.api.is_corrupt(&state) {
-            return Err(CORRUPT);
+            return Err(RpcError::Corrupt);
         }
         let revision = state.revision.0 as i64;
         let current = state.key(&put.key);
@@ -197,7 +197,7 @@ impl RestRequest {
             let request = LeaseGrantRequest { ttl: put.ttl, id };
             match self.services.lease_grant(&self.caller, request).await {
                 Ok(_) => return Ok(*put.granted.insert(id)),
-                Err(error) if error == LEASE_EXISTS => {}
+                Err(RpcError::LeaseExists) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -14,7 +14,6 @@ use std::{
     net::{SocketAddr, TcpListener},
     os::unix::net::UnixListener,
     path::PathBuf,
-    pin::Pin,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -22,8 +21,8 @@ use std::{
 
 use actix::{Actor, Context, Handler, Message, ResponseFuture};
 use actix_http::HttpService;
-use actix_service::fn_factory;
-use actix_web::dev::{Server, ServerHandle, Service, ServiceFactory, fn_service};
+use actix_service::{fn_factory, map_config};
+use actix_web::dev::{AppConfig, Server, ServerHandle, Service, ServiceFactory, fn_service};
 use tracing::{debug, info, warn};
 
 pub use self::accept::{Security, Tls};
@@ -32,13 +31,14 @@ use super::grpc::{self, GrpcContext};
 use crate::{
     http::{
         api_set::ApiSet,
+        app::{app, handshake_rejected},
         cors::HasCertificate,
+        gateway,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
             local_worker::LocalWorker,
             protocol::{PeekedStream, Protocol},
             rejections::Rejections,
-            service::ApiServiceFactory,
             stream::ClientStream,
             unix::Connection,
         },
@@ -53,19 +53,13 @@ use crate::{
 };
 
 pub mod accept;
-mod audit;
-pub(crate) mod connection;
 mod connection_limits;
 pub mod framing;
 mod head;
-mod host_names;
 mod local_worker;
 pub mod protocol;
 pub(crate) mod rejections;
-pub mod route;
-mod service;
 pub mod stream;
-mod tracking;
 pub(crate) mod unix;
 
 /// How long a client may take to send the head of its first request.
@@ -335,44 +329,38 @@ fn connections<C: Connection>(
     api: &Arc<ApiContext>,
     config: &ListenerConfig,
 ) -> impl ServiceFactory<C, Config = (), Response = (), InitError = ()> + use<C> {
-    let drain_api = Arc::clone(api);
-    let ListenerConfig { apis, idle_timeout, tls, limiter } = config.clone();
-    let is_user = api.settings.client_cert_auth;
-    let needs_name = is_user || api.monitoring.audit.is_some();
-    let http = HttpService::build()
-        .on_connect_ext(move |io: &ClientStream<PeekedStream<MaybeTlsStream>>, data| {
-            data.insert(Rc::clone(io.state()));
-            let stream = io.get_ref().get_ref();
-            if stream.peer_certificates().is_some() {
-                data.insert(HasCertificate);
-            }
-            if needs_name && let Some(name) = CommonName::of_connection(stream, is_user) {
-                data.insert(name);
-            }
-        })
-        .keep_alive(idle_timeout)
-        .client_request_timeout(HEAD_TIMEOUT)
-        .client_disconnect_timeout(CLOSE_TIMEOUT)
-        .h1_allow_half_closed(true)
-        .graceful_shutdown_signal(move || {
-            let api = Arc::clone(&drain_api);
-            async move { api.drain.triggered().await }
-        })
-        .h1(ApiServiceFactory::new(Arc::clone(api), apis));
-    let api = Arc::clone(api);
+    let (api, config) = (Arc::clone(api), config.clone());
     fn_factory(move || {
-        let (http, api, tls) = (http.new_service(()), Arc::clone(&api), tls.clone());
-        let limiter = Arc::clone(&limiter);
+        let (api, ListenerConfig { apis, idle_timeout, tls, limiter }) =
+            (Arc::clone(&api), config.clone());
         async move {
-            let http = Rc::new(http.await?);
-            let routes =
-                Rc::new(ApiServiceFactory::new(Arc::clone(&api), apis).new_service(()).await?);
-            let routes = Rc::clone(&routes);
-            let handler = Box::new(move |request| -> Pin<Box<dyn Future<Output = _>>> {
-                let response = routes.call(request);
-                Box::pin(async move { response.await.unwrap_or_else(|never| match never {}) })
-            });
-            let grpc = Rc::new(GrpcContext::new(api, handler, apis));
+            crate::actors::mailbox::wake_batch::start(); // runs on the worker's own thread
+            let app = || map_config(app(&api, apis), |()| AppConfig::default());
+            let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));
+            let needs_name = is_user || api.monitoring.audit.is_some();
+            let http1 = HttpService::build()
+                .on_connect_ext(move |io: &ClientStream<PeekedStream<MaybeTlsStream>>, data| {
+                    data.insert(Rc::clone(io.state()));
+                    let stream = io.get_ref().get_ref();
+                    if stream.peer_certificates().is_some() {
+                        data.insert(HasCertificate);
+                    }
+                    if needs_name && let Some(name) = CommonName::of_connection(stream, is_user) {
+                        data.insert(name);
+                    }
+                })
+                .keep_alive(idle_timeout)
+                .client_request_timeout(HEAD_TIMEOUT)
+                .client_disconnect_timeout(CLOSE_TIMEOUT)
+                .h1_allow_half_closed(true)
+                .graceful_shutdown_signal(move || {
+                    let api = Arc::clone(&stopping);
+                    async move { api.drain.triggered().await }
+                })
+                .h1(app());
+            let http = Rc::new(http1.new_service(()).await?);
+            let http2 = actix_service::boxed::service(app().new_service(()).await?);
+            let grpc = Rc::new(GrpcContext::new(api, http2, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
                 let permit = connection.address().and_then(|from| {
                     let permit = limiter.acquire(from);
@@ -425,7 +413,7 @@ where
 /// certificate.
 fn log_rejection(error: &AcceptError, peer: Option<SocketAddr>, grpc: &GrpcContext) {
     if let (Some(log), AcceptError::Handshake(error)) = (grpc.audit(), error) {
-        audit::handshake_rejected(log, peer, error);
+        handshake_rejected(log, peer, error);
     }
     match error {
         AcceptError::Silent => debug!(?peer, "closed a connection that sent no data"),
@@ -465,7 +453,11 @@ where
         }
         Ok(Ok((Protocol::Http1, _))) if !grpc.has_http() => {} // closed without a response, as in etcd
         Ok(Ok((Protocol::Http1, io))) => {
-            let io = ClientStream::new(io, grpc.stall_timer(peer), grpc.body_bytes_max());
+            let io = ClientStream::new(
+                io,
+                grpc.stall_timer(peer),
+                gateway::body_bytes_max(grpc.max_request_bytes()),
+            );
             _ = io.state().tracked.set(tracked);
             _ = http.call((io, peer)).await;
         }

@@ -22,10 +22,8 @@ use tokio::{
 };
 
 use crate::http::{
-    server::{
-        connection::ConnectionState,
-        framing::{RequestRewriter, Step},
-    },
+    connection::ConnectionState,
+    server::framing::{RequestRewriter, Step},
     stall::StallTimer,
 };
 

@@ -1,32 +1,33 @@
 //! `GET /services` and `GET /services/NAME`: the registered instances that the caller may read,
 //! optionally as a long poll. See docs/service-discovery.md for the reference.
 
-mod feed;
 mod query;
 mod render;
+mod view;
 
 use std::{pin::pin, rc::Rc, sync::Arc};
 
-use actix_http::{Method, Request, StatusCode, header};
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::{Method, StatusCode, header},
+    web::{self, ServiceConfig},
+};
 use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
 use futures_util::stream;
 
 use self::{
-    feed::{Feed, View},
     query::{Format, ServicesQuery},
+    view::{SharedView, View},
 };
 use super::{
     blocking::run_blocking,
-    body,
-    credentials::{self, Challenge},
+    connection::await_event,
     long_poll::{self, LongPoll, PollPermit},
-    response::{self, ApiBody, ApiResponse, CHUNK_BYTES, RouteOutcome},
-    rest::{RestError, check_credentials},
-    v3::{
-        Services,
-        error::{RpcError, STOPPED, TOO_MANY_REQUESTS},
-    },
+    response::{self, ApiBody, ApiResponse, CHUNK_BYTES},
+    rest::{HttpCaller, RestError},
+    routing::{Api, path_tail},
+    v3::{Services, error::RpcError},
 };
 use crate::{
     service::{
@@ -45,50 +46,44 @@ use crate::{
 };
 
 /// The path prefix of this API.
-pub const PATH: &[u8] = b"/services";
+pub const SCOPE: &str = "/services";
 
-/// Handles a request. `path` is the decoded remainder after [`PATH`].
-pub fn handle(
-    api: &Arc<ApiContext>,
-    path: &[u8],
-    query: &str,
-    request: &mut Request,
-) -> RouteOutcome {
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+}
+
+async fn handle(api: Api, request: HttpRequest, mut caller: HttpCaller) -> HttpResponse {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let text = "/services is read-only; register an instance by writing its key, for example \
                     with PUT /kv/services/NAME/ID?ttl=10\n";
         let mut response = response::error_text(StatusCode::METHOD_NOT_ALLOWED, text);
         response::set_header(&mut response, &header::ALLOW, b"GET, HEAD".to_vec());
-        return RouteOutcome::Now(response);
+        return response.map_into_boxed_body();
     }
-    let headers = request.head().headers();
-    let query = match ServicesQuery::parse(path, query, headers) {
-        Ok(query) => query,
-        Err(error) => return RouteOutcome::Now(RestError::from(error).to_response()),
-    };
-    let password = headers.get(header::AUTHORIZATION);
-    let password = password.and_then(|value| credentials::basic(value.as_bytes()));
-    let challenge = Challenge::for_request(headers);
+    let query =
+        match ServicesQuery::parse(&path_tail(&request), request.query_string(), request.headers())
+        {
+            Ok(query) => query,
+            Err(error) => return RestError::from(error).to_response().map_into_boxed_body(),
+        };
+    let (waits, poll) = (query.waits, LongPoll::start(query.timeout));
+    let response = pin!(async {
+        let result = async {
+            caller.authenticate(&api, poll).await?;
+            let keys = selected_keys(&api, &query);
+            let (api, caller) = (Arc::clone(&api), std::mem::take(&mut caller.context));
+            Ok(ServicesRequest { api, caller, poll, query, keys }.respond().await?)
+        };
+        result.await.unwrap_or_else(|error: RestError| caller.error_response(&error))
+    });
+    if waits { await_event(&request, response).await } else { response.await.map_into_boxed_body() }
+}
+
+fn selected_keys(api: &ApiContext, query: &ServicesQuery) -> Vec<KeySpan> {
     let catalog = api.catalog.latest();
     let mut keys: Vec<KeySpan> = query.selection.names().map(|name| catalog.span(name)).collect();
     keys.sort_by(|a, b| a.from.cmp(&b.from));
-    let mut services_request = ServicesRequest {
-        api: Arc::clone(api),
-        caller: RequestContext { api: "http", ..credentials::caller(request) },
-        poll: LongPoll::start(query.timeout),
-        query,
-        keys,
-    };
-    let (declared_len, payload) = (body::declared_len(request.head()), request.take_payload());
-    RouteOutcome::later(async move {
-        body::discard(payload, declared_len).await;
-        let ServicesRequest { api, caller, poll, .. } = &mut services_request;
-        let response = match check_credentials(api, caller, password, *poll).await {
-            Ok(()) => services_request.respond().await.map_err(RestError::from),
-            Err(error) => Err(error),
-        };
-        response.unwrap_or_else(|error| challenge.add_to(error.to_response()))
-    })
+    keys
 }
 
 struct ServicesRequest {
@@ -111,8 +106,8 @@ impl ServicesRequest {
         api.require_data()?;
 
         let mut auth_changes = api.published.auth_stamp.subscribe();
-        let mut feed = self.feed()?;
-        let mut view = feed.view(false).await?;
+        let mut shared = self.shared_view()?;
+        let mut view = shared.view(false).await?;
         let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
         if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
             let text = "the result does not match If-Match\n";
@@ -123,12 +118,12 @@ impl ServicesRequest {
         let is_known = query.known_etags.iter().any(|tag| tag == "*" || *tag == *view.etag);
         let must_wait = query.waits
             && match query.since {
-                Some(since) => !self.has_changed_since(Revision(since), &feed, &view).await?,
+                Some(since) => !self.has_changed_since(Revision(since), &shared, &view).await?,
                 None => !is_conditional || is_known,
             };
-        let mut listing = self.register(&feed);
+        let mut listing = self.register(&shared);
         if !must_wait {
-            return self.response(is_known, &feed, view, listing).await;
+            return self.response(is_known, &shared, view, listing).await;
         }
         let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
         loop {
@@ -138,22 +133,22 @@ impl ServicesRequest {
                 tokio::select! {
                     biased;
                     _ = auth_changes.changed() => Ok(None),
-                    next = feed.next_view(&view) => next.map(Some),
+                    next = shared.next_view(&view) => next.map(Some),
                 }
             };
             let woken = self.poll.wait(api, pin!(change)).await?;
-            let (is_timed_out, permitted) = (woken.is_none(), self.feed()?);
+            let (is_timed_out, permitted) = (woken.is_none(), self.shared_view()?);
             view = match woken.flatten() {
-                Some(next) if Rc::ptr_eq(&feed, &permitted) && next.revision > view.revision => {
+                Some(next) if Rc::ptr_eq(&shared, &permitted) && next.revision > view.revision => {
                     next
                 }
                 _ => permitted.view(false).await?,
             };
-            feed = permitted;
+            shared = permitted;
             let has_changed = view.etag != first_etag;
             if has_changed || (is_timed_out && is_conditional) {
                 drop(permit);
-                return self.response(!has_changed, &feed, view, listing).await;
+                return self.response(!has_changed, &shared, view, listing).await;
             }
             if is_timed_out {
                 listing.complete();
@@ -163,31 +158,31 @@ impl ServicesRequest {
     }
 
     /// Lists the request in `/watchers` if it is a long poll.
-    fn register(&self, feed: &Feed) -> WatcherGuard {
+    fn register(&self, shared: &SharedView) -> WatcherGuard {
         if !self.query.waits {
             return WatcherGuard::default();
         }
-        let (ranges, selection) = (feed.ranges().into(), Selection::ALL);
+        let (ranges, selection) = (shared.ranges().into(), Selection::ALL);
         let interest = Interest { api: "services", is_long_poll: true, ranges, selection };
         let listing = self.api.monitoring.activity.watchers.register(interest, None, Revision(0));
         listing.set_live(true);
         listing
     }
 
-    /// Returns the feed for the caller's current permissions.
-    fn feed(&self) -> Result<Rc<Feed>, RpcError> {
+    /// Returns the results for the caller's current permissions.
+    fn shared_view(&self) -> Result<Rc<SharedView>, RpcError> {
         let mut readable = Vec::new();
         for keys in &self.keys {
             readable.append(&mut self.api.readable_part(&self.caller, keys)?);
         }
-        Ok(Feed::of(&self.api, &self.query.selection, readable))
+        Ok(SharedView::of(&self.api, &self.query.selection, readable))
     }
 
     /// Whether the keys or the drains may have changed between revision `since` and the view.
     async fn has_changed_since(
         &self,
         since: Revision,
-        feed: &Feed,
+        shared: &SharedView,
         view: &View,
     ) -> Result<bool, RpcError> {
         if since >= view.revision {
@@ -197,12 +192,12 @@ impl ServicesRequest {
         if since < state.compacted || since >= view.changed_at {
             return Ok(since < state.compacted);
         }
-        let readable = Arc::clone(&feed.readable);
+        let readable = Arc::clone(&shared.readable);
         let drains = [self.api.catalog.latest().span(Some(DRAINS_NAME))];
         let is_relevant =
             move |key: &[u8]| is_in_spans(&readable, key) || is_in_spans(&drains, key);
 
-        run_blocking(move || has_changes(&state, since, is_relevant)).await.ok_or(STOPPED)
+        run_blocking(move || has_changes(&state, since, is_relevant)).await.ok_or(RpcError::Stopped)
     }
 
     /// Whether bodies with the same tag can differ, because they contain the store's revision.
@@ -213,7 +208,7 @@ impl ServicesRequest {
     async fn response(
         &self,
         is_not_modified: bool,
-        feed: &Feed,
+        shared: &SharedView,
         mut view: View,
         mut listing: WatcherGuard,
     ) -> Result<ApiResponse, RpcError> {
@@ -223,15 +218,15 @@ impl ServicesRequest {
             return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
         }
         if view.body.is_none() {
-            view = feed.view(true).await?;
+            view = shared.view(true).await?;
         }
-        let shared = view.body.take().ok_or(TOO_MANY_REQUESTS)?;
+        let json = view.body.take().ok_or(RpcError::TooManyRequests)?;
         trace::attach(listing.receipt(view.revision));
         let start = (self.query.selection.format == Format::Json)
             .then(|| Bytes::from(format!(r#"{{"revision":{},"#, view.revision.0)));
-        let length = start.as_ref().map_or(0, Bytes::len) + shared.len();
-        let chunks = (0..shared.len()).step_by(CHUNK_BYTES);
-        let chunks = chunks.map(move |at| shared.slice(at..shared.len().min(at + CHUNK_BYTES)));
+        let length = start.as_ref().map_or(0, Bytes::len) + json.len();
+        let chunks = (0..json.len()).step_by(CHUNK_BYTES);
+        let chunks = chunks.map(move |at| json.slice(at..json.len().min(at + CHUNK_BYTES)));
         let body = Box::pin(stream::iter(start.into_iter().chain(chunks)));
         let body = ApiBody::Chunked(length as u64, body);
         Ok(self.with_headers(response::with_body(StatusCode::OK, response::JSON, body), &view))

@@ -195,5 +195,5 @@ fn entity_tags<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<I
 }
 
 fn invalid(message: String) -> RpcError {
-    RpcError { message: message.into(), ..RpcError::new(Code::InvalidArgument, "") }
+    RpcError::with_text(Code::InvalidArgument, message)
 }

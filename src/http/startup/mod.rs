@@ -29,7 +29,7 @@ use tokio::{
 use self::backlog::Backlog;
 use super::{
     peer::{PeerResponse, Rejections, add_introduction, json, text, whole},
-    probes, scrape,
+    scrape,
     server::{
         BoundListener, BoundUnixListener,
         accept::{AcceptError, Security, Socket, SourceCheck, accept},
@@ -243,9 +243,7 @@ impl Responder {
         };
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match (path, metrics) {
-            _ if path.starts_with("/livez") && probes::checks_at(path.as_bytes()).is_some() => {
-                text(StatusCode::OK, "ok\n")
-            }
+            ("/livez" | "/livez/serializable_read", _) => text(StatusCode::OK, "ok\n"),
             ("/health", _) => {
                 text(unavailable, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n")
             }

@@ -6,11 +6,15 @@
 mod encode;
 mod errors;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use actix_http::{
-    Method, Request, StatusCode,
-    header::{self, HeaderValue},
+use actix_web::{
+    HttpRequest,
+    http::{
+        Method, StatusCode,
+        header::{self, HeaderValue},
+    },
+    web::{self, ServiceConfig},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -18,19 +22,23 @@ use self::{
     encode::{push_list, push_permissions, push_role, push_strings, push_user},
     errors::error_row,
 };
-use super::{error::V2Error, headers::set_cluster_id, members::unauthorized};
+use super::{
+    error::V2Error,
+    headers::set_cluster_id,
+    members::{unauthorized, unavailable},
+};
 use crate::{
     command::{
         AuthChange, AuthInfo, Command, PasswordHash, V2AuthChange, V2Permissions, V2RolePut,
         V2UserPut, V3Command, V3Op,
     },
     http::{
-        body::{self, BodyError},
-        credentials::v2_credentials,
+        body::{BodyError, RequestBody},
         json,
-        response::{self, ApiResponse, RouteOutcome},
+        response::{self, ApiResponse},
+        routing::{Api, path_tail},
     },
-    service::{ApiContext, auth::HashError},
+    service::{ApiContext, auth::HashError, v2_access::Credentials},
     storage::{
         apply::Applied,
         mvcc::auth::{AuthError, AuthState, ROOT, V2AuthOutcome, keys_of_pattern, patterns},
@@ -51,7 +59,7 @@ enum AuthResource {
 impl AuthResource {
     /// Returns `None` for an unknown route, or an error for a path that etcd rejects as invalid.
     fn from_path(path: &[u8]) -> Option<Result<AuthResource, V2AuthHttpError>> {
-        let rest = path.strip_prefix(b"/v2/auth/")?;
+        let rest = path.strip_prefix(b"/")?;
         if rest == b"enable" {
             return Some(Ok(AuthResource::Enable));
         }
@@ -105,39 +113,47 @@ impl V2AuthHttpError {
     }
 }
 
-/// Handles a request under `/v2/auth/`.
-pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> RouteOutcome {
-    let resource = match AuthResource::from_path(path) {
-        None => return RouteOutcome::Now(response::not_found()),
-        Some(Err(error)) => return RouteOutcome::Now(error.to_response()),
+/// The path prefix of this API.
+pub const SCOPE: &str = "/v2/auth";
+
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+}
+
+async fn handle(
+    api: Api,
+    request: HttpRequest,
+    credentials: Credentials,
+    body: RequestBody,
+) -> ApiResponse {
+    if let Err(error) = api.require_data() {
+        return unavailable(error);
+    }
+    let resource = match AuthResource::from_path(&path_tail(&request)) {
+        None => return response::not_found(),
+        Some(Err(error)) => return error.to_response(),
         Some(Ok(resource)) => resource,
     };
-    let method = request.method().clone();
+    let method = request.method();
     if !resource.methods().split(',').any(|allowed| allowed == method.as_str()) {
-        return RouteOutcome::Now(response::method_not_allowed(Some(resource.methods())));
+        return response::method_not_allowed(Some(resource.methods()));
     }
-    let (api, credentials) = (Arc::clone(api), v2_credentials(request));
-    let declared_len = body::declared_len(request.head());
-    let payload = request.take_payload();
-    RouteOutcome::later(async move {
-        let is_public = resource == AuthResource::Enable && method == Method::GET;
-        // The body may be slow to arrive, so authorize the client only after reading it.
-        let limit = api.settings.max_request_bytes;
-        let body = body::read(payload, declared_len, limit, None).await;
-        let authorized = if is_public { Ok(None) } else { credentials.authorize_root(&api).await };
-        let caller = match authorized {
-            Ok(caller) => caller,
-            Err(error) => return unauthorized(error),
-        };
-        let result = if method == Method::GET {
-            read(&api, &resource)
-        } else {
-            change(&api, caller, resource, &method, body).await
-        };
-        let mut response = result.unwrap_or_else(|error| error.to_response());
-        set_cluster_id(&mut response, &api);
-        response
-    })
+    let is_public = resource == AuthResource::Enable && method == Method::GET;
+    // The body may be slow to arrive, so authorize the client only after reading it.
+    let body = body.read(api.settings.max_request_bytes, None).await;
+    let authorized = if is_public { Ok(None) } else { credentials.authorize_root(&api).await };
+    let caller = match authorized {
+        Ok(caller) => caller,
+        Err(error) => return unauthorized(error),
+    };
+    let result = if method == Method::GET {
+        read(&api, &resource)
+    } else {
+        change(&api, caller, resource, method, body).await
+    };
+    let mut response = result.unwrap_or_else(|error| error.to_response());
+    set_cluster_id(&mut response, &api);
+    response
 }
 
 fn read(api: &ApiContext, resource: &AuthResource) -> Result<ApiResponse, V2AuthHttpError> {
@@ -463,13 +479,9 @@ mod tests {
             ("nothing", None),
             ("usersx", None),
         ] {
-            assert_eq!(
-                AuthResource::from_path(format!("/v2/auth/{path}").as_bytes()),
-                expected,
-                "{path}"
-            );
+            assert_eq!(AuthResource::from_path(format!("/{path}").as_bytes()), expected, "{path}");
         }
-        assert_eq!(AuthResource::from_path(b"/v2/auth/users/\xff"), invalid());
+        assert_eq!(AuthResource::from_path(b"/users/\xff"), invalid());
     }
 
     #[test]

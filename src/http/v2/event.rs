@@ -1,7 +1,7 @@
 //! Encodes v2 nodes and events as JSON, byte for byte as etcd does: fields appear in the same
 //! order, and empty ones are omitted, except for a file's value.
 
-use std::sync::Arc;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 
@@ -11,7 +11,10 @@ use crate::{
         json::{push_i64, push_string, push_time, push_u64},
     },
     storage::{
-        mvcc::{record::Action, watch::SharedEvent},
+        mvcc::{
+            record::{Action, RevisionRecord},
+            watch::{EventSelector, SharedRecord},
+        },
         v2_tree::{V2Event, V2Kind, V2Node, node::ttl_left},
     },
     types::{Revision, UnixNanos},
@@ -105,25 +108,27 @@ pub fn action_json(action: Action) -> Vec<u8> {
     [br#"{"action":""#, action.name().as_bytes(), b"\"}\n"].concat()
 }
 
-/// Returns the JSON of an event. It is encoded once and shared by all watchers.
-pub fn shared_event_json(event: &Arc<SharedEvent>) -> Bytes {
-    let make = || Bytes::from(event_json(&V2Event::from_record(&event.record, event.part)));
-    event.v2_json.get_or_init(make).clone()
+/// Returns the JSON of an event. It is encoded once for all watchers, unless a revision has very many.
+pub fn shared_event_json(shared: &SharedRecord, part: EventSelector) -> Bytes {
+    const SHARED_EVENTS_MAX: usize = 1024;
+    let encode = || Bytes::from(event_json(&V2Event::from_record(&shared.record, part)));
+    let (at, len) = match part {
+        EventSelector::Dir => (0, 1),
+        EventSelector::Change(at) => (at, shared.record.changes.len().min(SHARED_EVENTS_MAX)),
+    };
+    let encoded = shared.v2_events.get_or_init(|| vec![OnceLock::new(); len].into());
+    encoded.get(at).map_or_else(encode, |json| json.get_or_init(encode).clone())
 }
 
 /// Returns the JSON of an event that a long poll gets although its revision has more for it. The
 /// node has the preceding revision as its `modifiedIndex`, and `revision` has the actual one.
-pub fn first_of_several_json(event: &SharedEvent) -> Bytes {
-    let make = || {
-        let revision = event.revision();
-        let mut first = V2Event::from_record(&event.record, event.part);
-        first.node.modified = Revision(revision.0 - 1);
-        let mut out = event_json(&first);
-        out.truncate(out.len() - b"}\n".len());
-        out.extend_from_slice(format!(",\"revision\":{revision}}}\n").as_bytes());
-        Bytes::from(out)
-    };
-    event.v2_first_json.get_or_init(make).clone()
+pub fn first_of_several_json(record: &RevisionRecord, part: EventSelector) -> Bytes {
+    let (revision, mut first) = (record.revision, V2Event::from_record(record, part));
+    first.node.modified = Revision(revision.0 - 1);
+    let mut out = event_json(&first);
+    out.truncate(out.len() - b"}\n".len());
+    out.extend_from_slice(format!(",\"revision\":{revision}}}\n").as_bytes());
+    Bytes::from(out)
 }
 
 fn size_hint(node: &V2Node) -> usize {

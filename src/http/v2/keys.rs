@@ -2,7 +2,11 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use actix_http::{Method, Payload, Request, StatusCode, header};
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::{Method, StatusCode, header},
+    web::{self, ServiceConfig},
+};
 use bytes::Bytes;
 
 use super::{
@@ -17,11 +21,12 @@ use crate::{
     clock::wall_clock,
     command::{Command, KeyRange, V2Command, V2Compare, V2Op, V2Write, V3Range},
     http::{
-        body::{self, BodyError},
+        body::{BodyError, RequestBody},
         chunked::EncodedResponse,
-        credentials::v2_credentials,
+        connection::stream_events,
         path::{COMPONENTS_MAX, is_too_deep},
-        response::{self, ApiResponse, RouteOutcome},
+        response::{self, ApiResponse},
+        routing::{api_of, path_tail},
     },
     metrics::V2RequestKind,
     service::{
@@ -72,151 +77,95 @@ impl Verb {
     }
 }
 
-/// Handles a request for a key. `key` is the decoded path under `/v2/keys`.
-pub fn handle(
-    api: &Arc<ApiContext>,
-    key: &[u8],
-    query: &str,
-    request: &mut Request,
-) -> RouteOutcome {
-    let Some(verb) = Verb::from_method(request.method()) else {
-        return RouteOutcome::Now(response::method_not_allowed(Some("HEAD,GET,PUT,POST,DELETE")));
+/// The path prefix of this API.
+pub const SCOPE: &str = "/v2/keys";
+
+pub fn routes(config: &mut ServiceConfig) {
+    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+}
+
+async fn handle(request: HttpRequest, credentials: Credentials, body: RequestBody) -> HttpResponse {
+    let api = api_of(&request);
+    let response = match Verb::from_method(request.method()) {
+        None => Ok(response::method_not_allowed(Some("HEAD,GET,PUT,POST,DELETE"))),
+        Some(verb) => dispatch(api, verb, &request, &credentials, body).await,
     };
-    if let Err(error) = api.require_data() {
-        return RouteOutcome::Now(error_response(api, &error.into()));
-    }
+    stream_events(&request, response.unwrap_or_else(|error| error_response(api, &error)))
+}
+
+/// The futures that wait are boxed, so that they do not enlarge that of a plain read.
+async fn dispatch(
+    api: &Arc<ApiContext>,
+    verb: Verb,
+    request: &HttpRequest,
+    credentials: &Credentials,
+    body: RequestBody,
+) -> Result<ApiResponse, V2Error> {
+    api.require_data()?;
     if api.is_corrupt(&api.published.state.load()) {
-        return RouteOutcome::Now(error_response(api, &V2Error::Corrupt));
+        return Err(V2Error::Corrupt);
     }
-    let has_slash = key.ends_with(b"/") && key != b"/";
-    let key = match key.strip_suffix(b"/").unwrap_or(key) {
+    let path = path_tail(request);
+    let has_slash = path.ends_with(b"/") && *path != *b"/";
+    let key = match path.strip_suffix(b"/").unwrap_or(&path) {
         b"" => b"/",
         key => key,
     };
-    let credentials = v2_credentials(request);
-    let payload = request.take_payload();
-    if matches!(verb, Verb::Get | Verb::Head) && matches!(payload, Payload::None) {
-        // The most common request: a read without a body.
-        let get_request = match Params::parse(query, b"", verb == Verb::Get) {
-            Ok(params) => GetRequest::from_params(&params, verb),
-            Err(error) => return RouteOutcome::Now(error_response(api, &error)),
-        };
-        if let GetRequest::Read { recursive } = get_request {
-            let state = api.published.state.load();
-            if !state.auth().enabled()
-                && let Some(response) = read_now(api, &state, key, recursive)
-            {
-                return RouteOutcome::Now(response);
-            }
-        }
-        let api = Arc::clone(api);
-        let scope = get_request.scope(Bytes::copy_from_slice(key), has_slash);
-        return RouteOutcome::later(async move {
-            match credentials.authorize(&api, scope.clone()).await {
-                Ok(grant) => get_request.handle(api, scope.path, grant).await,
-                Err(error) => error_response(&api, &error.into()),
-            }
-        });
+    if !matches!(verb, Verb::Get | Verb::Head) {
+        let path = RequestPath { path: key, has_slash };
+        return Box::pin(change(api, verb, request, credentials, path, body)).await;
     }
-    let keys_request = KeysRequest {
-        api: Arc::clone(api),
+    let get = GetRequest::from_params(
+        &Params::parse(request.query_string(), b"", verb == Verb::Get)?,
         verb,
-        has_slash,
-        credentials,
-        key: key.to_vec(),
-        query: query.to_owned(),
-        content_type: request.head().headers().get(header::CONTENT_TYPE).cloned(),
-        declared_len: body::declared_len(request.head()),
-    };
-    RouteOutcome::later(keys_request.handle(payload))
+    );
+    if let GetRequest::Read { recursive } = get {
+        let state = api.published.state.load();
+        if !state.auth().enabled()
+            && let Some(response) = read_now(api, &state, key, recursive)
+        {
+            return Ok(response);
+        }
+    }
+    let scope = get.scope(Bytes::copy_from_slice(key), has_slash);
+    Box::pin(async move {
+        let grant = credentials.authorize(api, scope.clone()).await?;
+        Ok(get.handle(Arc::clone(api), scope.path, grant).await)
+    })
+    .await
 }
 
-/// A request whose body has not been read yet.
-struct KeysRequest {
-    api: Arc<ApiContext>,
+/// Handles a PUT, POST or DELETE.
+async fn change(
+    api: &ApiContext,
     verb: Verb,
-    /// Whether the path ended with a slash.
-    has_slash: bool,
-    credentials: Credentials,
-    key: Vec<u8>,
-    query: String,
-    content_type: Option<header::HeaderValue>,
-    declared_len: Option<u64>,
-}
-
-impl KeysRequest {
-    async fn handle(self, payload: Payload) -> ApiResponse {
-        match self.try_handle(payload).await {
-            Ok(response) => response,
-            Err((api, error)) => error_response(&api, &error),
-        }
-    }
-
-    async fn try_handle(self, payload: Payload) -> Result<ApiResponse, (Arc<ApiContext>, V2Error)> {
-        let KeysRequest {
-            api,
-            verb,
-            has_slash,
-            credentials,
-            key,
-            query,
-            content_type,
-            declared_len,
-        } = self;
-        let body = match verb {
-            Verb::Put | Verb::Post => {
-                form_body(&api, payload, content_type.as_ref(), declared_len).await
-            }
-            Verb::Get | Verb::Head | Verb::Delete => {
-                body::discard(payload, declared_len).await;
-                Ok(Bytes::new())
-            }
-        };
-        // Both the body and the query are parsed before an error is reported; errors in the body
-        // take precedence.
-        let parsed = match &body {
-            Ok(body) => Params::parse(&query, body, verb == Verb::Get),
-            Err(error) => Err(error.clone()),
-        };
-        let params = match parsed {
-            Ok(params) => params,
-            Err(error) => return Err((api, error)),
-        };
-        let no_value_on_success = params.no_value_on_success;
-        let op = match verb {
-            Verb::Get | Verb::Head => {
-                let get_request = GetRequest::from_params(&params, verb);
-                let scope = get_request.scope(Bytes::from(key), has_slash);
-                return match credentials.authorize(&api, scope.clone()).await {
-                    Ok(grant) => Ok(get_request.handle(api, scope.path, grant).await),
-                    Err(error) => Err((api, error.into())),
-                };
-            }
-            Verb::Put | Verb::Post => {
-                write_op(verb, params, body.as_ref().unwrap_or(&Bytes::new()))
-            }
-            Verb::Delete => delete_op(params),
-        };
-        let command = V2Command { path: key, op, caller: None };
-        match write(&api, &credentials, command, (has_slash, no_value_on_success)).await {
-            Ok(response) => Ok(response),
-            Err(error) => Err((api, error)),
-        }
-    }
+    request: &HttpRequest,
+    credentials: &Credentials,
+    RequestPath { path, has_slash }: RequestPath<'_>,
+    body: RequestBody,
+) -> Result<ApiResponse, V2Error> {
+    // Errors in the body take precedence over those in the query.
+    let form =
+        if verb == Verb::Delete { Bytes::new() } else { form_body(api, request, body).await? };
+    let params = Params::parse(request.query_string(), &form, false)?;
+    let no_value_on_success = params.no_value_on_success;
+    let op = if verb == Verb::Delete { delete_op(params) } else { write_op(verb, params, &form) };
+    let command = V2Command { path: path.to_vec(), op, caller: None };
+    write(api, credentials, command, (has_slash, no_value_on_success)).await
 }
 
 /// Reads a form body. A body of any other content type is read and discarded.
 async fn form_body(
     api: &ApiContext,
-    payload: Payload,
-    content_type: Option<&header::HeaderValue>,
-    declared_len: Option<u64>,
+    request: &HttpRequest,
+    body: RequestBody,
 ) -> Result<Bytes, V2Error> {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
     let content_type = content_type.map_or(&b""[..], header::HeaderValue::as_bytes);
     let is_form = media_type::is_form(content_type);
     let limit = api.settings.max_request_bytes;
     let bad_form = |cause: String| invalid_request(RequestCode::InvalidForm, cause);
-    let read = body::read(payload, declared_len, limit, Some(api)).await;
+    let read = body.read(limit, Some(api)).await;
     let is_form = is_form.map_err(|error| bad_form(error.to_string()))?;
     match read {
         Ok(bytes) if is_form => Ok(bytes),

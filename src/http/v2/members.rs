@@ -3,11 +3,16 @@
 //! As in etcd, listings reflect this member's applied state. etcd's v2 API has no learners; here,
 //! `isLearner` adds a learner and identifies one in listings.
 
-use std::sync::Arc;
-
-use actix_http::{
-    Method, Request, StatusCode,
-    header::{self, HeaderValue},
+use actix_web::{
+    Error, HttpRequest,
+    body::BoxBody,
+    dev::{ServiceRequest, ServiceResponse},
+    http::{
+        StatusCode,
+        header::{self, HeaderValue},
+    },
+    middleware::{Next, from_fn},
+    web::{self, ServiceConfig},
 };
 use serde::Deserialize;
 
@@ -15,10 +20,10 @@ use super::{error::V2Error, headers::set_cluster_id};
 use crate::{
     command::MemberChange,
     http::{
-        body,
-        credentials::v2_credentials,
+        body::RequestBody,
         json,
-        response::{self, ApiResponse, RouteOutcome},
+        response::{self, ApiResponse},
+        routing::{Api, api_of, only},
     },
     service::{
         ApiContext,
@@ -30,67 +35,102 @@ use crate::{
     types::MemberId,
 };
 
-/// Handles a request under `/v2/members`. `rest` is the remainder of the path.
-pub fn handle(api: &Arc<ApiContext>, rest: &[u8], request: &mut Request) -> RouteOutcome {
-    let rest = rest.strip_prefix(b"/").unwrap_or(rest);
-    let method = request.method().clone();
-    match method {
-        Method::GET => return RouteOutcome::Now(with_cluster_id(api, list(api, rest))),
-        Method::POST | Method::PUT | Method::DELETE => {}
-        _ => return RouteOutcome::Now(response::method_not_allowed(Some("GET,POST,DELETE,PUT"))),
-    }
-    let id = match parse_id(rest) {
-        _ if method == Method::POST => MemberId(0), // not used: a new member's id depends on the body
-        _ if rest.is_empty() => {
-            return RouteOutcome::Now(with_cluster_id(api, response::method_not_allowed(None)));
-        }
-        None => return RouteOutcome::Now(with_cluster_id(api, no_such_member(rest))),
-        Some(id) => id,
-    };
-    let declared_len = body::declared_len(request.head());
-    let payload = request.take_payload();
-    let api = Arc::clone(api);
-    let credentials = v2_credentials(request);
-    if method == Method::DELETE {
-        return RouteOutcome::later(async move {
-            body::discard(payload, declared_len).await;
-            if let Err(error) = credentials.authorize_root(&api).await {
-                return unauthorized(error);
-            }
-            with_cluster_id(&api, change(&api, &credentials, MemberChange::Remove { id }).await)
-        });
-    }
-    let content_type_check = check_content_type(request.head().headers().get(header::CONTENT_TYPE));
-    RouteOutcome::later(async move {
-        // The body may be slow to arrive, so authorize the client only after reading it.
-        let body = body::read(payload, declared_len, api.settings.max_request_bytes, None).await;
-        if let Err(error) = credentials.authorize_root(&api).await {
-            return unauthorized(error);
-        }
-        if let Err(response) = content_type_check {
-            return with_cluster_id(&api, response);
-        }
-        let request = body.map_err(|error| error.to_string()).and_then(|body| parse(&body));
-        let MemberChangeRequest { peer_urls, learner } = match request {
-            Ok(request) => request,
-            Err(error) => {
-                return with_cluster_id(
-                    &api,
-                    response::message(StatusCode::BAD_REQUEST, error.as_bytes()),
-                );
-            }
-        };
-        let member_change = if method == Method::POST {
-            membership::addition(peer_urls, learner)
-        } else {
-            MemberChange::Update { id, peer_urls }
-        };
-        with_cluster_id(&api, change(&api, &credentials, member_change).await)
-    })
+/// The path prefix of this API.
+pub const SCOPE: &str = "/v2/members";
+
+pub fn routes(config: &mut ServiceConfig) {
+    let members = web::resource(["", "/{id:.*}"]).get(get).post(add).put(update).delete(remove);
+    let members = members.default_service(only("GET,POST,DELETE,PUT"));
+    let urls = web::resource("/v2/machines").get(machines).head(machines);
+    config
+        .service(web::scope(SCOPE).service(members).wrap(from_fn(require_members)))
+        .service(urls.default_service(only("GET,HEAD")).wrap(from_fn(require_members)));
 }
 
-/// `/v2/machines`: the client URLs of all members.
-pub fn machines(api: &ApiContext) -> ApiResponse {
+async fn require_members(
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> Result<ServiceResponse, Error> {
+    match api_of(request.request()).require_members() {
+        Ok(()) => next.call(request).await,
+        Err(error) => Ok(request.into_response(unavailable(error).map_into_boxed_body())),
+    }
+}
+
+/// Returns the response of a member without data, for all v2 routes except `/v2/keys`.
+pub(super) fn unavailable(error: RequestError) -> ApiResponse {
+    response::message(StatusCode::SERVICE_UNAVAILABLE, error.to_string().as_bytes())
+}
+
+async fn get(api: Api, request: HttpRequest) -> ApiResponse {
+    with_cluster_id(&api, list(&api, request.match_info().query("id").as_bytes()))
+}
+
+async fn add(
+    api: Api,
+    request: HttpRequest,
+    credentials: Credentials,
+    body: RequestBody,
+) -> ApiResponse {
+    let addition = |new: MemberChangeRequest| membership::addition(new.peer_urls, new.learner);
+    change_with_body(&api, &request, &credentials, body, addition).await
+}
+
+async fn update(
+    api: Api,
+    request: HttpRequest,
+    credentials: Credentials,
+    body: RequestBody,
+) -> ApiResponse {
+    let id = match member_id(&request) {
+        Ok(id) => id,
+        Err(response) => return with_cluster_id(&api, response),
+    };
+    let update = |new: MemberChangeRequest| MemberChange::Update { id, peer_urls: new.peer_urls };
+    change_with_body(&api, &request, &credentials, body, update).await
+}
+
+async fn remove(api: Api, request: HttpRequest, credentials: Credentials) -> ApiResponse {
+    let id = match member_id(&request) {
+        Ok(id) => id,
+        Err(response) => return with_cluster_id(&api, response),
+    };
+    if let Err(error) = credentials.authorize_root(&api).await {
+        return unauthorized(error);
+    }
+    with_cluster_id(&api, change(&api, &credentials, MemberChange::Remove { id }).await)
+}
+
+fn member_id(request: &HttpRequest) -> Result<MemberId, ApiResponse> {
+    match request.match_info().query("id").as_bytes() {
+        b"" => Err(response::method_not_allowed(None)),
+        id => parse_id(id).ok_or_else(|| no_such_member(id)),
+    }
+}
+
+async fn change_with_body(
+    api: &ApiContext,
+    request: &HttpRequest,
+    credentials: &Credentials,
+    body: RequestBody,
+    to_change: impl FnOnce(MemberChangeRequest) -> MemberChange,
+) -> ApiResponse {
+    // The body may be slow to arrive, so authorize the client only after reading it.
+    let body = body.read(api.settings.max_request_bytes, None).await;
+    if let Err(error) = credentials.authorize_root(api).await {
+        return unauthorized(error);
+    }
+    let parsed = body.map_err(|error| error.to_string()).and_then(|body| parse(&body));
+    let response = match (check_content_type(request.headers().get(header::CONTENT_TYPE)), parsed) {
+        (Err(response), _) => response,
+        (_, Err(error)) => response::message(StatusCode::BAD_REQUEST, error.as_bytes()),
+        (_, Ok(parsed)) => change(api, credentials, to_change(parsed)).await,
+    };
+    with_cluster_id(api, response)
+}
+
+/// Lists the client URLs of all members.
+async fn machines(api: Api) -> ApiResponse {
     let state = api.published.state.load();
     let mut urls: Vec<&str> =
         state.members().iter().flat_map(|m| m.client_urls.iter().map(String::as_str)).collect();

@@ -2,23 +2,30 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use actix_http::StatusCode;
+use actix_web::{http::StatusCode, web::ServiceConfig};
 
 use crate::{
     clock::wall_clock,
     http::{
         json,
         response::{self, ApiResponse},
+        routing::{Api, get_only},
     },
     published::RoundTrips,
-    service::ApiContext,
     storage::v2_tree::stats::{OutcomeCounter, V2Stats},
     types::{MemberId, UnixNanos},
 };
 
-/// `/v2/stats/self`. The append counters count peer messages. The per-second rates are omitted, as
+pub fn routes(config: &mut ServiceConfig) {
+    config
+        .service(get_only("/v2/stats/self", own_stats))
+        .service(get_only("/v2/stats/leader", leader))
+        .service(get_only("/v2/stats/store", store));
+}
+
+/// The append counters count peer messages. The per-second rates are omitted, as
 /// etcd does for a member without traffic.
-pub fn own_stats(api: &ApiContext) -> ApiResponse {
+async fn own_stats(api: Api) -> ApiResponse {
     let published = &api.published;
     let leader = published.raft.leader();
     let since = published.raft.leader_since.load(Ordering::Acquire);
@@ -46,8 +53,8 @@ pub fn own_stats(api: &ApiContext) -> ApiResponse {
     response::json(StatusCode::OK, body)
 }
 
-/// `/v2/stats/leader`: only the leader knows its followers.
-pub fn leader(api: &ApiContext) -> ApiResponse {
+/// Only the leader knows its followers.
+async fn leader(api: Api) -> ApiResponse {
     if !api.published.is_leader() {
         return response::message(StatusCode::FORBIDDEN, b"not current leader");
     }
@@ -88,8 +95,7 @@ fn followers_json(leader: MemberId, mut followers: Vec<(String, RoundTrips, u64)
     format!(r#"{{"leader":"{leader:x}","followers":{{{}}}}}"#, followers.join(","))
 }
 
-/// `/v2/stats/store`.
-pub fn store(api: &ApiContext) -> ApiResponse {
+async fn store(api: Api) -> ApiResponse {
     response::json(StatusCode::OK, counters(&api.monitoring.v2_stats))
 }
 

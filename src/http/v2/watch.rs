@@ -1,10 +1,6 @@
 //! `GET /v2/keys/…?wait=true`: responds with the next event (a long poll) or, with `stream=true`,
 //! with a stream of events.
 //!
-//! A watch first scans the published history and then subscribes to the Store actor. A stream whose
-//! channel fills up falls back to history, so it receives every event exactly once and in order.
-//! When the client disconnects, the response body is dropped, which cancels the subscription.
-//!
 //! A long poll returns one event, and its client continues after that event's `modifiedIndex`. A v3
 //! request can change several watched keys in one revision, so the client must read them again:
 //!
@@ -15,17 +11,16 @@
 //!   `modifiedIndex`, so that the next poll finds the revision in the history. confd, which ignores
 //!   error 401, reads all keys after that event.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::{Arc, atomic::Ordering};
 
-use actix_http::StatusCode;
+use actix_web::http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream;
 use smallvec::{SmallVec, smallvec};
-use tokio::sync::{mpsc, oneshot};
+use tokio::task::coop::consume_budget;
 
 use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
-    actors::store::{EventSink, Subscribe, SubscribeError},
     command::KeyRange,
     http::response::{self, ApiBody, ApiResponse},
     published::Unavailable,
@@ -36,24 +31,19 @@ use crate::{
             watchers::{Interest, Selection, WatcherGuard},
         },
         error::RequestError,
+        feed::{ChangeFeed, ChangePoll, Cursor, FeedError, FeedEvent, PolledChange},
         limits::{Permit, RequestClass},
-        subscription::Subscription,
         v2_access::ReadGrant,
     },
     storage::{
         mvcc::{
-            State,
-            watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern, bounds_below},
+            record::RevisionRecord,
+            watch::{EventSelector, SharedRecord, Topic, WatchPattern, bounds_below},
         },
         v2_tree::{V2Code, V2StoreError},
     },
     types::Revision,
 };
-
-/// Maximum number of history records to read before yielding to other tasks.
-const SCAN_RECORDS_MAX: usize = 2048;
-/// Maximum number of history events that a stream queues at a time.
-const SCAN_EVENTS_MAX: usize = 64;
 
 /// A request to watch a path.
 #[derive(Debug)]
@@ -77,52 +67,26 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         return Err(RequestError::Unwritable.into());
     }
     let permit = api.limits.acquire(RequestClass::Held)?;
-    let state = api.published.state.load_full();
     let pattern = WatchPattern { path: request.key, recursive: request.recursive };
-    let index = state.revision;
-    // Earlier revisions are not reported.
-    let next = match request.wait_index {
-        0 => index.next(),
-        wait_index => Revision(wait_index),
-    };
-    if next <= index && next < state.oldest_revision() {
-        return Err(history_cleared(&state, next));
-    }
-    drop(state);
+    let (topic, index) = (Topic::Path(pattern.clone()), api.published.state.load().revision);
     let since = request.wait_index.checked_sub(1).map(Revision);
-    let history = HistoryReader {
+    let after = since.unwrap_or(index);
+    if after < api.published.state.load().compacted {
+        return Err(feed_error(api, FeedError::Compacted, after));
+    }
+    let interest = interest(&pattern, !request.stream);
+    api.monitoring.v2_stats.watchers.fetch_add(1, Ordering::Relaxed);
+    let watcher = Watcher {
         api: Arc::clone(api),
-        listing: api.monitoring.activity.watchers.register(
-            interest(&pattern, !request.stream),
-            since,
-            index,
-        ),
+        listing: api.monitoring.activity.watchers.register(interest, since, index),
         pattern,
-        next,
-        position: 0,
-        queued: VecDeque::new(),
+        grant: request.grant,
+        _permit: permit,
     };
     let body = if request.stream {
-        let mut watch_stream = V2WatchStream {
-            history,
-            live: None,
-            auth_changes: api.published.auth_stamp.subscribe(),
-            grant: request.grant,
-            _permit: permit,
-        };
-        watch_stream.catch_up().await?; // detect errors before sending the headers
-        let events = stream::unfold(watch_stream, async |mut watch_stream| {
-            let event = watch_stream.event().await?;
-            let V2WatchStream { history, grant, .. } = &watch_stream;
-            let is_allowed = grant.is_still_valid(&history.api.published.state.load());
-            if is_allowed && history.pattern.is_last_match(&event) {
-                trace::attach(history.listing.receipt(event.revision()));
-            }
-            is_allowed.then(|| (event::shared_event_json(&event), watch_stream))
-        });
-        ApiBody::Stream(Box::pin(events))
+        Box::pin(watcher.stream(ChangeFeed::new(api, topic, after), after)).await?
     } else {
-        long_poll(history, request.grant, permit).await?
+        watcher.long_poll(ChangePoll::new(api, topic, after), after).await?
     };
     let mut response = response::with_body(StatusCode::OK, "application/json", body);
     set_indexes(&mut response, api, index.0);
@@ -139,240 +103,162 @@ fn interest(pattern: &WatchPattern, is_long_poll: bool) -> Interest {
     Interest { api: "v2", is_long_poll, ranges, selection: Selection::V2 }
 }
 
-/// Returns the body that ends a long poll.
-fn poll_body(
-    event: &Arc<SharedEvent>,
-    pattern: &WatchPattern,
-    listing: &mut WatcherGuard,
-) -> Bytes {
-    listing.complete();
-    if !pattern.is_last_match(event) {
-        return event::first_of_several_json(event);
+/// Returns the error for a watch that cannot start after the revision `after`.
+fn feed_error(api: &ApiContext, error: FeedError, after: Revision) -> V2Error {
+    match error {
+        FeedError::Compacted => {
+            let (oldest, requested) = (api.published.state.load().oldest_revision(), after.next());
+            must_reread(
+                api,
+                format!("the requested history has been cleared [{oldest}/{requested}]"),
+            )
+        }
+        FeedError::Corrupt => V2Error::Corrupt,
+        FeedError::Failed(error) => error.into(),
     }
-    trace::attach(listing.receipt(event.revision()));
-    event::shared_event_json(event)
-}
-
-fn history_cleared(state: &State, requested: Revision) -> V2Error {
-    let oldest = state.oldest_revision();
-    must_reread(state, format!("the requested history has been cleared [{oldest}/{requested}]"))
 }
 
 /// Returns error 401, after which a client reads the keys again.
-fn must_reread(state: &State, cause: String) -> V2Error {
-    let code = V2Code::EventIndexCleared;
-    V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index: state.revision })
+fn must_reread(api: &ApiContext, cause: String) -> V2Error {
+    let (code, index) = (V2Code::EventIndexCleared, api.published.state.load().revision);
+    V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index })
 }
 
-/// Returns a body with the next event, from history or as soon as it happens.
-async fn long_poll(
-    mut history: HistoryReader,
-    grant: ReadGrant,
-    permit: Permit,
-) -> Result<ApiBody, V2Error> {
-    history.read(1).await?;
-    if let Some(event) = history.queued.pop_front() {
-        let state = history.api.published.state.load();
-        if !grant.is_still_valid(&state) {
-            return Err(V2Error::Unauthorized);
-        }
-        if !history.pattern.is_last_match(&event) {
-            history.listing.complete();
-            let index = event.revision();
-            let cause = format!("several keys changed at index {index}; read them again");
-            return Err(must_reread(&state, cause));
-        }
-        return Ok(ApiBody::Whole(poll_body(&event, &history.pattern, &mut history.listing)));
-    }
-    let (sender, receiver) = oneshot::channel();
-    let subscription = history.subscribe(EventSink::Once(sender)).await?;
-    let HistoryReader { api, mut listing, pattern, .. } = history;
-    Ok(ApiBody::Once(Some(Box::pin(async move {
-        let _permit = permit;
-        tokio::select! {
-            biased;
-            event = receiver => {
-                subscription.ended();
-                let state = api.published.state.load();
-                let event = event.ok().filter(|_| grant.is_still_valid(&state));
-                event.map(|event| poll_body(&event, &pattern, &mut listing))
-            }
-            () = grant.revoked(&api.published) => None,
-            _ = api.watches_interrupted() => None,
-        }
-    }))))
-}
+/// A body ends without a further event, because it is too late to send an error.
+struct Ended;
 
-/// Appends matching history events to `events`, starting at the change `position` of revision `next`.
-/// Stops after `SCAN_RECORDS_MAX` records, or at `events_max` events. Returns where to continue.
-fn scan_history(
-    state: &State,
-    pattern: &WatchPattern,
-    (mut next, mut position): (Revision, usize),
-    events_max: usize,
-    events: &mut VecDeque<Arc<SharedEvent>>,
-) -> Result<(Revision, usize), V2Error> {
-    if next < state.oldest_revision() {
-        return Err(history_cleared(state, next));
-    }
-    let mut records_read = 0;
-    for record in state.history_from(next).take(SCAN_RECORDS_MAX) {
-        records_read += 1;
-        next = record.revision.next();
-        let parts = record.v2_events_from(std::mem::take(&mut position));
-        for part in parts
-            .filter(|&part| !record.refresh && pattern.matches(record, part, DeliveryMode::Replay))
-        {
-            let event = SharedEvent::new(Arc::clone(record), part);
-            let after = after(&event);
-            events.push_back(event);
-            if events.len() >= events_max {
-                return Ok(after);
-            }
-        }
-    }
-    if records_read < SCAN_RECORDS_MAX {
-        next = next.max(state.revision.next());
-    }
-    Ok((next, 0))
-}
-
-/// Returns the revision and the position in it that follow an event.
-fn after(event: &SharedEvent) -> (Revision, usize) {
-    match event.part {
-        EventSelector::Change(at) if at + 1 < event.record.changes.len() => {
-            (event.revision(), at + 1)
-        }
-        _ => (event.revision().next(), 0),
+impl From<FeedError> for Ended {
+    fn from(_: FeedError) -> Ended {
+        Ended
     }
 }
 
-/// Reads a watch's events from the published history until it has caught up and can subscribe.
-struct HistoryReader {
+/// An open watch.
+struct Watcher {
     api: Arc<ApiContext>,
     /// Lists the watch in `/watchers`.
     listing: WatcherGuard,
     pattern: WatchPattern,
-    /// The first revision with events that have not been read.
-    next: Revision,
-    /// The first change of that revision that has not been read.
-    position: usize,
-    /// Unsent events from history.
-    queued: VecDeque<Arc<SharedEvent>>,
-}
-
-impl HistoryReader {
-    /// Reads until `queued` contains events (up to `events_max`) or no revisions remain.
-    async fn read(&mut self, events_max: usize) -> Result<(), V2Error> {
-        loop {
-            let state = self.api.published.state.load_full();
-            if self.api.is_corrupt(&state) {
-                return Err(V2Error::Corrupt);
-            }
-            if self.next > state.revision {
-                return Ok(());
-            }
-            let from = (self.next, self.position);
-            (self.next, self.position) =
-                scan_history(&state, &self.pattern, from, events_max, &mut self.queued)?;
-            if !self.queued.is_empty() {
-                return Ok(());
-            }
-            drop(state); // it keeps old versions alive
-            tokio::task::yield_now().await;
-        }
-    }
-
-    /// Subscribes starting at the first unread revision.
-    async fn subscribe(&self, sink: EventSink) -> Result<Subscription, V2Error> {
-        let HistoryReader { api, pattern, next, .. } = self;
-        let after = Revision(next.0 - 1);
-        let subscribe = Subscribe { pattern: pattern.clone(), after, sink };
-        match Subscription::start(&api.store.subscribe, subscribe, &api.store.cancel).await? {
-            Ok(subscription) => {
-                self.listing.set_live(true);
-                Ok(subscription)
-            }
-            // The history was compacted after it was read.
-            Err(SubscribeError::Compacted { .. }) => {
-                Err(history_cleared(&api.published.state.load(), *next))
-            }
-            Err(SubscribeError::Corrupt) => Err(V2Error::Corrupt),
-        }
-    }
-}
-
-/// The state of a watch with `stream=true`.
-struct V2WatchStream {
-    history: HistoryReader,
-    /// The subscription; `None` while the stream reads history.
-    live: Option<Live>,
-    /// Signals changes to users and roles, which trigger a recheck of `grant`.
-    auth_changes: tokio::sync::watch::Receiver<u64>,
     grant: ReadGrant,
     _permit: Permit,
 }
 
-struct Live {
-    events: mpsc::Receiver<Arc<SharedEvent>>,
-    subscription: Subscription,
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.api.monitoring.v2_stats.watchers.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
-impl V2WatchStream {
-    /// Reads the next events from history, or subscribes if there are none.
-    async fn catch_up(&mut self) -> Result<(), V2Error> {
-        self.history.read(SCAN_EVENTS_MAX).await?;
-        if self.history.queued.is_empty() {
-            let capacity = self.history.api.limits.watch_capacity().max(1);
-            let (sender, events) = mpsc::channel(capacity);
-            let subscription = self.history.subscribe(EventSink::Stream(sender)).await?;
-            self.live = Some(Live { events, subscription });
-        }
-        Ok(())
+impl Watcher {
+    fn authorize(&self) -> Result<(), Ended> {
+        self.grant.is_still_valid(&self.api.published.state.load()).then_some(()).ok_or(Ended)
     }
 
-    /// Returns the next event. `None` ends the stream: the member is shutting down or cannot write,
-    /// the permission was revoked, or the history was compacted.
-    async fn event(&mut self) -> Option<Arc<SharedEvent>> {
-        loop {
-            if let Some(event) = self.history.queued.pop_front() {
-                return Some(event);
+    /// Returns a revision's next event for this watcher, and whether it is the last.
+    fn event(
+        &self,
+        cursor: &Cursor,
+        record: &RevisionRecord,
+        after: Option<EventSelector>,
+    ) -> (EventSelector, bool) {
+        let mut events = self.pattern.events(record, after, cursor.mode(record.revision));
+        (events.next().expect("the feed has matched an event"), events.next().is_none())
+    }
+
+    /// Returns a body with the next event, from history or as soon as it happens.
+    async fn long_poll(
+        mut self,
+        mut poll: ChangePoll,
+        after: Revision,
+    ) -> Result<ApiBody, V2Error> {
+        let found = poll.try_next(&self.api).await;
+        if let Some(change) = found.map_err(|error| feed_error(&self.api, error, after))? {
+            self.authorize().map_err(|Ended| V2Error::Unauthorized)?;
+            let (record, index) = (&change.shared.record, change.shared.record.revision);
+            if let (_, false) = self.event(poll.cursor(), record, None) {
+                self.listing.complete();
+                let cause = format!("several keys changed at index {index}; read them again");
+                return Err(must_reread(&self.api, cause));
             }
-            let Some(live) = &mut self.live else {
-                let api = Arc::clone(&self.history.api);
-                tokio::task::yield_now().await; // a long history must not delay other tasks
-                tokio::select! {
-                    biased;
-                    caught_up = self.catch_up() => caught_up.ok()?,
-                    _ = api.watches_interrupted() => return None,
+            return Ok(ApiBody::Whole(self.poll_body(poll.cursor(), &change)));
+        }
+        self.listing.set_live(true);
+        Ok(ApiBody::Once(Some(Box::pin(async move {
+            let change = poll.next(&self.api, || self.authorize()).await.ok()?;
+            Some(self.poll_body(poll.cursor(), &change))
+        }))))
+    }
+
+    /// Returns the body that ends a long poll.
+    fn poll_body(
+        &mut self,
+        cursor: &Cursor,
+        PolledChange { shared, bodies }: &PolledChange,
+    ) -> Bytes {
+        self.listing.complete();
+        let (part, is_last) = self.event(cursor, &shared.record, None);
+        if !is_last {
+            return bodies[0]
+                .get_or_init(|| event::first_of_several_json(&shared.record, part))
+                .clone();
+        }
+        trace::attach(self.listing.receipt(shared.record.revision));
+        event::shared_event_json(shared, part)
+    }
+
+    /// Returns a body with all events.
+    async fn stream(self, mut feed: ChangeFeed, after: Revision) -> Result<ApiBody, V2Error> {
+        let first = feed.next_event().await.map_err(|error| feed_error(&self.api, error, after))?;
+        let auth_changes = self.api.published.auth_stamp.subscribe();
+        let mut events = EventStream { watcher: self, feed, auth_changes, unsent: None };
+        events.handle(first);
+        let events =
+            stream::unfold(events, async |mut events| Some((events.next().await.ok()?, events)));
+        Ok(ApiBody::Stream(Box::pin(events)))
+    }
+}
+
+/// The state of a watch with `stream=true`.
+struct EventStream {
+    watcher: Watcher,
+    feed: ChangeFeed,
+    auth_changes: tokio::sync::watch::Receiver<u64>,
+    /// A revision that has further events, and the last one that was sent.
+    unsent: Option<(Arc<SharedRecord>, Option<EventSelector>)>,
+}
+
+impl EventStream {
+    /// Returns the next event. The stream ends if the member is shutting down or cannot write, the
+    /// permission was revoked, or the history was compacted.
+    async fn next(&mut self) -> Result<Bytes, Ended> {
+        loop {
+            consume_budget().await; // a revision can have an event for every key
+            self.watcher.authorize()?;
+            if let Some((shared, sent)) = self.unsent.take() {
+                let (part, is_last) = self.watcher.event(self.feed.cursor(), &shared.record, sent);
+                let json = event::shared_event_json(&shared, part);
+                if is_last {
+                    trace::attach(self.watcher.listing.receipt(shared.record.revision));
+                } else {
+                    self.unsent = Some((shared, Some(part)));
                 }
-                continue;
-            };
-            let api = &self.history.api;
+                return Ok(json);
+            }
             let event = tokio::select! {
                 biased;
-                event = live.events.recv() => event,
-                Ok(()) = self.auth_changes.changed() => {
-                    self.grant.is_still_valid(&api.published.state.load()).then_some(())?;
-                    continue;
-                }
-                _ = api.watches_interrupted() => return None,
+                event = self.feed.next_event() => event?,
+                Ok(()) = self.auth_changes.changed() => continue,
+                _ = self.watcher.api.watches_interrupted() => return Err(Ended),
             };
-            if let Some(event) = event {
-                // If the channel closes, the stream resumes from history here.
-                (self.history.next, self.history.position) = after(&event);
-                return Some(event);
-            }
-            // Store closed the channel because it was full. It has been drained; the remaining
-            // events are in history.
-            if let Some(live) = self.live.take() {
-                live.subscription.ended();
-                self.history.listing.set_live(false);
-            }
+            self.handle(event);
+        }
+    }
+
+    fn handle(&mut self, event: FeedEvent) {
+        match event {
+            FeedEvent::Change(shared) => self.unsent = Some((shared, None)),
+            FeedEvent::CaughtUp => self.watcher.listing.set_live(true),
+            FeedEvent::FellBehind => self.watcher.listing.set_live(false),
         }
     }
 }
-
-#[cfg(test)]
-#[path = "watch_tests.rs"]
-mod tests;

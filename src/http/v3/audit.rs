@@ -52,8 +52,8 @@ pub struct StreamAudit {
 impl StreamAudit {
     /// Logs the error that ends the stream, if it is a rejection.
     pub fn failed(&self, error: &RpcError) {
-        if error.is_rejection {
-            let result = format!("{:?}", error.code);
+        if error.is_rejection() {
+            let result = format!("{:?}", error.code());
             self.services.log_event(&self.caller, &self.operation, &self.user, &result, None, None);
         }
     }
@@ -115,10 +115,10 @@ impl Services {
         error: &RpcError,
         operation: impl FnOnce() -> AuditedOperation,
     ) {
-        if !error.is_rejection {
+        if !error.is_rejection() {
             return;
         }
-        let result = format!("{:?}", error.code);
+        let result = format!("{:?}", error.code());
         self.log_event(caller, &operation(), &self.api.name_of(caller), &result, None, None);
     }
 
@@ -171,8 +171,8 @@ impl RpcAuditGuard<'_> {
             return;
         }
         match &self.subject {
-            AuditSubject::Ready(operation, user) if operation.is_logged || error.is_rejection => {
-                let result = format!("{:?}", error.code);
+            AuditSubject::Ready(operation, user) if operation.is_logged || error.is_rejection() => {
+                let result = format!("{:?}", error.code());
                 self.services.log_event(self.caller, operation, user, &result, None, None);
             }
             AuditSubject::Ready(..) => {}

@@ -79,7 +79,7 @@ impl Services {
         let remote = caller.remote.map(|remote| remote.ip());
         for _ in 0..LOGIN_TRIES {
             if !published.state.load().auth().enabled() {
-                return Err(error::AUTH_NOT_ENABLED);
+                return Err(RpcError::AuthNotEnabled);
             }
             let (user, password) = (&request.name, &request.password);
             let checked = self.api.authenticator.check_password(published, remote, user, password);
@@ -100,7 +100,7 @@ impl Services {
             };
             return Ok(AuthenticateResponse { header: self.header_now(), token });
         }
-        Err(error::AUTH_OLD_REVISION)
+        Err(RpcError::AuthOldRevision)
     }
 
     pub async fn user_add(

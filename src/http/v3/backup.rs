@@ -3,7 +3,7 @@
 
 use super::{
     Services,
-    error::{Code, NOT_LEADER, RpcError, STOPPED},
+    error::{Code, RpcError},
     pb::callboardpb::{StoreCopyRequest, StoreCopyResponse},
 };
 use crate::{
@@ -24,11 +24,11 @@ impl Services {
         self.api.authorize_root(caller)?;
         let commands = self.api.backup.as_ref().ok_or(NO_BACKUP)?;
         if !self.api.published.is_leader() {
-            return Err(NOT_LEADER);
+            return Err(RpcError::NotLeader);
         }
         let (reply, stored) = ReplySender::channel();
-        commands.try_send(TakeFullBackup(reply)).map_err(|_| STOPPED)?;
-        let stored = stored.await.map_err(|_| STOPPED)?;
+        commands.try_send(TakeFullBackup(reply)).map_err(|_| RpcError::Stopped)?;
+        let stored = stored.await.map_err(|_| RpcError::Stopped)?;
         let name =
             stored.map_err(|error| RpcError::with_text(Code::Unavailable, error.to_string()))?;
         Ok(StoreCopyResponse { header: self.header_now(), name })

@@ -8,10 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    error::{
-        DUPLICATE_KEY, EMPTY_KEY, INVALID_SORT_OPTION, KEY_NOT_FOUND, LEASE_PROVIDED, RpcError,
-        TOO_MANY_OPS, VALUE_PROVIDED,
-    },
+    error::RpcError,
     pb::etcdserverpb::{
         DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
         range_request::{SortOrder, SortTarget},
@@ -21,29 +18,29 @@ use super::{
 
 pub fn range(request: &RangeRequest) -> Result<(), RpcError> {
     if request.key.is_empty() {
-        return Err(EMPTY_KEY);
+        return Err(RpcError::EmptyKey);
     }
     let is_known = SortOrder::try_from(request.sort_order).is_ok()
         && SortTarget::try_from(request.sort_target).is_ok();
-    if is_known { Ok(()) } else { Err(INVALID_SORT_OPTION) }
+    if is_known { Ok(()) } else { Err(RpcError::InvalidSortOption) }
 }
 
 pub fn put(request: &PutRequest) -> Result<(), RpcError> {
     if request.key.is_empty() {
-        return Err(EMPTY_KEY);
+        return Err(RpcError::EmptyKey);
     }
     if request.ignore_value && !request.value.is_empty() {
-        return Err(VALUE_PROVIDED);
+        return Err(RpcError::ValueProvided);
     }
     if request.ignore_lease && request.lease != 0 {
-        return Err(LEASE_PROVIDED);
+        return Err(RpcError::LeaseProvided);
     }
     Ok(())
 }
 
 /// Checks a deletion request.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RpcError> {
-    if request.key.is_empty() { Err(EMPTY_KEY) } else { Ok(()) }
+    if request.key.is_empty() { Err(RpcError::EmptyKey) } else { Ok(()) }
 }
 
 /// Checks a transaction. Each operation list is limited to `ops_max` entries, minus those of the
@@ -58,17 +55,17 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
 fn operations(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
     let longest_list = request.compare.len().max(request.success.len()).max(request.failure.len());
     if longest_list > ops_max {
-        return Err(TOO_MANY_OPS);
+        return Err(RpcError::TooManyOps);
     }
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
-        return Err(EMPTY_KEY);
+        return Err(RpcError::EmptyKey);
     }
     request.success.iter().chain(&request.failure).try_for_each(|op| match &op.request {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete_range(request),
         Some(Request::RequestTxn(request)) => operations(request, ops_max - longest_list),
-        None => Err(KEY_NOT_FOUND),
+        None => Err(RpcError::KeyNotFound),
     })
 }
 
@@ -88,7 +85,7 @@ fn puts_and_deletes(list: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Intervals<'
         let (else_puts, else_deleted) = puts_and_deletes(&inner.failure)?;
         if then_puts.iter().chain(&else_puts).any(|key| puts.contains(key) || deleted.contains(key))
         {
-            return Err(DUPLICATE_KEY);
+            return Err(RpcError::DuplicateKey);
         }
         puts.extend(then_puts);
         puts.extend(else_puts);
@@ -99,7 +96,7 @@ fn puts_and_deletes(list: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Intervals<'
         if let Some(Request::RequestPut(put)) = &op.request
             && (deleted.contains(&put.key) || !puts.insert(&put.key))
         {
-            return Err(DUPLICATE_KEY);
+            return Err(RpcError::DuplicateKey);
         }
     }
     Ok((puts, deleted))

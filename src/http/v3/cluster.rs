@@ -3,7 +3,7 @@
 
 use super::{
     Services,
-    error::{MEMBER_BAD_URLS, RpcError},
+    error::RpcError,
     pb::etcdserverpb::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
         MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -28,7 +28,8 @@ impl Services {
         request: MemberAddRequest,
     ) -> Result<MemberAddResponse, RpcError> {
         self.api.authorize_root(caller)?;
-        let urls = membership::peer_urls(&request.peer_ur_ls).map_err(|_| MEMBER_BAD_URLS)?;
+        let urls =
+            membership::peer_urls(&request.peer_ur_ls).map_err(|_| RpcError::MemberBadUrls)?;
         let change = membership::addition(urls.clone(), request.is_learner);
         let MemberChange::Add { id, .. } = change else {
             unreachable!("adding a member returns it")

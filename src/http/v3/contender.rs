@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     Services,
-    error::{self, Code, RpcError, TOO_MANY_REQUESTS},
+    error::{Code, RpcError},
     pb::etcdserverpb::LeaseGrantRequest,
 };
 use crate::{
@@ -22,9 +22,10 @@ use crate::{
         access::{Access, StreamAuthorization},
         caller::RequestContext,
         error::RequestError,
+        feed::{ChangeFeed, FeedError},
     },
     storage::{
-        mvcc::{State, record::KeyRecord},
+        mvcc::{State, record::KeyRecord, watch::Topic},
         v3::{self, OpOutcome, TxnOutcome, V3Outcome},
     },
     types::{LeaseId, Revision},
@@ -36,11 +37,9 @@ const SESSION_TTL: i64 = 60;
 /// Replaces an error's code with `Unknown`, as etcd does: its recipes use an in-process client,
 /// which loses the code. "Too many requests" keeps its code, because clients rely on it to retry.
 pub fn without_code(error: impl Into<RpcError>) -> RpcError {
-    let error = error.into();
-    if error == TOO_MANY_REQUESTS || error == error::UNWRITABLE {
-        error
-    } else {
-        RpcError { code: Code::Unknown, ..error }
+    match error.into() {
+        error @ (RpcError::TooManyRequests | RpcError::Unwritable) => error,
+        error => error.with_code(Code::Unknown),
     }
 }
 
@@ -140,7 +139,7 @@ impl Services {
                 .then(|| ContenderGuard::new(&services, contender.clone()));
             Ok((revision, outcome, contender, guard))
         });
-        task.await.map_err(|_| error::STOPPED)? // the member is shutting down
+        task.await.map_err(|_| RpcError::Stopped)? // the member is shutting down
     }
 
     /// Authorizes the caller to read all keys under `name`, which is required to wait on them. The
@@ -179,12 +178,20 @@ impl Services {
                 return Ok(None);
             }
             let Some(previous) = first_match(&state, &previous_query) else { break };
-            let previous = Bytes::copy_from_slice(previous.key());
-            let keys = [&previous, &contender.key];
+            let keys = [Bytes::copy_from_slice(previous.key()), contender.key.clone()];
+            let [mut previous, mut own] = keys.map(|key| {
+                ChangeFeed::new(&self.api, Topic::Keys(KeyRange::one(key)), state.revision)
+            });
+            drop(state); // it keeps old versions alive
+            let changed = |next| match next {
+                Ok(_) | Err(FeedError::Compacted) => Ok(()),
+                Err(error) => Err(error),
+            };
             tokio::select! {
-                changed = self.await_change(&keys, state.revision) => changed?,
+                next = previous.next() => changed(next)?,
+                next = own.next() => changed(next)?,
                 Ok(()) = auth_changes.changed() => {} // checked at the start of the loop
-                () = self.api.published.disk.unwritable() => return Err(error::UNWRITABLE),
+                () = self.api.published.disk.unwritable() => return Err(RpcError::Unwritable),
             }
         }
         // The published state may be stale: the contender's key or permission may already be gone.
@@ -276,13 +283,13 @@ impl Services {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::v3::error::{EMPTY_KEY, NO_SPACE};
 
     #[test]
     fn only_too_many_requests_keeps_its_code() {
-        assert_eq!(without_code(TOO_MANY_REQUESTS).code, Code::ResourceExhausted);
-        for error in [EMPTY_KEY, NO_SPACE] {
-            assert_eq!(without_code(error.clone()), RpcError { code: Code::Unknown, ..error });
+        assert_eq!(without_code(RpcError::TooManyRequests).code(), Code::ResourceExhausted);
+        for error in [RpcError::EmptyKey, RpcError::NoSpace] {
+            let recoded = without_code(error.clone());
+            assert_eq!((recoded.code(), recoded.message()), (Code::Unknown, error.message()));
         }
     }
 

@@ -13,7 +13,7 @@ use super::{
         ContenderKey, compare_created, contender_key, first_created, first_key, first_match, get,
         put, without_code,
     },
-    error::{Code, EMPTY_KEY, RpcError, UNWRITABLE},
+    error::{Code, RpcError},
     pb::{
         KeyValue,
         v3electionpb::{
@@ -24,8 +24,17 @@ use super::{
 };
 use crate::{
     command::{KeyRange, V3Txn},
-    service::{auth::AuthenticatedUser, caller::RequestContext, limits::RequestClass},
-    storage::mvcc::{State, record::KeyRecord},
+    service::{
+        auth::AuthenticatedUser,
+        caller::RequestContext,
+        feed::{ChangeFeed, FeedError},
+        limits::RequestClass,
+    },
+    storage::mvcc::{
+        State,
+        record::{KeyRecord, RevisionRecord},
+        watch::Topic,
+    },
     types::{LeaseId, Revision},
 };
 
@@ -127,14 +136,9 @@ impl Services {
             services: self.clone(),
             user,
             auth_revision,
-            changes: self.api.published.revision.subscribe(),
+            feed: None,
             auth_changes: self.api.published.auth_stamp.subscribe(),
-            election: ObservedElection {
-                keys,
-                leader: None,
-                read_until: None,
-                unsent: VecDeque::new(),
-            },
+            election: ObservedElection { keys, leader: None, unsent: VecDeque::new() },
             has_ended: false,
         };
         Ok(Box::pin(stream::unfold(observer, |mut observer| async move {
@@ -168,7 +172,7 @@ impl Services {
 
 fn contender_of(leader: LeaderKey) -> Result<ContenderKey, RpcError> {
     if leader.key.is_empty() {
-        return Err(without_code(EMPTY_KEY));
+        return Err(without_code(RpcError::EmptyKey));
     }
     Ok(ContenderKey { key: leader.key, created: Revision(leader.rev.max(0) as u64) })
 }
@@ -180,7 +184,8 @@ struct Observer {
     user: Option<AuthenticatedUser>,
     /// The auth revision at which the user was last authorized.
     auth_revision: u64,
-    changes: watch::Receiver<Revision>,
+    /// The changes after the last response. `None` before the first.
+    feed: Option<ChangeFeed>,
     auth_changes: watch::Receiver<u64>,
     election: ObservedElection,
     has_ended: bool,
@@ -188,11 +193,15 @@ struct Observer {
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, RpcError> {
-        if self.election.read_until.is_none() {
-            self.services.api.read_index().await.map_err(|_| CLOSED_EARLY)?;
+        let api = &self.services.api;
+        if self.feed.is_none() {
+            api.read_index().await.map_err(|_| CLOSED_EARLY)?;
         }
+        let feed = self.feed.get_or_insert_with(|| {
+            let revision = self.election.report_current_leader(&api.published.state.load());
+            ChangeFeed::new(api, Topic::Keys(self.election.keys.clone()), revision)
+        });
         loop {
-            self.changes.mark_unchanged();
             self.auth_changes.mark_unchanged();
             let auth_revision = self.services.api.auth_revision();
             if self.auth_revision != auth_revision {
@@ -201,17 +210,21 @@ impl Observer {
                 authorized.map_err(without_code)?;
                 self.auth_revision = auth_revision;
             }
-            self.election.update(&self.services.api.published.state.load_full());
             if let Some((revision, leader)) = self.election.unsent.pop_front() {
                 let kv = Some(KeyValue::Stored(leader));
                 return Ok(LeaderResponse { header: self.services.header(revision), kv });
             }
-            let changed = tokio::select! {
-                changed = self.changes.changed() => changed,
-                changed = self.auth_changes.changed() => changed,
-                () = self.services.api.published.disk.unwritable() => return Err(UNWRITABLE),
+            let change = tokio::select! {
+                change = feed.next() => change,
+                Ok(()) = self.auth_changes.changed() => continue,
+                () = api.published.disk.unwritable() => return Err(RpcError::Unwritable),
             };
-            changed.map_err(|_| CLOSED_EARLY)?;
+            let state = api.published.state.load();
+            feed.skip_to(match change {
+                Ok(change) => self.election.update(&change.record, &state),
+                Err(FeedError::Compacted) => self.election.report_current_leader(&state),
+                Err(FeedError::Corrupt | FeedError::Failed(_)) => return Err(CLOSED_EARLY),
+            });
         }
     }
 }
@@ -222,44 +235,38 @@ struct ObservedElection {
     keys: KeyRange,
     /// The key of the leader in the last response, until it is deleted.
     leader: Option<Bytes>,
-    /// The last revision that was read.
-    read_until: Option<Revision>,
     /// Responses to send: the revision for the header, and the leader's key.
     unsent: VecDeque<(Revision, KeyRecord)>,
 }
 
 impl ObservedElection {
-    /// Processes the new revisions in `state`, reporting each value the leader proclaimed and, if
-    /// its key was deleted, the current leader.
-    fn update(&mut self, state: &State) {
-        let read_until = self.read_until.replace(state.revision);
-        // If revisions were lost to compaction, report only the current leader.
-        let Some(read_until) = read_until.filter(|&revision| revision >= state.compacted) else {
-            return self.report_current_leader(state);
-        };
-        for record in state.history_from(read_until.next()) {
-            for change in &record.changes {
-                match (&self.leader, &change.after) {
-                    (Some(leader), after) if leader.as_ref() == change.key() => match after {
-                        Some(proclaimed) => {
-                            self.unsent.push_back((record.revision, proclaimed.clone()));
-                        }
-                        None => return self.report_current_leader(state),
-                    },
-                    (None, Some(created)) if self.keys.contains(created.key()) => {
-                        self.leader = Some(Bytes::copy_from_slice(created.key()));
-                        self.unsent.push_back((record.revision, created.clone()));
+    /// Reports the value that the leader has proclaimed in a revision or, if its key was deleted, the
+    /// leader in `state`. Returns the revision up to which the observer is then informed.
+    fn update(&mut self, record: &RevisionRecord, state: &State) -> Revision {
+        for change in &record.changes {
+            match (&self.leader, &change.after) {
+                (Some(leader), after) if leader.as_ref() == change.key() => match after {
+                    Some(proclaimed) => {
+                        self.unsent.push_back((record.revision, proclaimed.clone()))
                     }
-                    _ => {}
+                    None => return self.report_current_leader(state),
+                },
+                (None, Some(created)) if self.keys.contains(created.key()) => {
+                    self.leader = Some(Bytes::copy_from_slice(created.key()));
+                    self.unsent.push_back((record.revision, created.clone()));
                 }
+                _ => {}
             }
         }
+        record.revision
     }
 
-    fn report_current_leader(&mut self, state: &State) {
+    /// Returns the revision of `state`.
+    fn report_current_leader(&mut self, state: &State) -> Revision {
         let leader = first_match(state, &first_created(self.keys.clone()));
         self.leader = leader.as_ref().map(|leader| Bytes::copy_from_slice(leader.key()));
         self.unsent.extend(leader.map(|leader| (state.revision, leader)));
+        state.revision
     }
 }
 
@@ -286,8 +293,16 @@ mod tests {
         apply(state, V3Op::DeleteRange(V3DeleteRange { keys: KeyRange::one(key), prev_kv: false }));
     }
 
-    fn updates(election: &mut ObservedElection, state: &State) -> Vec<(u64, String)> {
-        election.update(state);
+    fn updates(
+        (election, seen): &mut (ObservedElection, Revision),
+        state: &State,
+    ) -> Vec<(u64, String)> {
+        if *seen < state.compacted {
+            *seen = election.report_current_leader(state);
+        }
+        while let Some(record) = state.history_from(seen.next()).next() {
+            *seen = election.update(record, state);
+        }
         let unsent = election.unsent.drain(..);
         unsent
             .map(|(revision, proclaimed)| {
@@ -303,12 +318,9 @@ mod tests {
     #[test]
     fn an_observer_gets_every_proclamation_and_the_next_leader() {
         let mut state = State::new(Vec::new());
-        let mut election = ObservedElection {
-            keys: KeyRange::children_of(b"e"),
-            leader: None,
-            read_until: None,
-            unsent: VecDeque::new(),
-        };
+        let keys = KeyRange::children_of(b"e");
+        let election = ObservedElection { keys, leader: None, unsent: VecDeque::new() };
+        let mut election = (election, state.revision);
         assert_eq!(updates(&mut election, &state), []);
         write(&mut state, "f/1", "elsewhere");
         write(&mut state, "e/1", "one"); // 3

@@ -10,6 +10,7 @@ use crate::{
         access::AccessError,
         auth::{HashError, PasswordError},
         error::{RequestError, TimeoutCause},
+        feed::FeedError,
         limits::LimitExceeded,
         membership::MemberChangeError,
     },
@@ -56,163 +57,192 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-impl Code {
-    const fn is_rejection(self) -> bool {
-        matches!(self, Code::PermissionDenied | Code::Unauthenticated)
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct RpcError {
-    /// The gRPC status code.
-    pub code: Code,
-    /// The message, including etcd's prefix.
-    pub message: Cow<'static, str>,
-    /// Whether this is a rejection: credentials are missing or wrong, permission is denied, or a
-    /// limit is exceeded. The audit log records these errors even for reads.
-    pub is_rejection: bool,
-}
-
-impl RpcError {
-    pub const fn new(code: Code, message: &'static str) -> RpcError {
-        RpcError { code, message: Cow::Borrowed(message), is_rejection: code.is_rejection() }
-    }
-
-    const fn rejection(code: Code, message: &'static str) -> RpcError {
-        RpcError { code, message: Cow::Borrowed(message), is_rejection: true }
-    }
-
-    /// Creates an error with a formatted message.
-    pub fn with_text(code: Code, message: impl Into<String>) -> RpcError {
-        RpcError { code, message: Cow::Owned(message.into()), is_rejection: code.is_rejection() }
-    }
-}
-
+/// Declares [`RpcError`] from a table of variants, each with its code and message.
 macro_rules! errors {
-    ($constructor:ident: $($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {
-        $($(#[$doc])* pub const $name: RpcError = RpcError::$constructor(Code::$code, $text);)*
+    ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {
+        /// Why an RPC has failed.
+        #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+        #[error("{}", self.message())]
+        pub enum RpcError {
+            $($(#[$doc])* $name,)*
+            /// An error that is only reported to the client, and never handled.
+            Other(Code, Cow<'static, str>),
+            /// An error that is reported with another code, because clients act on the code.
+            Recoded(Code, Box<RpcError>),
+        }
+
+        impl RpcError {
+            /// Returns the gRPC status code.
+            pub fn code(&self) -> Code {
+                match self {
+                    $(RpcError::$name => Code::$code,)*
+                    RpcError::Other(code, _) | RpcError::Recoded(code, _) => *code,
+                }
+            }
+
+            /// Returns the message, including etcd's prefix.
+            pub fn message(&self) -> &str {
+                match self {
+                    $(RpcError::$name => $text,)*
+                    RpcError::Other(_, message) => message,
+                    RpcError::Recoded(_, error) => error.message(),
+                }
+            }
+        }
     };
 }
 
-errors! { new:
+errors! {
     /// The RPC does not exist.
-    UNIMPLEMENTED = Unimplemented "unknown method";
-    EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
+    Unimplemented = Unimplemented "unknown method";
+    EmptyKey = InvalidArgument "etcdserver: key is not provided";
     /// A key does not exist, or an operation is missing.
-    KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
+    KeyNotFound = InvalidArgument "etcdserver: key not found";
     /// `ignore_value` is set, but there is a value.
-    VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
+    ValueProvided = InvalidArgument "etcdserver: value is provided";
     /// `ignore_lease` is set, but there is a lease.
-    LEASE_PROVIDED = InvalidArgument "etcdserver: lease is provided";
+    LeaseProvided = InvalidArgument "etcdserver: lease is provided";
     /// The transaction exceeds `--max-txn-ops`.
-    TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
+    TooManyOps = InvalidArgument "etcdserver: too many operations in txn request";
     /// A transaction changes a key twice.
-    DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
+    DuplicateKey = InvalidArgument "etcdserver: duplicate key given in txn request";
     /// The sort order or target is unknown.
-    INVALID_SORT_OPTION = InvalidArgument "etcdserver: invalid sort option";
+    InvalidSortOption = InvalidArgument "etcdserver: invalid sort option";
     /// The request exceeds `--max-request-bytes`.
-    REQUEST_TOO_LARGE = InvalidArgument "etcdserver: request is too large";
-    COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    RequestTooLarge = InvalidArgument "etcdserver: request is too large";
+    Compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted";
     /// The revision does not exist yet.
-    FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    FutureRevision = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     /// The quota is exceeded.
-    NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    NoSpace = ResourceExhausted "etcdserver: mvcc: database space exceeded";
     /// The lease does not exist.
-    LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
+    LeaseNotFound = NotFound "etcdserver: requested lease not found";
     /// A lease with this ID already exists.
-    LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
+    LeaseExists = FailedPrecondition "etcdserver: lease already exists";
     /// The TTL exceeds the maximum.
-    LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
+    LeaseTtlTooLarge = OutOfRange "etcdserver: too large lease TTL";
     /// The deadline in `grpc-timeout` has passed.
-    DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
+    DeadlineExceeded = DeadlineExceeded "context deadline exceeded";
     /// This member's data has diverged from the other members'.
-    CORRUPT = DataLoss "etcdserver: corrupt cluster";
+    Corrupt = DataLoss "etcdserver: corrupt cluster";
     /// The cluster has no leader.
-    NO_LEADER = Unavailable "etcdserver: no leader";
+    NoLeader = Unavailable "etcdserver: no leader";
     /// This member is not the leader.
-    NOT_LEADER = FailedPrecondition "etcdserver: not leader";
+    NotLeader = FailedPrecondition "etcdserver: not leader";
     /// The leader changed during the request.
-    LEADER_CHANGED = Unavailable "etcdserver: leader changed";
+    LeaderChanged = Unavailable "etcdserver: leader changed";
     /// The member is shutting down.
-    STOPPED = Unavailable "etcdserver: server stopped";
+    Stopped = Unavailable "etcdserver: server stopped";
     /// The member's disk is full or has stalled.
-    UNWRITABLE = Unavailable "this member cannot write to its disk; use another member";
+    Unwritable = Unavailable "this member cannot write to its disk; use another member";
     /// The request timed out. It may or may not have been applied.
-    TIMEOUT = Unavailable "etcdserver: request timed out";
-    /// Like `TIMEOUT`, during an election.
-    TIMEOUT_LEADER_LOST = Unavailable "etcdserver: request timed out, possibly due to previous leader failure";
-    /// Like `TIMEOUT`, while this member cannot reach the leader.
-    TIMEOUT_CONNECTION_LOST = Unavailable "etcdserver: request timed out, possibly due to connection lost";
+    Timeout = Unavailable "etcdserver: request timed out";
+    /// Like `Timeout`, during an election.
+    TimeoutLeaderLost = Unavailable "etcdserver: request timed out, possibly due to previous leader failure";
+    /// Like `Timeout`, while this member cannot reach the leader.
+    TimeoutConnectionLost = Unavailable "etcdserver: request timed out, possibly due to connection lost";
     /// Too few members are connected for this membership change.
-    UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
+    Unhealthy = Unavailable "etcdserver: unhealthy cluster";
     /// A learner does not serve this RPC.
-    NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";
-    MEMBER_EXISTS = FailedPrecondition "etcdserver: member ID already exist";
+    NotSupportedForLearner = FailedPrecondition "etcdserver: rpc not supported for learner";
+    MemberExists = FailedPrecondition "etcdserver: member ID already exist";
     /// Another member has one of the peer URLs.
-    PEER_URL_EXISTS = FailedPrecondition "etcdserver: Peer URLs already exists";
+    PeerUrlExists = FailedPrecondition "etcdserver: Peer URLs already exists";
     /// Too few members have started for this membership change. etcd has no code for this error.
-    NOT_ENOUGH_STARTED = Unknown "etcdserver: re-configuration failed due to not enough started members";
+    NotEnoughStarted = Unknown "etcdserver: re-configuration failed due to not enough started members";
     /// The peer URLs are invalid.
-    MEMBER_BAD_URLS = InvalidArgument "etcdserver: given member URLs are invalid";
+    MemberBadUrls = InvalidArgument "etcdserver: given member URLs are invalid";
     /// The member does not exist, or was removed.
-    MEMBER_NOT_FOUND = NotFound "etcdserver: member not found";
-    MEMBER_NOT_LEARNER = FailedPrecondition "etcdserver: can only promote a learner member";
+    MemberNotFound = NotFound "etcdserver: member not found";
+    MemberNotLearner = FailedPrecondition "etcdserver: can only promote a learner member";
     /// The learner is too far behind the leader to be promoted.
-    LEARNER_NOT_READY = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
+    LearnerNotReady = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
     /// The cluster would exceed `--max-learners`.
-    TOO_MANY_LEARNERS = FailedPrecondition "etcdserver: too many learner members in cluster";
+    TooManyLearners = FailedPrecondition "etcdserver: too many learner members in cluster";
     /// The action or the alarm is unknown.
-    UNKNOWN_ALARM = InvalidArgument "etcdserver: unknown alarm request";
+    UnknownAlarm = InvalidArgument "etcdserver: unknown alarm request";
     /// The action is unknown.
-    UNKNOWN_METHOD = Unknown "etcdserver: unknown method";
+    UnknownMethod = Unknown "etcdserver: unknown method";
     /// The string is not a valid version.
-    WRONG_DOWNGRADE_VERSION_FORMAT = InvalidArgument "etcdserver: wrong downgrade target version format";
+    WrongDowngradeVersionFormat = InvalidArgument "etcdserver: wrong downgrade target version format";
     /// A downgrade to this version is impossible.
-    INVALID_DOWNGRADE_TARGET_VERSION = InvalidArgument "etcdserver: invalid downgrade target version";
+    InvalidDowngradeTargetVersion = InvalidArgument "etcdserver: invalid downgrade target version";
     /// There is no downgrade to cancel.
-    NO_INFLIGHT_DOWNGRADE = FailedPrecondition "etcdserver: no inflight downgrade job";
+    NoInflightDowngrade = FailedPrecondition "etcdserver: no inflight downgrade job";
     /// The new leader did not take over in time.
-    TIMEOUT_LEADER_TRANSFER = Unknown "etcdserver: request timed out, leader transfer took too long";
+    TimeoutLeaderTransfer = Unknown "etcdserver: request timed out, leader transfer took too long";
     /// The leadership transfer target is not a voter.
-    BAD_LEADER_TRANSFEREE = FailedPrecondition "etcdserver: bad leader transferee";
+    BadLeaderTransferee = FailedPrecondition "etcdserver: bad leader transferee";
     /// The token is unknown or has expired.
-    INVALID_AUTH_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    InvalidAuthToken = Unauthenticated "etcdserver: invalid auth token";
     /// The user lacks permission for the request.
-    PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
+    PermissionDenied = PermissionDenied "etcdserver: permission denied";
     /// The password is longer than bcrypt can process.
-    PASSWORD_TOO_LONG = InvalidArgument "etcdserver: password length exceeds 72 bytes";
-    AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
+    PasswordTooLong = InvalidArgument "etcdserver: password length exceeds 72 bytes";
+    AuthNotEnabled = FailedPrecondition "etcdserver: authentication is not enabled";
+    /// A mailbox is full or a request limit has been reached.
+    TooManyRequests = ResourceExhausted "etcdserver: too many requests";
+    /// etcd's client never reopens a watch stream that has ended with `ResourceExhausted`.
+    TooManyStreams = Unavailable "etcdserver: too many requests";
+    /// The response would take more memory than reading the whole store twice.
+    TxnReadsTooMuch = InvalidArgument "the ranges of this transaction cover too many keys; read them separately";
+    /// The request requires a token but has none.
+    UserEmpty = InvalidArgument "etcdserver: user name is empty";
+    /// Users or roles have changed since the caller was authenticated.
+    AuthOldRevision = InvalidArgument "etcdserver: revision of auth store is old";
+    /// The user name or the password is wrong.
+    AuthFailed = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+    NoPasswordUser = Unknown "auth: authentication failed, password was given for no password user";
 }
 
-errors! { rejection:
-    /// A mailbox is full or a request limit has been reached.
-    TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
-    /// etcd's client never reopens a watch stream that has ended with `ResourceExhausted`.
-    TOO_MANY_STREAMS = Unavailable "etcdserver: too many requests";
-    /// The response would take more memory than reading the whole store twice.
-    TXN_READS_TOO_MUCH = InvalidArgument "the ranges of this transaction cover too many keys; read them separately";
-    /// The request requires a token but has none.
-    USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
-    /// Users or roles have changed since the caller was authenticated.
-    AUTH_OLD_REVISION = InvalidArgument "etcdserver: revision of auth store is old";
-    /// The user name or the password is wrong.
-    AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
-    NO_PASSWORD_USER = Unknown "auth: authentication failed, password was given for no password user";
+impl RpcError {
+    /// Creates an [`RpcError::Other`] with a constant message.
+    pub const fn new(code: Code, message: &'static str) -> RpcError {
+        RpcError::Other(code, Cow::Borrowed(message))
+    }
+
+    /// Creates an [`RpcError::Other`] with a formatted message.
+    pub fn with_text(code: Code, message: impl Into<String>) -> RpcError {
+        RpcError::Other(code, Cow::Owned(message.into()))
+    }
+
+    #[must_use]
+    pub fn with_code(self, code: Code) -> RpcError {
+        RpcError::Recoded(code, Box::new(self))
+    }
+
+    /// Whether credentials are missing or wrong, permission is denied, or a limit is exceeded. The
+    /// audit log records these errors even for reads.
+    pub fn is_rejection(&self) -> bool {
+        if let RpcError::Recoded(_, error) = self {
+            return error.is_rejection();
+        }
+        matches!(self.code(), Code::PermissionDenied | Code::Unauthenticated)
+            || matches!(
+                self,
+                RpcError::TooManyRequests
+                    | RpcError::TooManyStreams
+                    | RpcError::TxnReadsTooMuch
+                    | RpcError::UserEmpty
+                    | RpcError::AuthOldRevision
+                    | RpcError::AuthFailed
+                    | RpcError::NoPasswordUser
+            )
+    }
 }
 
 impl From<V3Error> for RpcError {
     fn from(error: V3Error) -> RpcError {
         match error {
-            V3Error::KeyNotFound => KEY_NOT_FOUND,
-            V3Error::LeaseNotFound => LEASE_NOT_FOUND,
-            V3Error::LeaseExists => LEASE_EXISTS,
-            V3Error::Compacted => COMPACTED,
-            V3Error::FutureRevision => FUTURE_REVISION,
-            V3Error::NoSpace => NO_SPACE,
-            V3Error::Corrupt => CORRUPT,
-            V3Error::AuthOldRevision => AUTH_OLD_REVISION,
-            V3Error::PermissionDenied => PERMISSION_DENIED,
+            V3Error::KeyNotFound => RpcError::KeyNotFound,
+            V3Error::LeaseNotFound => RpcError::LeaseNotFound,
+            V3Error::LeaseExists => RpcError::LeaseExists,
+            V3Error::Compacted => RpcError::Compacted,
+            V3Error::FutureRevision => RpcError::FutureRevision,
+            V3Error::NoSpace => RpcError::NoSpace,
+            V3Error::Corrupt => RpcError::Corrupt,
+            V3Error::AuthOldRevision => RpcError::AuthOldRevision,
+            V3Error::PermissionDenied => RpcError::PermissionDenied,
             V3Error::Auth(error) => error.into(),
         }
     }
@@ -243,20 +273,30 @@ impl From<AuthError> for RpcError {
 impl From<RequestError> for RpcError {
     fn from(error: RequestError) -> RpcError {
         match error {
-            RequestError::LimitExceeded | RequestError::MailboxFull => TOO_MANY_REQUESTS,
-            RequestError::NoLeader => NO_LEADER,
+            RequestError::LimitExceeded | RequestError::MailboxFull => RpcError::TooManyRequests,
+            RequestError::NoLeader => RpcError::NoLeader,
             RequestError::NoData => RpcError::with_text(Code::Unavailable, error.to_string()),
-            RequestError::TimedOut(TimeoutCause::Unknown) => TIMEOUT,
-            RequestError::TimedOut(TimeoutCause::LeaderLost) => TIMEOUT_LEADER_LOST,
-            RequestError::TimedOut(TimeoutCause::ConnectionLost) => TIMEOUT_CONNECTION_LOST,
-            RequestError::TooLarge => REQUEST_TOO_LARGE,
-            RequestError::NoSpace => NO_SPACE,
-            RequestError::Unwritable => UNWRITABLE,
-            RequestError::LearnerNotReady => LEARNER_NOT_READY,
+            RequestError::TimedOut(TimeoutCause::Unknown) => RpcError::Timeout,
+            RequestError::TimedOut(TimeoutCause::LeaderLost) => RpcError::TimeoutLeaderLost,
+            RequestError::TimedOut(TimeoutCause::ConnectionLost) => RpcError::TimeoutConnectionLost,
+            RequestError::TooLarge => RpcError::RequestTooLarge,
+            RequestError::NoSpace => RpcError::NoSpace,
+            RequestError::Unwritable => RpcError::Unwritable,
+            RequestError::LearnerNotReady => RpcError::LearnerNotReady,
             RequestError::Unsupported(_) => {
                 RpcError::with_text(Code::FailedPrecondition, error.to_string())
             }
-            RequestError::Stopped => STOPPED,
+            RequestError::Stopped => RpcError::Stopped,
+        }
+    }
+}
+
+impl From<FeedError> for RpcError {
+    fn from(error: FeedError) -> RpcError {
+        match error {
+            FeedError::Compacted => RpcError::Compacted,
+            FeedError::Corrupt => RpcError::Corrupt,
+            FeedError::Failed(error) => error.into(),
         }
     }
 }
@@ -264,10 +304,10 @@ impl From<RequestError> for RpcError {
 impl From<AccessError> for RpcError {
     fn from(error: AccessError) -> RpcError {
         match error {
-            AccessError::UserEmpty => USER_EMPTY,
-            AccessError::InvalidToken => INVALID_AUTH_TOKEN,
-            AccessError::OldRevision => AUTH_OLD_REVISION,
-            AccessError::PermissionDenied => PERMISSION_DENIED,
+            AccessError::UserEmpty => RpcError::UserEmpty,
+            AccessError::InvalidToken => RpcError::InvalidAuthToken,
+            AccessError::OldRevision => RpcError::AuthOldRevision,
+            AccessError::PermissionDenied => RpcError::PermissionDenied,
         }
     }
 }
@@ -287,10 +327,10 @@ impl From<MailboxError> for RpcError {
 impl From<PasswordError> for RpcError {
     fn from(error: PasswordError) -> RpcError {
         match error {
-            PasswordError::Wrong => AUTH_FAILED,
-            PasswordError::NoPassword => NO_PASSWORD_USER,
-            PasswordError::TooMany => TOO_MANY_REQUESTS,
-            PasswordError::Stopping => STOPPED,
+            PasswordError::Wrong => RpcError::AuthFailed,
+            PasswordError::NoPassword => RpcError::NoPasswordUser,
+            PasswordError::TooMany => RpcError::TooManyRequests,
+            PasswordError::Stopping => RpcError::Stopped,
         }
     }
 }
@@ -298,9 +338,9 @@ impl From<PasswordError> for RpcError {
 impl From<HashError> for RpcError {
     fn from(error: HashError) -> RpcError {
         match error {
-            HashError::TooLong => PASSWORD_TOO_LONG,
-            HashError::TooMany => TOO_MANY_REQUESTS,
-            HashError::Stopping => STOPPED,
+            HashError::TooLong => RpcError::PasswordTooLong,
+            HashError::TooMany => RpcError::TooManyRequests,
+            HashError::Stopping => RpcError::Stopped,
         }
     }
 }
@@ -309,15 +349,17 @@ impl From<MemberChangeError<AccessError>> for RpcError {
     fn from(error: MemberChangeError<AccessError>) -> RpcError {
         match error {
             MemberChangeError::Invalid(error) => match error {
-                MemberError::IdRemoved | MemberError::IdNotFound => MEMBER_NOT_FOUND,
-                MemberError::IdExists => MEMBER_EXISTS,
-                MemberError::PeerUrlExists => PEER_URL_EXISTS,
-                MemberError::NotLearner => MEMBER_NOT_LEARNER,
-                MemberError::TooManyLearners => TOO_MANY_LEARNERS,
-                MemberError::LastVoter => NOT_ENOUGH_STARTED,
+                MemberError::IdRemoved | MemberError::IdNotFound => RpcError::MemberNotFound,
+                MemberError::IdExists => RpcError::MemberExists,
+                MemberError::PeerUrlExists => RpcError::PeerUrlExists,
+                MemberError::NotLearner => RpcError::MemberNotLearner,
+                MemberError::TooManyLearners => RpcError::TooManyLearners,
+                MemberError::LastVoter => RpcError::NotEnoughStarted,
             },
-            MemberChangeError::Unsafe(ReconfigError::NotEnoughStarted) => NOT_ENOUGH_STARTED,
-            MemberChangeError::Unsafe(ReconfigError::Unhealthy) => UNHEALTHY,
+            MemberChangeError::Unsafe(ReconfigError::NotEnoughStarted) => {
+                RpcError::NotEnoughStarted
+            }
+            MemberChangeError::Unsafe(ReconfigError::Unhealthy) => RpcError::Unhealthy,
             MemberChangeError::Denied(error) => error.into(),
             MemberChangeError::Failed(error) => error.into(),
         }

@@ -86,7 +86,7 @@ impl Services {
             drop(permit);
             result
         });
-        result.await.map_err(|_| super::error::STOPPED)
+        result.await.map_err(|_| RpcError::Stopped)
     }
 }
 

@@ -8,7 +8,7 @@ use prost::Message as _;
 use super::{
     Services, check,
     convert::{self, range_response, txn_response},
-    error::{CORRUPT, REQUEST_TOO_LARGE, RpcError, TXN_READS_TOO_MUCH},
+    error::RpcError,
     offload::{INLINE_WORK_MAX, WithPermit},
     pb::{
         KeyValue,
@@ -177,7 +177,7 @@ impl Services {
         if keys <= KEYS_ALLOWED + 2 * state.key_count() {
             Ok(keys)
         } else {
-            Err(TXN_READS_TOO_MUCH)
+            Err(RpcError::TxnReadsTooMuch)
         }
     }
 
@@ -196,12 +196,16 @@ impl Services {
     /// other members'.
     pub(super) fn state(&self) -> Result<Arc<State>, RpcError> {
         let state = self.api.published.state.load_full();
-        if self.api.is_corrupt(&state) { Err(CORRUPT) } else { Ok(state) }
+        if self.api.is_corrupt(&state) { Err(RpcError::Corrupt) } else { Ok(state) }
     }
 
     /// Checks `--max-request-bytes`.
     fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
-        if bytes > self.api.settings.max_request_bytes { Err(REQUEST_TOO_LARGE) } else { Ok(()) }
+        if bytes > self.api.settings.max_request_bytes {
+            Err(RpcError::RequestTooLarge)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     RequestStream, ResponseStream, Services,
-    error::{LEASE_EXISTS, LEASE_TTL_TOO_LARGE, NO_LEADER, RpcError, STOPPED, TOO_MANY_REQUESTS},
+    error::RpcError,
     pb::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
         LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -54,7 +54,7 @@ impl Services {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, RpcError> {
         if request.ttl > TTL_MAX {
-            return Err(LEASE_TTL_TOO_LARGE);
+            return Err(RpcError::LeaseTtlTooLarge);
         }
         let ttl = request.ttl.max(self.ttl_min());
         let mut retries = 0;
@@ -66,9 +66,7 @@ impl Services {
                     let (header, error) = (self.header(revision), String::new());
                     return Ok(LeaseGrantResponse { header, id, ttl, error });
                 }
-                Err(error)
-                    if error == LEASE_EXISTS && request.id == 0 && retries < ID_RETRIES_MAX =>
-                {
+                Err(RpcError::LeaseExists) if request.id == 0 && retries < ID_RETRIES_MAX => {
                     retries += 1;
                 }
                 Err(error) => return Err(error),
@@ -135,7 +133,7 @@ impl Services {
             expiries.sort_unstable();
             expiries.into_iter().map(|(_, LeaseId(id))| LeaseStatus { id }).collect()
         });
-        let leases = sorted.await.ok_or(STOPPED)?;
+        let leases = sorted.await.ok_or(RpcError::Stopped)?;
         Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 
@@ -187,15 +185,15 @@ impl Services {
             // request.
             let attempt_deadline = deadline.min(now + settings.election_timeout);
             match self.request_from_leader_once(lease_requests.clone(), attempt_deadline).await {
-                Err(error)
-                    if error == NO_LEADER || (retry_when_full && error == TOO_MANY_REQUESTS) => {}
+                Err(RpcError::NoLeader) => {}
+                Err(RpcError::TooManyRequests) if retry_when_full => {}
                 result => return result,
             }
             tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             now = Instant::now();
         }
         if self.api.has_no_leader() {
-            return Err(NO_LEADER);
+            return Err(RpcError::NoLeader);
         }
         Err(self.api.timed_out(started).into())
     }
@@ -208,9 +206,9 @@ impl Services {
         let reply = self.api.leases.send(LeaderLeaseRequest(lease_requests))?;
         match tokio::time::timeout_at(deadline, reply).await {
             Ok(Ok(Ok(responses))) => Ok(responses),
-            Ok(Ok(Err(LeaseRequestError::TooMany))) => Err(TOO_MANY_REQUESTS),
-            Ok(Ok(Err(LeaseRequestError::NoLeader))) | Err(_) => Err(NO_LEADER),
-            Ok(Err(_)) => Err(STOPPED),
+            Ok(Ok(Err(LeaseRequestError::TooMany))) => Err(RpcError::TooManyRequests),
+            Ok(Ok(Err(LeaseRequestError::NoLeader))) | Err(_) => Err(RpcError::NoLeader),
+            Ok(Err(_)) => Err(RpcError::Stopped),
         }
     }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     Services,
     contender::{compare_created, contender_key, first_created, get, put, without_code},
-    error::{Code, EMPTY_KEY, RpcError},
+    error::{Code, RpcError},
     pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use crate::{
@@ -54,7 +54,7 @@ impl Services {
         request: UnlockRequest,
     ) -> Result<UnlockResponse, RpcError> {
         if request.key.is_empty() {
-            return Err(without_code(EMPTY_KEY));
+            return Err(without_code(RpcError::EmptyKey));
         }
         let op =
             V3Op::DeleteRange(V3DeleteRange { keys: KeyRange::one(request.key), prev_kv: false });

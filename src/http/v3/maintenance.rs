@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::{
     ResponseStream, Services,
-    error::{self, RpcError},
+    error::RpcError,
     pb::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
         DowngradeInfo, DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse,
@@ -33,8 +33,8 @@ impl Services {
         request: AlarmRequest,
     ) -> Result<AlarmResponse, RpcError> {
         let (action, alarm) = (
-            AlarmAction::try_from(request.action).map_err(|_| error::UNKNOWN_ALARM)?,
-            AlarmType::try_from(request.alarm).map_err(|_| error::UNKNOWN_ALARM)?,
+            AlarmAction::try_from(request.action).map_err(|_| RpcError::UnknownAlarm)?,
+            AlarmType::try_from(request.alarm).map_err(|_| RpcError::UnknownAlarm)?,
         );
         if action == AlarmAction::Get {
             self.api.authorize_user(caller)
@@ -73,7 +73,7 @@ impl Services {
         let published = &self.api.published;
         let state = published.state.load();
         let leader = published.raft.leader();
-        let no_leader = leader.is_none().then(|| error::NO_LEADER.message.into_owned());
+        let no_leader = leader.is_none().then(|| RpcError::NoLeader.to_string());
         let alarms = state.alarms().iter().map(|(member, kind)| {
             // Matches the text format of etcd's message, including the trailing space.
             format!("memberID:{} alarm:{} ", member.0, alarm_name(*kind))
@@ -109,7 +109,7 @@ impl Services {
         self.api.authorize_root(caller)?;
         let api = Arc::clone(&self.api);
         let task = actix::spawn(async move { memory::defragment(&api).await });
-        task.await.map_err(|_| error::STOPPED)??;
+        task.await.map_err(|_| RpcError::Stopped)??;
         Ok(DefragmentResponse { header: None })
     }
 
@@ -124,11 +124,11 @@ impl Services {
         self.api.authorize_root(caller)?;
         let published = &self.api.published;
         if !published.is_leader() {
-            return Err(error::NOT_LEADER);
+            return Err(RpcError::NotLeader);
         }
         let target = MemberId(request.target_id);
         if !published.state.load().membership().voters().any(|voter| voter == target) {
-            return Err(error::BAD_LEADER_TRANSFEREE);
+            return Err(RpcError::BadLeaderTransferee);
         }
         if target != published.identity.member_id {
             self.api.raft_node.transfer.do_send(TransferLeadership(Some(target)));
@@ -140,7 +140,7 @@ impl Services {
         };
         let transferred =
             tokio::time::timeout(self.api.settings.request_timeout, transferred).await;
-        transferred.map_err(|_| error::TIMEOUT_LEADER_TRANSFER)?;
+        transferred.map_err(|_| RpcError::TimeoutLeaderTransfer)?;
         Ok(MoveLeaderResponse { header: None })
     }
 
@@ -153,10 +153,10 @@ impl Services {
         self.api.authorize_root(caller)?;
         self.api.read_index().await?;
         Err(match DowngradeAction::try_from(request.action) {
-            Ok(DowngradeAction::Cancel) => error::NO_INFLIGHT_DOWNGRADE,
-            Ok(_) if is_version(&request.version) => error::INVALID_DOWNGRADE_TARGET_VERSION,
-            Ok(_) => error::WRONG_DOWNGRADE_VERSION_FORMAT,
-            Err(_) => error::UNKNOWN_METHOD,
+            Ok(DowngradeAction::Cancel) => RpcError::NoInflightDowngrade,
+            Ok(_) if is_version(&request.version) => RpcError::InvalidDowngradeTargetVersion,
+            Ok(_) => RpcError::WrongDowngradeVersionFormat,
+            Err(_) => RpcError::UnknownMethod,
         })
     }
 
@@ -171,7 +171,7 @@ impl Services {
         static STREAMS: Semaphore = Semaphore::const_new(8);
         self.api.authorize_root(caller)?;
         let authorization = self.api.stream_authorization(caller, Access::Root);
-        let permit = STREAMS.try_acquire().map_err(|_| error::TOO_MANY_REQUESTS)?;
+        let permit = STREAMS.try_acquire().map_err(|_| RpcError::TooManyRequests)?;
         let state = self.api.published.state.load_full();
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
@@ -196,7 +196,7 @@ impl Services {
                     (blob, remaining, Some((authorization, receiver, sent)))
                 }
                 Some(SnapshotPart::Sum(sum)) => (Bytes::copy_from_slice(&sum), 0, None),
-                None => return Some((Err(error::STOPPED), None)),
+                None => return Some((Err(RpcError::Stopped), None)),
             };
             let version = ETCD_VERSION.to_owned();
             let response =

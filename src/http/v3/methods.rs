@@ -11,7 +11,7 @@ use super::{
     RequestStream, ResponseStream, Services,
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
-    error::{Code, RpcError, TOO_MANY_REQUESTS, TOO_MANY_STREAMS},
+    error::{Code, RpcError},
     offload::{self, HandlerOutput as _, WithPermit},
     pb::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
@@ -324,7 +324,7 @@ impl Streaming {
         if let Err(mut error) = services.api.require_data().map_err(RpcError::from) {
             // etcd's Go client would silently retry a snapshot on this member forever.
             if self == Streaming::Snapshot {
-                error.code = Code::FailedPrecondition;
+                error = error.with_code(Code::FailedPrecondition);
             }
             return Err(error);
         }
@@ -334,7 +334,7 @@ impl Streaming {
             // Clients still list a rejoining voter among their endpoints, and etcd's Go client
             // ends all its watches after any other code.
             if services.api.published.availability().is(Unavailable::ReplacingVoter) {
-                error.code = Code::Unavailable;
+                error = error.with_code(Code::Unavailable);
             }
             return Err(error);
         }
@@ -349,8 +349,9 @@ impl Streaming {
                 let requests = decoded(codec, requests);
                 let started_stream = services.watch(caller, requests, encode, Some(codec));
                 let is_grpc = codec.frame_head().is_some();
-                let started_stream = started_stream.map_err(|error| {
-                    if is_grpc && error == TOO_MANY_REQUESTS { TOO_MANY_STREAMS } else { error }
+                let started_stream = started_stream.map_err(|error| match error {
+                    RpcError::TooManyRequests if is_grpc => RpcError::TooManyStreams,
+                    error => error,
                 });
                 let audit = services.audit_stream(caller, &started_stream, || {
                     AuditedOperation::rejections_only("watch")

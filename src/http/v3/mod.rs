@@ -98,7 +98,7 @@ impl Services {
         if let Some(bytes) = cost
             && !quota::has_room(&self.api, bytes).await
         {
-            return Err(error::NO_SPACE);
+            return Err(RpcError::NoSpace);
         }
         match self.api.propose(Command::V3(V3Command { caller, op })).await? {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
@@ -113,7 +113,7 @@ impl Services {
         let state = published.state.load();
         let own = state.membership().member(published.identity.member_id);
         if own.is_some_and(|member| member.learner) {
-            return Err(error::NOT_SUPPORTED_FOR_LEARNER);
+            return Err(RpcError::NotSupportedForLearner);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::{any::Any, mem, sync::Arc};
 use super::{
     Services,
     codec::{Codec, Encode},
-    error::{RpcError, STOPPED},
+    error::RpcError,
     pb::{
         KeyValue,
         etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse, response_op::Response},
@@ -141,7 +141,12 @@ pub async fn encode(
         let turn = match turn {
             Some(turn) => turn,
             None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
-            None => return Ok(run_blocking(encode).await.ok_or(STOPPED)?.track(limits, None)),
+            None => {
+                return Ok(run_blocking(encode)
+                    .await
+                    .ok_or(RpcError::Stopped)?
+                    .track(limits, None));
+            }
         };
         let (encoded, turn) = turn.run(encode).await?;
         Ok(encoded.track(limits, Some(turn)))

@@ -2,7 +2,7 @@
 
 use super::{
     Services,
-    error::{COMPACTED, Code, RpcError},
+    error::{Code, RpcError},
     pb::callboardpb::{RevisionTime, RevisionTimesRequest, RevisionTimesResponse},
 };
 use crate::{service::caller::RequestContext, storage::mvcc::State, types::Revision};
@@ -52,7 +52,7 @@ impl Services {
             (state.revision, found)
         };
         let (revision, found) = self.run_in_background(find).await?;
-        let revisions = found.ok_or(COMPACTED)?;
+        let revisions = found.ok_or(RpcError::Compacted)?;
         Ok(RevisionTimesResponse { header: self.header(revision), revisions })
     }
 }

@@ -17,14 +17,11 @@
 //! 5. The transport polls [`queue::response_stream`], which returns the buffered responses and runs
 //!    `WatchStream` when the buffer is empty.
 //!
-//! A new watch does not begin at step 1. It first reads the revisions it missed from the published
-//! state, one bounded [`history::HistoryChunk`] at a time, and then subscribes to Store. A client
-//! that stops reading costs one bounded channel: when the channel fills up, Store ends the
-//! subscription and the watch falls back to history. Every watch therefore receives each event
-//! exactly once and in order.
+//! A new watch, or one whose client has stopped reading, does not begin at step 1. It first reads the
+//! backlog of the [change feed](crate::service::feed), one [`history::HistoryChunk`] at a time.
 //!
 //! [`external_events`] are a stream's other inputs: client requests, the progress timer and
-//! shutdown. [`once`] lets locks and elections wait for a single change without a stream.
+//! shutdown.
 //!
 //! [channel]: crate::actors::store::watch_channel
 
@@ -32,13 +29,11 @@ mod changes;
 mod external_events;
 mod history;
 mod initial_keys;
-mod once;
 mod queue;
 mod response_buffer;
 mod responses;
 mod shared_encoding;
 mod stream;
-mod subscription;
 mod watcher;
 
 use std::sync::Arc;

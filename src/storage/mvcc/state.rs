@@ -8,7 +8,7 @@ use super::{
     auth::{AuthState, KeySpan},
     membership::{Member, Membership},
     record::{Attached, DirRecord, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord},
-    watch::{DeliveryMode, SharedEvent, WatchPattern, bounds_below, is_tree_key},
+    watch::{bounds_below, is_tree_key},
 };
 use crate::{
     command::AlarmKind,
@@ -223,20 +223,6 @@ impl State {
     pub fn history_from(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionRecord>> {
         let from = from.max(self.oldest_revision());
         self.history.range(Bound::Included(&from), Bound::Unbounded)
-    }
-
-    /// Returns the events at revision `from` or later that match `pattern`, oldest first.
-    pub fn replay<'a>(
-        &'a self,
-        pattern: &'a WatchPattern,
-        from: Revision,
-    ) -> impl Iterator<Item = Arc<SharedEvent>> + 'a {
-        self.history_from(from).filter(|record| !record.refresh).flat_map(move |record| {
-            let parts = record
-                .v2_events()
-                .filter(move |&part| pattern.matches(record, part, DeliveryMode::Replay));
-            parts.map(|part| SharedEvent::new(Arc::clone(record), part))
-        })
     }
 
     /// Returns the record of the compacted revision, if it is known.

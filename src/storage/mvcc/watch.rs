@@ -1,19 +1,41 @@
-//! Decides which events of a revision a v2 watcher receives. History replay and live delivery both
-//! use it, so they return the same events.
+//! Decides which revisions a watcher receives, and which of their events a v2 watcher does. History
+//! replay and live delivery both use it, so they return the same events.
 //!
 //! The rules are those of etcd's v2 watcher hub. In a few cases etcd's replay unintentionally
 //! differs from its live delivery (hidden keys, and prefixes that end inside a path segment).
 //! Callboard applies the live delivery rule to both.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 
-use super::record::{Action, RevisionRecord};
-use crate::{command::KeyRange, types::Revision};
+use super::record::{Action, Change, RevisionRecord};
+use crate::command::KeyRange;
+
+/// What a watcher watches.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// A key or a range of keys.
+    Keys(KeyRange),
+    /// A v2 file or directory.
+    Path(WatchPattern),
+}
+
+impl Topic {
+    /// Returns whether the watcher receives this revision.
+    pub fn is_changed_by(&self, record: &RevisionRecord, mode: DeliveryMode) -> bool {
+        match self {
+            Topic::Keys(keys) => record.changes.iter().any(|change| keys.contains(change.key())),
+            Topic::Path(pattern) => pattern.events(record, None, mode).next().is_some(),
+        }
+    }
+}
 
 /// The path that a v2 watcher watches.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchPattern {
     /// The normalized path; `/` for the root.
     pub path: Bytes,
@@ -31,35 +53,7 @@ pub enum EventSelector {
     Change(usize),
 }
 
-/// A v2 event, shared by all watchers that receive it and encoded at most once.
-#[derive(Debug)]
-pub struct SharedEvent {
-    pub record: Arc<RevisionRecord>,
-    /// Selects the event in the revision.
-    pub part: EventSelector,
-    /// The event as v2 JSON. Set by the first connection that sends it.
-    pub v2_json: OnceLock<Bytes>,
-    /// The same, for a long poll that the revision has further events for.
-    pub v2_first_json: OnceLock<Bytes>,
-}
-
-impl SharedEvent {
-    /// Creates an event that has not been encoded yet.
-    pub fn new(record: Arc<RevisionRecord>, part: EventSelector) -> Arc<SharedEvent> {
-        let (v2_json, v2_first_json) = Default::default();
-        Arc::new(SharedEvent { record, part, v2_json, v2_first_json })
-    }
-
-    pub fn revision(&self) -> Revision {
-        self.record.revision
-    }
-
-    pub fn path(&self) -> &[u8] {
-        self.record.path_of(self.part)
-    }
-}
-
-/// A revision, shared by all range watchers that receive it and encoded at most once.
+/// A revision, shared by all watchers that receive it and encoded at most once.
 #[derive(Debug)]
 pub struct SharedRecord {
     pub record: Arc<RevisionRecord>,
@@ -68,13 +62,15 @@ pub struct SharedRecord {
     pub v3_events: [OnceLock<Vec<Bytes>>; 2],
     /// The encoded response header. Set by the first connection that sends it.
     pub v3_header: OnceLock<Bytes>,
+    /// The first v2 events as JSON. Each is set by the first connection that sends it.
+    pub v2_events: OnceLock<Box<[OnceLock<Bytes>]>>,
 }
 
 impl SharedRecord {
     /// Creates a shared revision that has not been encoded yet.
     pub fn new(record: Arc<RevisionRecord>) -> Arc<SharedRecord> {
-        let (v3_events, v3_header) = Default::default();
-        Arc::new(SharedRecord { record, v3_events, v3_header })
+        let (v3_events, v3_header, v2_events) = Default::default();
+        Arc::new(SharedRecord { record, v3_events, v3_header, v2_events })
     }
 }
 
@@ -82,18 +78,20 @@ impl RevisionRecord {
     /// Returns the v2 events of this revision: one for a directory, or one per key. Keys that are
     /// invisible to v2 (see [`is_tree_key`]) have no event.
     pub fn v2_events(&self) -> impl Iterator<Item = EventSelector> + '_ {
-        self.v2_events_from(0)
+        self.v2_events_at(0..self.changes.len())
     }
 
-    /// Like [`Self::v2_events`], without the changes before the position `first`.
-    pub fn v2_events_from(&self, first: usize) -> impl Iterator<Item = EventSelector> + '_ {
+    fn v2_events_at(&self, positions: Range<usize>) -> impl Iterator<Item = EventSelector> + '_ {
         let has_dir = self.dir.is_some();
-        let changes = if has_dir { 0 } else { self.changes.len() };
-        has_dir.then_some(EventSelector::Dir).into_iter().chain(
-            (first..changes)
-                .filter(|&i| is_tree_key(self.changes[i].key()))
-                .map(EventSelector::Change),
-        )
+        let positions = if has_dir { 0..0 } else { positions };
+        let changes = positions.filter(|&at| is_tree_key(self.changes[at].key()));
+        has_dir.then_some(EventSelector::Dir).into_iter().chain(changes.map(EventSelector::Change))
+    }
+
+    /// Returns the keys and directories that the revision has changed or removed.
+    pub fn paths(&self) -> impl Iterator<Item = &[u8]> {
+        let dirs = self.dir.iter().flat_map(|dir| dir.removed_dirs.iter().chain([&dir.path]));
+        self.changes.iter().map(Change::key).chain(dirs.map(AsRef::as_ref))
     }
 
     pub fn path_of(&self, part: EventSelector) -> &[u8] {
@@ -134,18 +132,30 @@ pub enum DeliveryMode {
 }
 
 impl WatchPattern {
-    /// Returns whether the event's revision has no later event for this pattern.
-    pub fn is_last_match(&self, event: &SharedEvent) -> bool {
-        let (EventSelector::Change(at), record) = (event.part, &event.record) else { return true };
-        if !self.recursive || at + 1 == record.changes.len() {
-            return true;
+    /// Returns a range of keys that contains the path, and all below it if they are watched.
+    pub fn keys(&self) -> KeyRange {
+        let range_end = if self.recursive { bounds_below(&self.path).1 } else { Vec::new() };
+        KeyRange { key: self.path.clone(), range_end: range_end.into() }
+    }
+
+    /// Returns the events of a revision that the watcher receives, in order. With `after`, returns
+    /// only those that follow it.
+    pub fn events<'a>(
+        &'a self,
+        record: &'a RevisionRecord,
+        after: Option<EventSelector>,
+        mode: DeliveryMode,
+    ) -> impl Iterator<Item = EventSelector> + 'a {
+        let mut positions = match record.changes.len() {
+            len @ (0 | 1) => 0..len,
+            _ => record.positions_of(&self.keys()),
+        };
+        if let Some(EventSelector::Change(at)) = after {
+            positions.start = at + 1;
         }
-        let (key, range_end) = bounds_below(&self.path);
-        let below = record.positions_of(&KeyRange { key: key.into(), range_end: range_end.into() });
-        !(below.start.max(at + 1)..below.end).any(|at| {
-            is_tree_key(record.changes[at].key())
-                && self.matches(record, EventSelector::Change(at), DeliveryMode::Replay)
-        })
+        let has_events = !record.refresh && after != Some(EventSelector::Dir);
+        let events = record.v2_events_at(positions).take_while(move |_| has_events);
+        events.filter(move |&part| self.matches(record, part, mode))
     }
 
     pub fn matches(
@@ -221,6 +231,21 @@ mod tests {
             let found = below(dir.as_bytes(), path.as_bytes());
             assert_eq!(found, expected.map(str::as_bytes), "{path} below {dir}");
         }
+    }
+
+    #[test]
+    fn the_events_of_a_revision_are_read_in_steps() {
+        let mut store = crate::storage::test_store::TestStore::new();
+        for key in ["/a", "/a-b", "/a/0", "/a/1", "/a/_hidden", "/a/z", "/b"] {
+            store.put(key, "v");
+        }
+        store.delete("/..0");
+        let record = store.state.history_from(store.state.revision).next().unwrap();
+        let pattern = WatchPattern { path: Bytes::from("/a"), recursive: true };
+        let next = |after| pattern.events(record, after, DeliveryMode::Live).next();
+        let events = std::iter::successors(next(None), |&sent| next(Some(sent)));
+        let paths: Vec<&[u8]> = events.map(|part| record.path_of(part)).collect();
+        assert_eq!(paths, [&b"/a"[..], b"/a/0", b"/a/1", b"/a/z"]);
     }
 
     #[test]

@@ -196,10 +196,6 @@ impl Member {
             history_index: Arc::new(callboard::service::history_index::HistoryIndex::new(16 << 20)),
             store: StoreHandle {
                 subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
-                subscribe_range: Mailbox::new(
-                    store.clone().recipient(),
-                    Arc::clone(&store_limiter),
-                ),
                 request_progress: store.clone().recipient(),
                 cancel: store.clone().recipient(),
                 lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),

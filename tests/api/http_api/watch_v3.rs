@@ -10,7 +10,7 @@ use callboard::{
         v3::{
             RequestStream, ResponseStream, Services,
             codec::Codec as _,
-            error::{RpcError, STOPPED},
+            error::RpcError,
             pb::etcdserverpb::{
                 CompactionRequest, DeleteRangeRequest, PutRequest, WatchCancelRequest,
                 WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -381,7 +381,7 @@ async fn a_watch_starts_from_the_history_until_it_is_compacted() {
     assert_responses!(client, ["5 @9 +b=9@9"]);
     member.drain().await;
     let end = client.responses.recv().await;
-    assert_eq!(end.map(|response| response.map(drop)), Some(Err(STOPPED)));
+    assert_eq!(end.map(|response| response.map(drop)), Some(Err(RpcError::Stopped)));
     assert!(client.responses.recv().await.is_none());
 }
 

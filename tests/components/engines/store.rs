@@ -9,9 +9,12 @@ use callboard::actors::store::{
     engine::{Committed, StatEvent, StoreEffect, StoreEngine, StoreInput},
 };
 use callboard::command::{Command, Proposal, ProposalId, V2Command, V2Compare, V2Op, V2Write};
-use callboard::storage::mvcc::watch::{SharedEvent, WatchPattern};
+use callboard::storage::mvcc::watch::{Topic, WatchPattern};
 use callboard::storage::v2_tree::{V2Event, V2Kind, V2Node};
-use callboard::storage::{apply::Applied, mvcc::State};
+use callboard::storage::{
+    apply::Applied,
+    mvcc::{State, record::RevisionRecord},
+};
 use callboard::types::{LeaseId, MemberId, Revision, Term, UnixNanos};
 
 use super::ScriptRunner;
@@ -141,8 +144,8 @@ impl StoreRunner {
         };
         let now = self.engine.state().revision.0;
         let after = Revision(words.number("after")?.unwrap_or(now));
-        let once = words.has("once");
-        let effects = self.engine.handle(StoreInput::Subscribe { id, pattern, after, once });
+        let effects =
+            self.engine.handle(StoreInput::Subscribe { id, topic: Topic::Path(pattern), after });
         Ok(self.format_effects(&effects))
     }
 
@@ -209,19 +212,11 @@ impl StoreRunner {
                 format!("respond to {}: {}", id.0, format_outcome(applied))
             }
             StoreEffect::Applied(index) => format!("applied {index}"),
-            StoreEffect::Subscribed(id, Ok(())) | StoreEffect::RangeSubscribed(id, Ok(())) => {
-                format!("{} subscribed", name(id))
-            }
+            StoreEffect::Subscribed(id, Ok(())) => format!("{} subscribed", name(id)),
             StoreEffect::Subscribed(id, Err(error)) => format!("{} refused: {error}", name(id)),
-            StoreEffect::RangeSubscribed(id, Err(error)) => {
-                format!("{} refused: {error}", name(id))
-            }
-            StoreEffect::NotifyRanges(shared, ids) => {
-                format!("notify {ids:?} of {}", shared.record.revision)
-            }
-            StoreEffect::NotifyPaths(event, ids) => {
-                let names: Vec<_> = ids.iter().map(name).collect();
-                format!("notify {}: {}", names.join(", "), format_shared_event(event))
+            StoreEffect::Notify { record, of_paths, .. } => {
+                let names: Vec<_> = of_paths.iter().map(name).collect();
+                format!("notify {}: {}", names.join(", "), format_only_event(&record.record))
             }
             StoreEffect::Propose(Command::Expire { leases }) => {
                 let leases: Vec<_> =
@@ -249,10 +244,7 @@ impl StoreRunner {
 
 fn format_outcome(applied: &Applied) -> String {
     match applied {
-        Applied::V2(Ok(record)) => {
-            let part = record.v2_events().next().expect("a v2 write has an event");
-            format_event(&V2Event::from_record(record, part))
-        }
+        Applied::V2(Ok(record)) => format_only_event(record),
         Applied::V2(Err(error)) => {
             let cause = String::from_utf8_lossy(&error.cause);
             format!("refused {} {cause} at {}", error.code as u16, error.index)
@@ -273,8 +265,9 @@ fn format_outcome(applied: &Applied) -> String {
     }
 }
 
-fn format_shared_event(event: &SharedEvent) -> String {
-    format_event(&V2Event::from_record(&event.record, event.part))
+fn format_only_event(record: &RevisionRecord) -> String {
+    let part = record.v2_events().next().expect("a v2 write has an event");
+    format_event(&V2Event::from_record(record, part))
 }
 
 fn format_event(event: &V2Event) -> String {

@@ -1,5 +1,5 @@
-//! Compares the events that the Store engine sends to v2 watchers against the model, both replayed
-//! and live, in batches of any size.
+//! Compares the events of v2 watchers against the model: those in the history, and those that the
+//! Store engine sends, in batches of any size.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,17 @@ use callboard::actors::store::{
     compactor::{Compactor, Retention},
     engine::{Committed, StoreEffect, StoreEngine, StoreInput},
 };
-use callboard::storage::mvcc::{State, watch::WatchPattern};
+use callboard::storage::mvcc::{
+    State,
+    watch::{DeliveryMode, Topic, WatchPattern},
+};
 use callboard::types::{MemberId, Revision, Term, UnixNanos};
 use proptest::{prelude::*, test_runner::Config};
 
 use crate::v2_model::model::{Event, Store, Watch};
-use crate::v2_model::operations::{Clock, Operation, PATHS, event, operation, path, proposal};
+use crate::v2_model::operations::{
+    Clock, Operation, PATHS, event, only_event, operation, path, proposal,
+};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -24,7 +29,6 @@ enum Step {
         path: usize,
         recursive: bool,
         from: From,
-        once: bool,
     },
     /// Cancels one of the watchers.
     Cancel(prop::sample::Index),
@@ -46,11 +50,11 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..30_u64).prop_map(From::Past),
         1 => (1..8_u64).prop_map(From::Future),
     ];
-    let subscribe = (path(), any::<bool>(), from, prop::bool::weighted(0.3));
+    let subscribe = (path(), any::<bool>(), from);
     prop_oneof![
         4 => prop::collection::vec(operation(), 1..6).prop_map(Step::Batch),
-        3 => subscribe.prop_map(|(path, recursive, from, once)| {
-            Step::Subscribe { path, recursive, from, once }
+        3 => subscribe.prop_map(|(path, recursive, from)| {
+            Step::Subscribe { path, recursive, from }
         }),
         1 => any::<prop::sample::Index>().prop_map(Step::Cancel),
     ]
@@ -60,7 +64,6 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Debug)]
 struct Watcher {
     watch: Watch,
-    once: bool,
     /// All relevant events up to this index were sent.
     after: u64,
     start: u64,
@@ -100,9 +103,9 @@ impl Comparison {
     fn run(&mut self, step: &Step) {
         match step {
             Step::Batch(operations) => self.batch(operations),
-            &Step::Subscribe { path, recursive, from, once } => {
+            &Step::Subscribe { path, recursive, from } => {
                 let watch = Watch { path: PATHS[path].to_owned(), recursive };
-                self.subscribe(watch, from, once);
+                self.subscribe(watch, from);
             }
             Step::Cancel(index) => {
                 if self.watchers.is_empty() {
@@ -136,7 +139,7 @@ impl Comparison {
         }
         let effects = self.engine.handle(StoreInput::Apply(entries));
         let applied = effects.iter().position(|e| matches!(e, StoreEffect::Applied(_)));
-        let delivered = effects.iter().position(|e| matches!(e, StoreEffect::NotifyPaths(..)));
+        let delivered = effects.iter().position(|e| matches!(e, StoreEffect::Notify { .. }));
         assert!(
             matches!(effects[0], StoreEffect::Publish),
             "the state is published before events are sent"
@@ -147,28 +150,25 @@ impl Comparison {
         );
         let mut sent = sent_events(&effects);
         for event in &self.model.events[old_event_count..] {
-            let mut finished = Vec::new();
-            for (id, watcher) in &mut self.watchers {
+            for watcher in self.watchers.values_mut() {
                 if event.index > watcher.after && watcher.watch.sees_live(event) {
                     watcher.after = event.index;
                     watcher.live.push(event.clone());
-                    finished.extend(watcher.once.then_some(*id));
                 }
             }
-            self.watchers.retain(|id, watcher| {
+            for (id, watcher) in &self.watchers {
                 let live = watcher.live.last().is_some_and(|last| last.index == event.index);
                 let expected = live.then_some(event);
                 let found = sent.entry(*id).or_default();
                 let found = (found.first() == expected && live).then(|| found.remove(0));
                 assert_eq!(found.as_ref(), expected, "watcher {id}: {watcher:?}");
-                !finished.contains(id)
-            });
+            }
         }
         sent.retain(|_, events| !events.is_empty());
         assert_eq!(sent, BTreeMap::new(), "unexpected events");
     }
 
-    fn subscribe(&mut self, watch: Watch, from: From, once: bool) {
+    fn subscribe(&mut self, watch: Watch, from: From) {
         let state = self.engine.state();
         let (revision, compacted) = (state.revision.0, state.compacted.0);
         let after = match from {
@@ -180,45 +180,37 @@ impl Comparison {
         self.next += 1;
         let effects = self.engine.handle(StoreInput::Subscribe {
             id: SubscriptionId(id),
-            pattern: pattern(&watch),
+            topic: Topic::Path(pattern(&watch)),
             after: Revision(after),
-            once,
         });
         let StoreEffect::Subscribed(subscribed_id, result) = &effects[0] else {
             panic!("{effects:?}")
         };
         assert_eq!(subscribed_id.0, id);
-        let expected = if after < compacted {
-            Err(SubscribeError::Compacted { compacted: Revision(compacted) })
-        } else {
-            Ok(())
-        };
+        let expected = if after < compacted { Err(SubscribeError::Behind) } else { Ok(()) };
         assert_eq!(*result, expected, "after {after}");
         if expected.is_err() {
             assert_eq!(effects.len(), 1);
             return;
         }
         let past_events = self.model.events.iter().filter(|event| event.index > after);
-        let past_events = past_events.filter(|event| watch.sees_in_history(event)).cloned();
-        let past_events: Vec<Event> = past_events.take(if once { 1 } else { usize::MAX }).collect();
-        let finished = once && !past_events.is_empty();
-        assert_eq!(sent_events(&effects).remove(&id).unwrap_or_default(), past_events);
-        if !finished {
-            let after = after.max(revision);
-            let watcher = Watcher { watch, once, after, start: after, live: Vec::new() };
-            self.watchers.insert(id, watcher);
-        }
+        let seen = |sees: fn(&Watch, &Event) -> bool| -> Vec<Event> {
+            past_events.clone().filter(|event| sees(&watch, event)).cloned().collect()
+        };
+        let history = replay(self.engine.state(), &watch, Revision(after + 1));
+        assert_eq!(history, seen(Watch::sees_in_history));
+        assert_eq!(sent_events(&effects).remove(&id).unwrap_or_default(), seen(Watch::sees_live));
+        let after = after.max(revision);
+        self.watchers.insert(id, Watcher { watch, after, start: after, live: Vec::new() });
     }
 
     /// Live events must equal the events from the history, except for deletions of directories
     /// above a path that did not exist.
     fn compare_with_history(&self) {
         let state = self.engine.state();
-        for watcher in self.watchers.values().filter(|watcher| !watcher.once) {
+        for watcher in self.watchers.values() {
             let from = Revision(watcher.start + 1).max(state.oldest_revision());
-            let pattern = pattern(&watcher.watch);
-            let mut replayed: Vec<Event> =
-                state.replay(&pattern, from).map(|e| event(&e.record, e.part)).collect();
+            let mut replayed = replay(state, &watcher.watch, from);
             replayed.retain(|event| {
                 let is_parent_deleted = event.removed.contains(&event.node.key)
                     && watcher.watch.path.starts_with(&format!("{}/", event.node.key));
@@ -230,13 +222,22 @@ impl Comparison {
     }
 }
 
+/// Returns a watch's events in the history.
+fn replay(state: &State, watch: &Watch, from: Revision) -> Vec<Event> {
+    let pattern = pattern(watch);
+    let events = state.history_from(from).flat_map(|record| {
+        pattern.events(record, None, DeliveryMode::Replay).map(|part| event(record, part))
+    });
+    events.collect()
+}
+
 /// Returns the events that these effects send to each watcher, in order.
 fn sent_events(effects: &[StoreEffect]) -> BTreeMap<u64, Vec<Event>> {
     let mut sent: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
     for effect in effects {
-        if let StoreEffect::NotifyPaths(shared, ids) = effect {
-            for id in ids {
-                sent.entry(id.0).or_default().push(event(&shared.record, shared.part));
+        if let StoreEffect::Notify { record, of_paths, .. } = effect {
+            for id in of_paths {
+                sent.entry(id.0).or_default().push(only_event(&record.record));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use callboard::storage::mvcc::record::RevisionRecord;
-use callboard::storage::mvcc::watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern};
+use callboard::storage::mvcc::watch::{DeliveryMode, EventSelector, WatchPattern};
 use callboard::types::Revision;
 
 use super::{Invariant, Violation};
@@ -56,17 +56,17 @@ pub fn is_next(
     history: &[Arc<RevisionRecord>],
     pattern: &WatchPattern,
     progress: Progress,
-    event: &SharedEvent,
+    (record, part): (&RevisionRecord, EventSelector),
 ) -> Result<(), Violation> {
     let expected = next(history, pattern, progress);
-    if expected.is_some_and(|(record, part)| **record == *event.record && part == event.part) {
+    if expected.is_some_and(|expected| (&**expected.0, expected.1) == (record, part)) {
         return Ok(());
     }
     Err(Invariant::WatchOrder.broken(format!(
         "a watcher of {} that is at {progress:?} gets {:?} of revision {}, not {:?}",
         pattern.path.escape_ascii(),
-        event.part,
-        event.revision(),
+        part,
+        record.revision,
         expected.map(|(record, part)| (record.revision, part))
     )))
 }

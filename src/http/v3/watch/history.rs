@@ -9,12 +9,10 @@ use super::{
 use crate::{
     command::{KeyRange, V3Range},
     http::v3::{error::RpcError, pb::Event},
+    service::feed::RECORDS_MAX,
     storage::{mvcc::State, v3},
     types::Revision,
 };
-
-/// Maximum number of revisions read in one step before yielding to other tasks.
-const RECORDS_MAX: usize = 2048;
 
 /// The events from consecutive revisions that match one watch. Watches on a stream with the same
 /// keys and filter share a chunk if they catch up together.

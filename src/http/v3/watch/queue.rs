@@ -170,7 +170,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        http::v3::{codec::FrameHead, error::STOPPED},
+        http::v3::{codec::FrameHead, error::RpcError},
         service::limits::{Limiter, SHORT_BYTES},
     };
 
@@ -200,10 +200,10 @@ mod tests {
                     tokio::task::yield_now().await;
                 }
             }
-            Some(STOPPED)
+            Some(RpcError::Stopped)
         }));
         while let Some(response) = responses.next().await {
-            let expected = if received < 100 { Ok(received as u8) } else { Err(STOPPED) };
+            let expected = if received < 100 { Ok(received as u8) } else { Err(RpcError::Stopped) };
             assert_eq!(response.map(|response| response.bytes[0]), expected);
             assert!(*sent.borrow() <= received);
             received += 1;

@@ -78,9 +78,9 @@ pub fn encoded_event_len(event: &Event) -> usize {
 /// Returns the cancel reason for a watch ended by an error. etcd formats authorization errors like
 /// Go's gRPC library.
 pub fn cancel_reason(error: &RpcError) -> String {
-    match error.code {
-        Code::Unknown | Code::OutOfRange | Code::ResourceExhausted => error.message.to_string(),
-        code => format!("rpc error: code = {code:?} desc = {}", error.message),
+    match error.code() {
+        Code::Unknown | Code::OutOfRange | Code::ResourceExhausted => error.to_string(),
+        code => format!("rpc error: code = {code:?} desc = {}", error.message()),
     }
 }
 

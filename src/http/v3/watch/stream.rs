@@ -36,7 +36,7 @@ use crate::{
     http::v3::{
         RequestStream, Services,
         audit::Auditable as _,
-        error::{COMPACTED, Code, RpcError, TOO_MANY_REQUESTS},
+        error::{Code, RpcError},
         pb::etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
             watch_request::RequestUnion,
@@ -346,17 +346,17 @@ impl WatchStream {
         }
         authorized?;
         if request.start_revision < 0 {
-            return Err(COMPACTED);
+            return Err(RpcError::Compacted);
         }
         if keys.bounds().is_none() {
             return Err(EMPTY_RANGE);
         }
         let bytes = self.key_bytes.saturating_add(keys.key.len() + keys.range_end.len());
         if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX {
-            return Err(TOO_MANY_REQUESTS);
+            return Err(RpcError::TooManyRequests);
         }
         let permit = self.caller.watches.as_ref().map(|watches| watches.acquire(1)).transpose();
-        let permit = permit.map_err(|_| TOO_MANY_REQUESTS)?;
+        let permit = permit.map_err(|_| RpcError::TooManyRequests)?;
         if request.watch_id != 0 {
             let taken = self.tags.contains_key(&request.watch_id);
             return if taken { Err(DUPLICATE_ID) } else { Ok((request.watch_id, permit)) };

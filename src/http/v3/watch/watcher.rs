@@ -12,8 +12,8 @@ use crate::{
     },
     metrics::GaugeGuard,
     service::{
-        activity::watchers::WatcherGuard, auth::AuthenticatedUser, limits::Permit,
-        subscription::Subscription,
+        activity::watchers::WatcherGuard, auth::AuthenticatedUser, feed::Subscription,
+        limits::Permit,
     },
     storage::mvcc::{
         record::{Change, RevisionRecord},

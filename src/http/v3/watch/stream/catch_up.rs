@@ -15,8 +15,10 @@ use super::{
     WatchStream,
 };
 use crate::{
-    actors::store::SubscribeRange,
-    http::v3::error::{CORRUPT, RpcError},
+    actors::store::Subscribe,
+    http::v3::error::RpcError,
+    service::feed::{Backlog, FeedError, Subscription},
+    storage::mvcc::watch::Topic,
     types::Revision,
 };
 
@@ -31,10 +33,9 @@ impl WatchStream {
         let state = self.state();
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(()) };
         if self.services.api.is_corrupt(&state) {
-            return Err(CORRUPT);
+            return Err(RpcError::Corrupt);
         }
         let (watch_id, mut revision, mut is_initial_done) = (watch.watch_id, state.revision, false);
-        let large = state.history_from(watch.next).next().filter(|it| it.is_large()).cloned();
         let events = if let Some(initial) = &mut watch.initial {
             revision = initial.revision;
             let (events, is_last) =
@@ -44,31 +45,39 @@ impl WatchStream {
             }
             is_initial_done = is_last;
             events
-        } else if watch.next < state.oldest_watchable() {
-            self.remove(tag);
-            let compacted = self.compacted(watch_id, &state);
-            drop(state);
-            return self.send(compacted).await;
-        } else if watch.next > state.revision {
-            return self.subscribe(tag).await;
-        } else if watch.next == state.compacted {
-            watch.next = state.compacted.next();
-            history::events_of_compacted_revision(&state, &watch.keys, watch.filter)?
-        } else if let Some(record) = large {
-            watch.next = record.revision.next();
-            drop(state);
-            self.catching_up.push_back(tag);
-            return self.send_large(tag, &record).await;
         } else {
-            watch.next = self.services.api.history_index.skip(&state, &watch.keys, watch.next);
-            let shared = self.chunk.take().filter(|chunk| chunk.covers(watch));
-            let chunk = shared.unwrap_or_else(|| HistoryChunk::read(&state, watch));
-            let events = chunk.events_from(watch.next);
-            watch.next = chunk.next;
-            if !self.catching_up.is_empty() {
-                self.chunk = Some(chunk); // the next watch may need the same revisions
+            match self.services.api.backlog(&state, &Topic::Keys(watch.keys.clone()), watch.next) {
+                Ok(Backlog::Empty) => return self.subscribe(tag).await,
+                Ok(Backlog::CompactedRevision) => {
+                    watch.next = state.compacted.next();
+                    history::events_of_compacted_revision(&state, &watch.keys, watch.filter)?
+                }
+                Ok(Backlog::From(next)) => {
+                    watch.next = next;
+                    let large = state.history_from(next).next().filter(|it| it.is_large()).cloned();
+                    if let Some(record) = large {
+                        watch.next = record.revision.next();
+                        drop(state);
+                        self.catching_up.push_back(tag);
+                        return self.send_large(tag, &record).await;
+                    }
+                    let shared = self.chunk.take().filter(|chunk| chunk.covers(watch));
+                    let chunk = shared.unwrap_or_else(|| HistoryChunk::read(&state, watch));
+                    let events = chunk.events_from(next);
+                    watch.next = chunk.next;
+                    if !self.catching_up.is_empty() {
+                        self.chunk = Some(chunk); // the next watch may need the same revisions
+                    }
+                    events
+                }
+                Err(FeedError::Compacted) => {
+                    self.remove(tag);
+                    let compacted = self.compacted(watch_id, &state);
+                    drop(state);
+                    return self.send(compacted).await;
+                }
+                Err(error) => return Err(error.into()),
             }
-            events
         };
         let is_initial = is_initial_done || watch.initial.is_some();
         let up_to = (!is_initial).then(|| Revision(watch.next.0 - 1));
@@ -87,13 +96,13 @@ impl WatchStream {
     /// in the meantime, the watch returns to reading history.
     async fn subscribe(&mut self, tag: u64) -> Result<(), RpcError> {
         let Some(watch) = self.watches.get(&tag) else { return Ok(()) };
-        let subscribe = SubscribeRange {
-            keys: watch.keys.clone(),
+        let subscribe = Subscribe {
+            topic: Topic::Keys(watch.keys.clone()),
             after: Revision(watch.next.0 - 1),
             tag,
             channel: Arc::clone(&self.channel),
         };
-        let Some(subscription) = self.services.subscribe(subscribe).await? else {
+        let Some(subscription) = Subscription::start(self.api(), subscribe).await? else {
             self.catching_up.push_back(tag);
             return Ok(());
         };

@@ -1,7 +1,7 @@
 //! Records HTTP requests and failed TLS handshakes in the audit log.
 //!
 //! Every request passes through one of two points: the RPC table ([`crate::http::v3::methods`]) for
-//! gRPC and the gateway, or [`crate::http::server::route`] for other HTTP paths, which are recorded
+//! gRPC and the gateway, or the middleware [`record`] for other HTTP paths, which are recorded
 //! by method and status. New handlers are therefore audited automatically.
 //!
 //! If the client disconnects before the response, the request is recorded as `abandoned`: it may
@@ -9,22 +9,45 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use actix_http::{Method, Request, StatusCode, header::HeaderName};
+use actix_web::{
+    Error, HttpRequest,
+    body::BoxBody,
+    dev::{ServiceRequest, ServiceResponse},
+    http::{Method, StatusCode, header::HeaderName},
+    middleware::Next,
+};
 
 use crate::{
     audit_log::{AuditEvent, AuditLog, AuditedOperation},
     clock::wall_clock,
-    http::{credentials, gateway, response::ApiResponse, rest, v2::headers::X_ETCD_INDEX},
+    http::{
+        credentials, gateway,
+        long_poll::REVISION,
+        probes, rest,
+        routing::{api_of, decoded_path, matched_len, strip_scope},
+        v2::{self, headers::X_ETCD_INDEX},
+    },
     service::{
         ApiContext,
         caller::{ABANDONED, RequestContext},
     },
 };
 
-const KV_REVISION: HeaderName = HeaderName::from_static("callboard-revision");
+/// Records a request, unless it is a probe or has no route.
+pub async fn record(
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> Result<ServiceResponse, Error> {
+    let guard = HttpAuditGuard::new(request.request());
+    let response = next.call(request).await?;
+    if let Some(guard) = guard {
+        guard.record_response(&response);
+    }
+    Ok(response)
+}
 
 /// Records an HTTP request when it completes or is dropped.
-pub struct HttpAuditGuard {
+struct HttpAuditGuard {
     api: Arc<ApiContext>,
     operation: AuditedOperation,
     /// The request's token, certificate and address.
@@ -36,16 +59,10 @@ pub struct HttpAuditGuard {
 }
 
 impl HttpAuditGuard {
-    /// Starts recording a request. Returns `None` if the audit log is disabled, and for gateway
-    /// RPCs. `path` must be decoded.
-    pub fn new(
-        api: &Arc<ApiContext>,
-        path: &[u8],
-        query: &str,
-        request: &Request,
-    ) -> Option<HttpAuditGuard> {
-        api.monitoring.audit.as_ref()?;
-        if gateway::is_gateway(path) {
+    /// Starts recording a request. Returns `None` for probes and gateway RPCs.
+    fn new(request: &HttpRequest) -> Option<HttpAuditGuard> {
+        let (api, path) = (api_of(request), &*decoded_path(request));
+        if gateway::is_gateway(path) || probes::is_probe(request) {
             return None;
         }
         let is_key = rest::is_key(path);
@@ -55,7 +72,7 @@ impl HttpAuditGuard {
             _ => "http",
         };
         let operation = if is_key {
-            rest::operation(path, query, request.method())
+            rest::operation(path, request.query_string(), request.method())
         } else {
             operation(path, request.method())
         };
@@ -80,15 +97,16 @@ impl HttpAuditGuard {
         self.user.clone().unwrap_or_else(by_credentials)
     }
 
-    pub fn record_response(mut self, response: &ApiResponse) {
+    fn record_response(mut self, response: &ServiceResponse) {
         self.is_recorded = true;
         let status = response.status();
-        if !self.operation.is_logged && !is_rejection(status) {
+        let has_route = matched_len(response.request()) > 0;
+        if !has_route || (!self.operation.is_logged && !is_rejection(status)) {
             return;
         }
         let header_number =
             |name: &HeaderName| response.headers().get(name)?.to_str().ok()?.parse().ok();
-        let revision = header_number(&KV_REVISION).or_else(|| header_number(&X_ETCD_INDEX));
+        let revision = header_number(&REVISION).or_else(|| header_number(&X_ETCD_INDEX));
         let revision = revision.filter(|revision| *revision > 0);
         let result = if status.is_success() { "ok" } else { status.as_str() };
         self.record(result, revision);
@@ -119,7 +137,7 @@ fn is_rejection(status: StatusCode) -> bool {
 
 /// Describes a request outside `/kv` by its method.
 fn operation(path: &[u8], method: &Method) -> AuditedOperation {
-    let key = path.strip_prefix(b"/v2/keys").filter(|key| key.is_empty() || key[0] == b'/');
+    let key = strip_scope(path, v2::keys::SCOPE);
     let op = match *method {
         Method::PUT => "put",
         Method::POST => "create",

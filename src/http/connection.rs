@@ -1,19 +1,25 @@
 //! State shared by the two halves of an HTTP/1 connection: the stream, which reads requests, and
-//! the service, which handles them. Both run in the same task.
+//! the application, which handles them. Both run in the same task.
 
 use std::{
     cell::{Cell, OnceCell},
     fmt,
     future::poll_fn,
-    pin::pin,
+    pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use actix_http::{ConnectionType, Request, ResponseHead};
+use actix_web::{
+    HttpMessage as _, HttpRequest, HttpResponse,
+    body::{BodySize, MessageBody as _},
+    dev::ResponseHead,
+    http::{ConnectionType, StatusCode},
+};
 use tokio::time::{Instant, sleep};
 
+use super::response::{self, ApiResponse};
 use crate::service::activity::connection::TrackedConnection;
 
 /// How long a request waits for an event after the client has half-closed the connection. Most such
@@ -27,6 +33,36 @@ pub const NO_EVENT: &str = "no event occurred before the client half-closed the 
 pub fn end_with_connection(head: &mut ResponseHead) {
     head.no_chunking(true);
     head.set_connection_type(ConnectionType::Close);
+}
+
+/// Marks a request that has waited for an event, and so is never slow.
+pub struct AwaitedEvent;
+
+/// Runs a handler whose response or body waits for an event that may never occur. It ends if the
+/// client has half-closed the connection, which releases its resources as a disconnection would.
+pub async fn await_event(
+    request: &HttpRequest,
+    handler: Pin<&mut impl Future<Output = ApiResponse>>,
+) -> HttpResponse {
+    request.extensions_mut().insert(AwaitedEvent);
+    let response = match ConnectionState::of(request) {
+        Some(connection) => Rc::clone(connection).until_half_closed(handler).await,
+        None => Some(handler.await),
+    };
+    let no_event = || response::message(StatusCode::REQUEST_TIMEOUT, NO_EVENT.as_bytes());
+    stream_events(request, response.unwrap_or_else(no_event))
+}
+
+/// Like [`await_event`], for a response of which only the body waits.
+pub fn stream_events(request: &HttpRequest, response: ApiResponse) -> HttpResponse {
+    response.map_body(|_, mut body| match ConnectionState::of(request) {
+        Some(connection) if !body.is_whole() => {
+            let chunk = move |cx: &mut Context<'_>| response::poll_chunk(&mut body, cx);
+            let mut chunk = Rc::clone(connection).unless_half_closed(chunk);
+            response::body_fn(BodySize::Stream, move |cx| chunk(cx).map(Option::flatten))
+        }
+        _ => body.boxed(),
+    })
 }
 
 #[derive(Default)]
@@ -54,8 +90,8 @@ impl fmt::Debug for ConnectionState {
 
 impl ConnectionState {
     /// Returns the state of the request's connection, or `None` for HTTP/2.
-    pub fn of(request: &Request) -> Option<Rc<ConnectionState>> {
-        request.conn_data::<Rc<ConnectionState>>().cloned()
+    pub fn of(request: &HttpRequest) -> Option<&Rc<ConnectionState>> {
+        request.conn_data()
     }
 
     /// Counts a response. `is_body_unwanted` means that the rest of the request body can be

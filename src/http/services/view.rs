@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::select_all};
 use tokio::{
     sync::{Mutex, oneshot},
     time::sleep,
@@ -22,16 +22,14 @@ use tokio::{
 use super::{query::Selection, render::render};
 use crate::{
     command::KeyRange,
-    http::{
-        blocking::run_blocking,
-        long_poll::{
-            key_watch::{RETRY_DELAY, next_record},
-            shared::{self, PendingFutures, SharedFuture},
-        },
-        v3::error::{RpcError, STOPPED, TOO_MANY_REQUESTS},
+    http::{blocking::run_blocking, v3::error::RpcError},
+    service::{
+        ApiContext,
+        activity::progress::Progress,
+        feed::{ChangeFeed, FeedError},
+        shared_future::{self, PendingFutures, SharedFuture},
     },
-    service::{ApiContext, activity::progress::Progress},
-    storage::mvcc::auth::KeySpan,
+    storage::mvcc::{auth::KeySpan, watch::Topic},
     types::Revision,
 };
 
@@ -41,12 +39,12 @@ const INLINE_INSTANCES_MAX: usize = 400;
 const BODY_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The address of the member's context, the selection, and the bounds of the readable keys.
-type FeedKey = (usize, Selection, Vec<(Bytes, Option<Bytes>)>);
+type ViewKey = (usize, Selection, Vec<(Bytes, Option<Bytes>)>);
 
 thread_local! {
-    static FEEDS: RefCell<BTreeMap<Arc<FeedKey>, Weak<Feed>>> =
+    static VIEWS: RefCell<BTreeMap<Arc<ViewKey>, Weak<SharedView>>> =
         const { RefCell::new(BTreeMap::new()) };
-    /// The next results, by the address of the feed and the tag from which they differ.
+    /// The next results, by the address of the `SharedView` and the tag from which they differ.
     static NEXT_VIEWS: PendingFutures<(usize, Rc<str>), Result<View, RpcError>> =
         const { RefCell::new(BTreeMap::new()) };
 }
@@ -68,26 +66,30 @@ pub struct View {
 
 /// The results of one selection, for all users who may read the same keys. It exists for as long as
 /// a request uses it.
-pub struct Feed {
+pub struct SharedView {
     api: Arc<ApiContext>,
-    key: Arc<FeedKey>,
+    key: Arc<ViewKey>,
     /// The part of the selected keys that the users may read, in ascending order.
     pub readable: Arc<[KeySpan]>,
     /// Locked while a result is encoded.
     latest: Mutex<Option<View>>,
 }
 
-impl Feed {
-    /// Returns the feed, creating it if no other request uses it.
-    pub fn of(api: &Arc<ApiContext>, selection: &Selection, readable: Vec<KeySpan>) -> Rc<Feed> {
+impl SharedView {
+    /// Returns the results, creating them if no other request uses them.
+    pub fn of(
+        api: &Arc<ApiContext>,
+        selection: &Selection,
+        readable: Vec<KeySpan>,
+    ) -> Rc<SharedView> {
         let bounds = readable.iter().map(|span| (span.from.clone(), span.to.clone())).collect();
         let key = (Arc::as_ptr(api).addr(), selection.clone(), bounds);
-        FEEDS.with_borrow_mut(|feeds| {
-            feeds.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        VIEWS.with_borrow_mut(|views| {
+            views.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let (api, key, readable) = (Arc::clone(api), Arc::new(key), readable.into());
-                let feed = Rc::new(Feed { api, key, readable, latest: Mutex::default() });
-                feeds.insert(Arc::clone(&feed.key), Rc::downgrade(&feed));
-                feed
+                let shared = Rc::new(SharedView { api, key, readable, latest: Mutex::default() });
+                views.insert(Arc::clone(&shared.key), Rc::downgrade(&shared));
+                shared
             })
         })
     }
@@ -95,7 +97,8 @@ impl Feed {
     /// Returns the result for the published state or a later one.
     pub async fn view(&self, needs_body: bool) -> Result<View, RpcError> {
         let api = &self.api;
-        let catalog = api.catalog.current(api.published.state.load_full()).await.ok_or(STOPPED)?;
+        let catalog =
+            api.catalog.current(api.published.state.load_full()).await.ok_or(RpcError::Stopped)?;
         let (revision, changed_at) = (catalog.revision(), catalog.changed_at());
         let mut latest = self.latest.lock().await;
         if let Some(view) = &*latest
@@ -112,7 +115,7 @@ impl Feed {
         let rendered = if is_large {
             api.limits.responses().wait_for_event_room(usize::MAX).await;
 
-            run_blocking(encode).await.ok_or(STOPPED)?
+            run_blocking(encode).await.ok_or(RpcError::Stopped)?
         } else {
             encode()
         };
@@ -127,17 +130,17 @@ impl Feed {
     /// Waits for a result that differs from `seen`. It may be older than `seen`, if other polls have
     /// waited for it since before.
     pub fn next_view(self: &Rc<Self>, seen: &View) -> SharedFuture<Result<View, RpcError>> {
-        shared::join(&NEXT_VIEWS, &(Rc::as_ptr(self).addr(), Rc::clone(&seen.etag)), || {
+        shared_future::join(&NEXT_VIEWS, &(Rc::as_ptr(self).addr(), Rc::clone(&seen.etag)), || {
             // Without a task, each change to the keys would wake all polls of the shared future.
             let (mut sender, receiver) = oneshot::channel();
-            let (feed, etag, revision) = (Rc::clone(self), Rc::clone(&seen.etag), seen.revision);
+            let (shared, etag, revision) = (Rc::clone(self), Rc::clone(&seen.etag), seen.revision);
             actix::spawn(async move {
                 tokio::select! {
-                    view = feed.follow(&etag, revision) => drop(sender.send(view)),
+                    view = shared.follow(&etag, revision) => drop(sender.send(view)),
                     () = sender.closed() => {}
                 }
             });
-            receiver.map(|view| view.unwrap_or(Err(STOPPED)))
+            receiver.map(|view| view.unwrap_or(Err(RpcError::Stopped)))
         })
     }
 
@@ -152,23 +155,29 @@ impl Feed {
         ranges.collect()
     }
 
-    async fn follow(&self, etag: &str, mut revision: Revision) -> Result<View, RpcError> {
-        let ranges = self.ranges();
+    async fn follow(&self, etag: &str, after: Revision) -> Result<View, RpcError> {
+        let api = &self.api;
+        let feed = |keys| ChangeFeed::new(api, Topic::Keys(keys), after);
+        let mut feeds: Vec<ChangeFeed> = self.ranges().into_iter().map(feed).collect();
         loop {
-            let changed = tokio::select! {
-                changed = next_record(&self.api, &ranges, revision) => changed,
+            let changes = select_all(feeds.iter_mut().map(|feed| Box::pin(feed.next())));
+            tokio::select! {
+                biased;
+                (change, ..) = changes => match change {
+                    Ok(_) | Err(FeedError::Compacted) => {}
+                    Err(error) => return Err(error.into()),
+                },
+                error = api.watches_interrupted() => return Err(error.into()),
+                () = api.cut_off() => return Err(RpcError::NoLeader),
                 never = self.discard_bodies() => match never {},
-            };
-            match changed {
-                Ok(_) => {}
-                Err(error) if error == TOO_MANY_REQUESTS => sleep(RETRY_DELAY).await,
-                Err(error) => return Err(error),
             }
             let view = self.view(false).await?;
             if *view.etag != *etag {
                 return Ok(view);
             }
-            revision = view.revision;
+            for feed in &mut feeds {
+                feed.skip_to(view.revision);
+            }
         }
     }
 
@@ -182,9 +191,9 @@ impl Feed {
     }
 }
 
-impl Drop for Feed {
+impl Drop for SharedView {
     fn drop(&mut self) {
         // The map is already gone if the thread is exiting.
-        _ = FEEDS.try_with(|feeds| feeds.borrow_mut().remove(&self.key));
+        _ = VIEWS.try_with(|views| views.borrow_mut().remove(&self.key));
     }
 }

@@ -1,0 +1,46 @@
+//! The middleware that keeps an HTTP/1 connection usable: it discards the request bodies that no
+//! handler has read, and tells the connection's stream about each response.
+
+use actix_web::{
+    Error, HttpMessage as _,
+    body::{BodySize, BoxBody, MessageBody as _},
+    dev::{Payload, ServiceRequest, ServiceResponse},
+    http::{ConnectionType, Version},
+    middleware::Next,
+};
+
+use crate::http::{
+    body,
+    connection::{ConnectionState, end_with_connection},
+    gateway::websocket,
+};
+
+/// Keeps the body for [`body::RequestBody`], and adapts the response to the connection.
+pub async fn deliver(
+    mut request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> Result<ServiceResponse, Error> {
+    let payload = request.take_payload();
+    let has_body = !matches!(payload, Payload::None);
+    if has_body {
+        request.extensions_mut().insert(payload);
+    }
+    let (request, mut response) = next.call(request).await?.into_parts();
+    // With HTTP/2, an unread body does not affect other requests.
+    if let Some(connection) = ConnectionState::of(&request) {
+        // A WebSocket request is unbounded, so its connection is closed after the response.
+        let unread = has_body.then(|| request.extensions_mut().remove::<Payload>()).flatten();
+        if let Some(unread) = unread.filter(|_| !websocket::is_wanted(request.head())) {
+            Box::pin(body::discard(unread, body::declared_len(request.head()))).await;
+        }
+        let is_whole = response.body().size() != BodySize::Stream;
+        connection.count_response(is_whole);
+        if is_whole && connection.is_in_body() {
+            // The body exceeded its handler's size limit or timed out.
+            response.head_mut().set_connection_type(ConnectionType::Close);
+        } else if !is_whole && request.version() == Version::HTTP_10 {
+            end_with_connection(response.head_mut());
+        }
+    }
+    Ok(ServiceResponse::new(request, response))
+}

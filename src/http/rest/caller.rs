@@ -1,0 +1,87 @@
+//! The extractor for the sender of a request to `/kv`, `/services` or a report.
+
+use std::{
+    convert::Infallible,
+    future::{Ready, ready},
+    pin::pin,
+};
+
+use actix_web::{
+    FromRequest, HttpRequest,
+    dev::Payload,
+    http::{StatusCode, header},
+};
+use futures_util::FutureExt as _;
+
+use super::error::RestError;
+use crate::{
+    http::{
+        credentials::{self, Challenge},
+        long_poll::LongPoll,
+        response::ApiResponse,
+        v3::error::RpcError,
+    },
+    service::{ApiContext, auth::PasswordError, caller::RequestContext},
+};
+
+/// The sender of a request, who may give a user name and a password instead of a token.
+pub struct HttpCaller {
+    pub context: RequestContext,
+    password: Option<(String, String)>,
+    challenge: Challenge,
+}
+
+impl FromRequest for HttpCaller {
+    type Error = Infallible;
+    type Future = Ready<Result<HttpCaller, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let authorization = request.headers().get(header::AUTHORIZATION);
+        ready(Ok(HttpCaller {
+            context: RequestContext { api: "http", ..credentials::caller(request) },
+            password: authorization.and_then(|value| credentials::basic(value.as_bytes())),
+            challenge: Challenge::for_request(request.headers()),
+        }))
+    }
+}
+
+impl HttpCaller {
+    /// Checks the password, or waits until this member knows the token.
+    pub async fn authenticate(
+        &mut self,
+        api: &ApiContext,
+        poll: LongPoll,
+    ) -> Result<(), RestError> {
+        if self.password.is_some() {
+            self.check_password(api).await?;
+        } else if self.context.token.is_some() {
+            poll.read(api, pin!(api.wait_for_token(&self.context).map(Ok))).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the password, if there is one.
+    pub async fn check_password(&mut self, api: &ApiContext) -> Result<(), RestError> {
+        let is_enabled = api.published.state.load().auth().enabled();
+        let Some((user, password)) = self.password.take().filter(|_| is_enabled) else {
+            return Ok(());
+        };
+        let remote = self.context.remote.map(|remote| remote.ip());
+        match api.authenticator.check_password(&api.published, remote, &user, &password).await {
+            Ok(identity) => {
+                self.context.authenticated = Some(identity);
+                Ok(())
+            }
+            // Use the same message for both, to avoid revealing which users exist.
+            Err(PasswordError::Wrong | PasswordError::NoPassword) => {
+                Err(RestError::new(StatusCode::UNAUTHORIZED, PasswordError::Wrong.to_string()))
+            }
+            Err(error) => Err(RpcError::from(error).into()),
+        }
+    }
+
+    /// Builds the response for an error, which asks for credentials if they are missing or wrong.
+    pub fn error_response(&self, error: &RestError) -> ApiResponse {
+        self.challenge.add_to(error.to_response())
+    }
+}

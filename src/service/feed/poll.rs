@@ -1,0 +1,149 @@
+//! Waits for a single change. The polls of a thread that wait for the same topic share one
+//! subscription, and one encoding of its change.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::time::timeout;
+
+use super::{
+    cursor::{Cursor, FeedError},
+    subscription::{LiveChanges, delay_if_busy},
+};
+use crate::{
+    actors::store::{
+        RequestProgress,
+        watch_channel::{WatchChannel, WatchMessage},
+    },
+    service::{
+        ApiContext,
+        error::RequestError,
+        shared_future::{self, PendingFutures, SharedFuture},
+    },
+    storage::mvcc::watch::{SharedRecord, Topic},
+    types::Revision,
+};
+
+/// How long a poll that has timed out waits for Store to confirm a newer revision.
+const PROGRESS_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The revision that ends the polls of one topic.
+pub struct PolledChange {
+    pub shared: Arc<SharedRecord>,
+    /// The response body in each of the API's formats. Set by the first poll that sends it.
+    pub bodies: [OnceCell<Bytes>; 2],
+}
+
+impl PolledChange {
+    fn new(shared: Arc<SharedRecord>) -> Rc<PolledChange> {
+        Rc::new(PolledChange { shared, bodies: Default::default() })
+    }
+}
+
+/// The result of a subscription. After `None`, the polls check their permissions and read the history.
+type Wakeup = Result<Option<Rc<PolledChange>>, FeedError>;
+
+thread_local! {
+    /// The subscriptions, by the address of the member's context and the topic.
+    static SUBSCRIPTIONS: PendingFutures<(usize, Topic), Wakeup> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+/// One poll's wait for a change.
+pub struct ChangePoll {
+    cursor: Cursor,
+    /// A subscription that began at or before the cursor, once the history has been read.
+    subscription: Option<SharedFuture<Wakeup>>,
+}
+
+impl ChangePoll {
+    /// Prepares to wait for a change after the revision `after`, which may be in the future.
+    pub fn new(api: &ApiContext, topic: Topic, after: Revision) -> ChangePoll {
+        ChangePoll { cursor: Cursor::new(api, topic, after), subscription: None }
+    }
+
+    pub fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    /// Returns the change if it has been published.
+    pub async fn try_next(&mut self, api: &ApiContext) -> Wakeup {
+        Ok(self.cursor.read(api).await?.map(PolledChange::new))
+    }
+
+    /// Returns the change. Calls `authorize` before that, and whenever users or roles change. Fails if
+    /// the member stops or cannot write and, unless it is a v2 poll, if it is cut off. Cancel safe.
+    pub async fn next<E: From<FeedError>>(
+        &mut self,
+        api: &Arc<ApiContext>,
+        authorize: impl Fn() -> Result<(), E>,
+    ) -> Result<Rc<PolledChange>, E> {
+        loop {
+            let change = if let Some(subscription) = &mut self.subscription {
+                let wakeup = subscription.await;
+                self.subscription = None;
+                // The subscription may be older than this poll, and its change already known.
+                let change = delay_if_busy(wakeup).await?;
+                change.filter(|change| change.shared.record.revision > self.cursor.after)
+            } else {
+                let change = self.try_next(api).await?;
+                self.subscription = change.is_none().then(|| self.subscribe(api));
+                change
+            };
+            authorize()?;
+            if let Some(change) = change {
+                return Ok(change);
+            }
+        }
+    }
+
+    fn subscribe(&self, api: &Arc<ApiContext>) -> SharedFuture<Wakeup> {
+        let key = (Arc::as_ptr(api).addr(), self.cursor.topic.clone());
+        shared_future::join(&SUBSCRIPTIONS, &key, || {
+            // No poll that joins later is at an earlier revision.
+            let after = self.cursor.after.min(api.published.state.load().revision);
+            let (api, topic) = (Arc::clone(api), key.1.clone());
+            let mut auth_changes = api.published.auth_stamp.subscribe();
+            async move {
+                let needs_leader = matches!(topic, Topic::Keys(_));
+                let change = async {
+                    let live = LiveChanges::try_start(&api, topic, after, 1).await?;
+                    let Some(mut live) = live else { return Ok(None) };
+                    Ok(live.next().await.map(PolledChange::new))
+                };
+                tokio::select! {
+                    biased;
+                    change = change => change,
+                    Ok(()) = auth_changes.changed() => Ok(None),
+                    error = api.watches_interrupted() => Err(error.into()),
+                    () = api.cut_off(), if needs_leader => Err(RequestError::NoLeader.into()),
+                }
+            }
+        })
+    }
+
+    /// Ends a wait that has timed out. Returns a recent revision up to which nothing has changed.
+    pub async fn unchanged_until(self, api: &ApiContext) -> Revision {
+        let after = self.cursor.after;
+        let is_behind = after < api.published.state.load().revision;
+        let Some(subscription) = self.subscription.filter(|_| is_behind) else { return after };
+        // Store publishes a revision before it notifies subscribers, but it handles this request
+        // only after all of their notifications.
+        let (channel, mut receiver) =
+            WatchChannel::new(1, api.monitoring.metrics.pending_events.clone());
+        api.store.request_progress.do_send(RequestProgress(channel));
+        match timeout(PROGRESS_TIMEOUT, receiver.next()).await {
+            Ok(WatchMessage::Progress(revision)) if subscription.now_or_never().is_none() => {
+                revision
+            }
+            _ => after,
+        }
+    }
+}
