@@ -51,15 +51,18 @@ impl RecordFile for AdoptionRecord {
 }
 
 impl AdoptionRecord {
-    /// Reads the record. Returns `None` if the file is missing or is something else, such as a
-    /// database.
+    /// Reads the record. Returns `None` if the file is missing, is corrupt, or is something else, such
+    /// as a database. The other files then show whose directory it is.
     pub fn find(disk: &dyn Disk, path: &Path) -> Result<Option<AdoptionRecord>, RecordError> {
         const START: &[u8] = b"callboard adoption record";
         let mut start = [0; START.len()];
         if disk.exists(path)? {
             disk.open_read_only(path)?.read_at(&mut start, 0)?;
         }
-        if start == START { AdoptionRecord::read(disk, path) } else { Ok(None) }
+        match (start == START).then(|| AdoptionRecord::read(disk, path)) {
+            None | Some(Err(RecordError::Invalid(_))) => Ok(None),
+            Some(read) => read,
+        }
     }
 
     /// Writes the record of a member that was not adopted, unless the snapshot directory `snap` has

@@ -444,3 +444,19 @@ fn a_snapshot_can_be_copied_as_bytes() {
     other.crash(Crash::LoseAll);
     assert_eq!(snapshots(&other).newest_valid().unwrap().snapshot.unwrap().index, Index(5));
 }
+
+#[test]
+fn a_corrupt_record_in_place_of_etcds_database_is_replaced() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (root, record) = (temporary.path(), temporary.path().join("member/snap/db"));
+    write_member_dir(root);
+    let start = || {
+        let dir = DataDir::open(&RealDisk, root, None).unwrap();
+        dir.create_log_marker(&RealDisk).unwrap();
+        dir.lock_out_etcd(&RealDisk).unwrap();
+        fs::read_to_string(&record).unwrap()
+    };
+    let intact = start();
+    fs::write(&record, intact.replace("finished", "fjnished")).unwrap();
+    assert_eq!(start(), intact);
+}
