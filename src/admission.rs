@@ -325,9 +325,13 @@ impl Admission {
             // The reporters may be behind.
             Err(_) => return Ok(Decision::Wait(Awaited::Confirmation, awaited)),
         };
-        // Only founders have a name before they start. Their IDs are derived from the token.
-        let is_other_founder = !entry.name.is_empty() && entry.id != own.id;
-        if *is_new && is_other_founder && view.cluster != self.new_cluster_id() {
+        // Only founders and restored members have a name before they start. With the same token, the
+        // configuration leads to the IDs of at least some founders.
+        let is_configured = |member: &Member| initial.iter().any(|it| it.id == member.id);
+        let has_other_token = view.roster.is_founded()
+            && view.cluster != self.new_cluster_id()
+            && !view.members.iter().any(is_configured);
+        if *is_new && has_other_token && !entry.name.is_empty() {
             return Err(AdmissionError::OtherToken { url: url.clone(), cluster: view.cluster });
         }
         let is_witness = |voter: &&Member| {

@@ -173,12 +173,23 @@ fn a_cluster_with_another_token_is_waited_out() {
 
 #[test]
 fn a_founder_with_another_token_stays_out_but_an_added_member_joins() {
-    let (own, cluster) = (MemberId(7), ClusterId(5));
-    for (is_new, name, may_join) in [(true, "m1", false), (true, "", true), (false, "m1", true)] {
+    let (own, cluster) = (MemberId(11), ClusterId(5));
+    // With one changed ID, the token is the same, and the member's URL was updated.
+    for (is_new, name, changed_ids, roster, may_join) in [
+        (true, "m1", 3, Roster::founded(), false),
+        (true, "", 3, Roster::founded(), true),
+        (false, "m1", 3, Roster::founded(), true),
+        (true, "m1", 1, Roster::founded(), true),
+        (true, "m1", 3, "0=100000005".parse().unwrap(), true), // restored
+    ] {
         let mut admission = applicant(3, is_new);
         for id in 2..=3 {
             report(&mut admission, id, |view| {
-                (view.cluster, view.members[0].id) = (cluster, own);
+                for member in &mut view.members[..changed_ids] {
+                    member.id.0 += 10;
+                }
+                view.reporter = Some(view.members[id as usize - 1].id);
+                (view.cluster, view.roster) = (cluster, roster.clone());
                 view.members[0].name = name.to_owned();
             });
         }

@@ -38,6 +38,7 @@ use crate::{
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{Disk, DiskError, PinnedDisk, RealDisk},
+        fingerprints::Fingerprints,
         known_peers::KnownPeers,
         member_init::{self, MemberInitError},
         mvcc::{Member, State},
@@ -223,6 +224,10 @@ pub fn open(
     if config.bootstrap.force_new_cluster {
         if recovered.state.members().is_empty() {
             return Err(BootError::NothingToForce);
+        }
+        if recovered.state.members().len() > 1 || !recovered.entries.is_empty() {
+            // They may describe entries that are about to be discarded, or that only peers have.
+            known_peers.record_fingerprints(&Fingerprints::default())?;
         }
         force_new_cluster::force(&mut recovered, &mut wal, own)?;
         // The disk may be full, and only a lone founder needs the record.

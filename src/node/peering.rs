@@ -19,7 +19,7 @@ use crate::{
         lease_keeper,
         mailbox::{Mailbox, MailboxLimiter},
         peer::{
-            LinkEvent, ReverseStreams,
+            ReverseStreams,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
@@ -137,9 +137,9 @@ impl PeerRuntime {
             }
         };
         let to_raft = Arc::clone(&self.raft_node);
-        let refused = move |peer| {
+        let link_changed = move |peer, event| {
             if let Some(raft_node) = to_raft.get() {
-                raft_node.do_send(LinkChanged(peer, LinkEvent::Refused));
+                raft_node.do_send(LinkChanged(peer, event));
             }
         };
         let to_raft = Arc::clone(&self.raft_node);
@@ -182,7 +182,7 @@ impl PeerRuntime {
             reverse_streams: self.reverse_streams.clone(),
             seed: wall_clock().0 ^ own.0,
             unreachable: Arc::new(unreachable),
-            refused: Arc::new(refused),
+            link_changed: Arc::new(link_changed),
             rejected_as_removed: Arc::new(move |peer| {
                 tracing::error!(
                     peer = format!("{peer:x}"),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::support::clock::poll;
 use crate::support::cluster::{Cluster, FAST, SETTLE, value_of};
+use crate::support::http::Request;
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::State;
 use callboard::storage::recovery;
@@ -174,4 +175,26 @@ fn members_restored_from_an_older_copy_rejoin() {
         assert!(cluster.agree().contains("/d/k29"));
         assert_eq!(cluster.get(restored[0], "/d/k29").as_deref(), Some("x"));
     }
+}
+
+/// The discarded write was the first of its term, whose checksum identifies the term's leader.
+#[test]
+fn a_discarded_write_does_not_set_the_survivor_apart_later() {
+    let mut cluster = Cluster::start(3, &["--heartbeat-interval=100", "--election-timeout=1500"]);
+    cluster.put(0, "/k", "v");
+    let first = cluster.leader();
+    cluster.member(first).kill();
+    cluster.get((first + 1) % 3, "/k"); // waits until the new leader has committed its empty entry
+    let survivor = cluster.leader();
+    cluster.member(3 - first - survivor).kill();
+    let write = Request::new("PUT", "/kv/discarded").body("v");
+    assert!(!cluster.client(survivor).send(&write).is_ok_and(|it| it.status() < 300));
+    cluster.member(survivor).terminate();
+    cluster.member(survivor).spawn_with(FORCE);
+    cluster.member(survivor).wait_ready();
+    let new = cluster.join(survivor, "");
+    cluster.put(new, "/before", "v");
+    cluster.member(survivor).restart();
+    cluster.put(survivor, "/after", "v");
+    assert_eq!(cluster.get(new, "/after").as_deref(), Some("v"));
 }

@@ -155,7 +155,7 @@ fn start_member(
         reverse_streams,
         seed: id,
         unreachable: Arc::new(move |id| _ = unreachable.send(id)),
-        refused: Arc::new(|_| {}),
+        link_changed: Arc::new(|_, _| {}),
         rejected_as_removed: Arc::new(move |id| _ = rejected.send(id)),
         send_snapshot: {
             let uploads = Arc::clone(&transfers);

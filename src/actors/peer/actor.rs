@@ -26,7 +26,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{
-    OutboundMessage,
+    LinkEvent, OutboundMessage,
     dial::{Connected, Direction, dial},
     engine::{ConnectFailure, PeerEffect, PeerInput, PeerSession},
 };
@@ -70,7 +70,7 @@ pub(super) struct PeerTask {
     pub(super) commands: UnboundedReceiver<PeerCommand>,
     pub(super) status: Arc<PeerStatus>,
     pub(super) unreachable: Box<dyn Fn(MemberId) + Send>,
-    pub(super) refused: Box<dyn Fn(MemberId) + Send>,
+    pub(super) link_changed: Box<dyn Fn(MemberId, LinkEvent) + Send>,
     pub(super) rejected_as_removed: Box<dyn Fn(MemberId) + Send>,
 }
 
@@ -186,7 +186,8 @@ impl PeerTask {
         for effect in effects {
             match effect {
                 PeerEffect::Unreachable => (self.unreachable)(self.id),
-                PeerEffect::Refused => (self.refused)(self.id),
+                PeerEffect::Refused => (self.link_changed)(self.id, LinkEvent::Refused),
+                PeerEffect::Delivering => (self.link_changed)(self.id, LinkEvent::Delivering),
                 PeerEffect::Ping { nonce } => wire::encode(&PeerFrame::Ping { nonce }, out),
                 PeerEffect::Close => close = true,
                 PeerEffect::Active(active) => {

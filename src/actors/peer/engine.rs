@@ -81,6 +81,8 @@ pub enum PeerEffect {
     Unreachable,
     /// Report a refused connection to RaftNode.
     Refused,
+    /// Report to RaftNode that the peer is still reading.
+    Delivering,
     /// Send a ping.
     Ping {
         /// Echoed in the response.
@@ -186,7 +188,7 @@ impl PeerSession {
             }
             (PeerInput::Pong { nonce: PROGRESS_NONCE }, Connection::Up { ping_at, .. }) => {
                 self.connection = Connection::Up { heard: now, ping_at };
-                Vec::new()
+                vec![PeerEffect::Delivering]
             }
             (PeerInput::Pong { nonce }, Connection::Up { ping_at, .. }) => {
                 let Some((_, sent)) = self.ping.take_if(|ping| ping.0 == nonce) else {
@@ -335,7 +337,10 @@ mod tests {
     fn a_peer_that_is_still_reading_is_not_disconnected() {
         let mut session = PeerSession::new(TIMEOUTS, 7);
         assert_eq!(session.handle(ms(0), PeerInput::Connected), [PeerEffect::Ping { nonce: 1 }]);
-        assert_eq!(session.handle(ms(2900), PeerInput::Pong { nonce: PROGRESS_NONCE }), []);
+        assert_eq!(
+            session.handle(ms(2900), PeerInput::Pong { nonce: PROGRESS_NONCE }),
+            [PeerEffect::Delivering]
+        );
         assert_eq!(session.handle(ms(5800), PeerInput::Tick), []);
         assert_eq!(session.handle(ms(5900), PeerInput::Tick), [PeerEffect::Close]);
     }

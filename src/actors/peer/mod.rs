@@ -41,7 +41,8 @@ pub enum OutboundMessage {
     Snapshot(Message),
 }
 
-/// A change of the connections with a peer, from which RaftNode infers that its process has exited.
+/// News about the connections with a peer, from which RaftNode infers that its process has exited, or
+/// that its messages are only delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The peer has opened a stream to this member.
@@ -50,6 +51,10 @@ pub enum LinkEvent {
     Closed,
     /// Nothing is listening at the peer's URL.
     Refused,
+    /// Data keeps arriving from the peer, and may be ahead of its heartbeats.
+    Receiving,
+    /// The peer keeps reading data, which may be ahead of the heartbeats that it would respond to.
+    Delivering,
 }
 
 /// The result of uploading a snapshot to a peer.

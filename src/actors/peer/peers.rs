@@ -46,8 +46,8 @@ pub struct PeersDeps {
     pub seed: u64,
     /// Called when a peer could not be reached, or messages to it were dropped. Must not block.
     pub unreachable: Arc<dyn Fn(MemberId) + Send + Sync>,
-    /// Called when a connection to a peer is refused. Must not block.
-    pub refused: Arc<dyn Fn(MemberId) + Send + Sync>,
+    /// Called when a peer refuses a connection, or reads slowly. Must not block.
+    pub link_changed: Arc<dyn Fn(MemberId, super::LinkEvent) + Send + Sync>,
     /// Called when a peer reports that this member was removed from the cluster. The process must
     /// stop.
     pub rejected_as_removed: Arc<dyn Fn(MemberId) + Send + Sync>,
@@ -88,7 +88,7 @@ impl Peers {
         let status = Arc::new(PeerStatus::default());
         let (unreachable, removed) =
             (Arc::clone(&self.deps.unreachable), Arc::clone(&self.deps.rejected_as_removed));
-        let refused = Arc::clone(&self.deps.refused);
+        let link_changed = Arc::clone(&self.deps.link_changed);
         let task = PeerTask {
             id,
             urls: urls.clone(),
@@ -98,7 +98,7 @@ impl Peers {
             commands: inbox,
             status: Arc::clone(&status),
             unreachable: Box::new(move |id| unreachable(id)),
-            refused: Box::new(move |id| refused(id)),
+            link_changed: Box::new(move |id, event| link_changed(id, event)),
             rejected_as_removed: Box::new(move |id| removed(id)),
         };
         let session = PeerSession::new(self.deps.timeouts, self.deps.seed ^ id.0);

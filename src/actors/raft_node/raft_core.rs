@@ -286,6 +286,13 @@ impl RaftCore {
         }
     }
 
+    /// Counts a peer toward the leader's next check of its quorum.
+    pub fn mark_active(&mut self, peer: u64) {
+        if let Some(progress) = self.0.raft.mut_prs().get_mut(peer) {
+            progress.recent_active = true;
+        }
+    }
+
     /// Forgets a peer's acknowledgements, and sends it the entries after `index` unless it is
     /// receiving a snapshot. Returns false if the peer is not a member.
     pub fn resend_after(&mut self, peer: u64, index: u64) -> bool {

@@ -118,6 +118,7 @@ impl PeerStreamReader<'_> {
             self.handle_frames(&mut decoder).await?;
             if unconfirmed >= PROGRESS_STEP.0 && responded.elapsed() >= PROGRESS_STEP.1 {
                 wire::encode(&PeerFrame::Pong { nonce: PROGRESS_NONCE }, &mut self.responses);
+                (self.api.link_changed)(self.from, LinkEvent::Receiving);
             }
             if !self.responses.is_empty() {
                 (unconfirmed, responded) = (0, Instant::now());

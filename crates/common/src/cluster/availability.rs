@@ -94,8 +94,8 @@ impl Unavailable {
                  with its own"
             }
             Self::NoData | Self::CatchingUp | Self::ReplacingVoter => {
-                "Wait, and do not stop other members. If this lasts, its disk or its link to the \
-                 leader is too slow"
+                "Wait, and do not stop other members. If this lasts, the leader cannot reach its \
+                 peer URL, or its disk or its link to the leader is too slow"
             }
             Self::NoLeader => "Start a quorum of the members, and check that they reach each other",
             Self::CannotCommit => {

@@ -116,7 +116,9 @@ fn may_wait_for_adoption(state: &ClusterState, down: &[&MemberState]) -> bool {
 ///
 /// For a voter this is a warning, so that scripts do not restart the next member too early.
 pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
-    let problems = state.members.iter().filter_map(|member| {
+    // `peer_connections` reports those that no snapshot can reach.
+    let is_reachable = |to: &&MemberState| state.leader().is_none_or(|from| !is_reversed(from, to));
+    let problems = state.members.iter().filter(is_reachable).filter_map(|member| {
         let message = format!("{} is receiving a snapshot: {}", member.label(), member.snapshot?);
         let (severity, risk) = if member.is_learner {
             (Severity::Advice, "")
@@ -199,6 +201,12 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
+/// Whether a member sends to another only on a stream that the other has opened.
+fn is_reversed(from: &MemberState, to: &MemberState) -> bool {
+    let id = format!("{:x}", to.id);
+    from.metrics.labelled("callboard_peer_stream_reversed", "Remote", &id) == Some(1.0)
+}
+
 /// Running members should be connected to each other.
 pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_none() {
@@ -207,11 +215,8 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     let up = || state.members.iter().filter(|member| member.is_up());
     let mut problems = Vec::new();
     for member in &state.members {
-        let id = format!("{:x}", member.id);
-        let is_reversed = |from: &&MemberState| {
-            from.metrics.labelled("callboard_peer_stream_reversed", "Remote", &id) == Some(1.0)
-        };
-        let (name, callers) = (member.label(), up().filter(is_reversed).collect::<Vec<_>>());
+        let callers: Vec<_> = up().filter(|from| is_reversed(from, member)).collect();
+        let name = member.label();
         if !callers.is_empty() {
             let (callers, urls) = (names(&callers), member.peer_urls.join(","));
             let message = format!("{callers} cannot reach {name} at its peer URL, {urls}");
@@ -395,7 +400,7 @@ pub fn clocks(state: &ClusterState) -> Vec<Problem> {
 fn causes(members: &[&MemberState]) -> String {
     let mut causes: Vec<&str> = members.iter().filter_map(|member| member.error()).collect();
     causes.dedup();
-    causes.join("; ")
+    if causes.is_empty() { "no client URL is known".to_owned() } else { causes.join("; ") }
 }
 
 /// Lists the members, each with the reason why it does not respond.

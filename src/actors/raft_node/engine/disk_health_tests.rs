@@ -198,3 +198,12 @@ fn a_leader_that_cannot_commit_says_so_until_it_can() {
     cluster.run(3);
     assert_eq!(cluster.engine(leader).obstacle(), None);
 }
+
+#[test]
+fn the_only_voter_stays_available_while_it_cannot_commit() {
+    let mut cluster = Cluster::of(1, false, 100);
+    cluster.stall(0);
+    cluster.put(1);
+    cluster.run(boot().proposal_ticks as usize + 2);
+    assert_eq!(cluster.engine(0).obstacle(), None);
+}

@@ -101,7 +101,9 @@ impl RaftEngine {
         {
             Some(Unavailable::LacksCommitted)
         } else {
-            let is_stuck = limits.stalled_commit.1 > self.config.proposal_ticks;
+            // The only voter stays ready with a full disk, because no other could serve its reads.
+            let is_stuck = limits.stalled_commit.1 > self.config.proposal_ticks
+                && self.membership.voters().count() > 1;
             is_stuck.then_some(Unavailable::CannotCommit)
         }
     }

@@ -76,11 +76,15 @@ impl RaftEngine {
 
     /// Handles a change of the connections with a peer.
     pub(super) fn link_changed(&mut self, peer: MemberId, event: LinkEvent) {
+        let is_leader = self.leader() == Some(peer);
         let link = self.elections.failover.links.entry(peer).or_default();
         match event {
             LinkEvent::Opened => *link = Link::default(),
             LinkEvent::Closed => link.closed_at = Some(self.now),
             LinkEvent::Refused => link.refused_at = Some(self.now),
+            LinkEvent::Receiving if is_leader => return self.node.set_election_elapsed(0),
+            LinkEvent::Receiving => return,
+            LinkEvent::Delivering => return self.node.mark_active(peer.0),
         }
         let failures = [link.closed_at, link.refused_at];
         let is_down = failures.iter().all(|at| at.is_some_and(|at| self.is_recent(at)));

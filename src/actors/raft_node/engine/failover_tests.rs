@@ -1,7 +1,7 @@
 //! Tests of fast failover.
 
 use super::{cluster::Cluster, *};
-use crate::actors::peer::LinkEvent::{self, Closed, Opened, Refused};
+use crate::actors::peer::LinkEvent::{self, Closed, Delivering, Opened, Receiving, Refused};
 
 fn report(cluster: &mut Cluster, at: usize, peer: usize, events: &[LinkEvent]) {
     for &event in events {
@@ -207,4 +207,29 @@ fn the_startup_guard_still_applies() {
     }
     cluster.run(5);
     assert!(cluster.leaders().is_empty());
+}
+
+#[test]
+fn a_leader_stays_while_its_heartbeats_wait_behind_large_entries() {
+    let (mut cluster, leader, followers) = cluster_of(3);
+    let (term, leader_id) = (cluster.engine(leader).term(), MemberId(leader as u64 + 1));
+    cluster.is_lost = Box::new(|_| true);
+    for _ in 0..30 {
+        for &follower in &followers {
+            report(&mut cluster, follower, leader, &[Receiving]);
+            report(&mut cluster, leader, follower, &[Delivering]);
+        }
+        cluster.run(2);
+    }
+    assert!((0..3).all(|n| cluster.engine(n).leader() == Some(leader_id)));
+    assert_eq!(cluster.engine(leader).term(), term);
+    // Data in the other direction does not show that the leader reaches anyone.
+    for _ in 0..30 {
+        for &follower in &followers {
+            report(&mut cluster, follower, leader, &[Delivering]);
+            report(&mut cluster, leader, follower, &[Receiving]);
+        }
+        cluster.run(2);
+    }
+    assert!((0..3).all(|n| cluster.engine(n).leader().is_none()));
 }
