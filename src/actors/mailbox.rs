@@ -104,7 +104,7 @@ impl MailboxLimiter {
     /// a flood cannot lock them out.
     pub fn try_acquire_urgent(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
         let capacity = self.capacity();
-        self.acquire(capacity + capacity / 8 + 1, 0)
+        self.acquire(capacity + capacity / 8 + 1, 0).ok_or_else(|| self.reject())
     }
 
     /// Acquires a permit regardless of the capacity. For a sole sender that has checked
@@ -120,14 +120,15 @@ impl MailboxLimiter {
         self: &Arc<Self>,
         bytes: usize,
     ) -> Result<MailboxPermit, MailboxError> {
-        self.acquire(self.capacity(), bytes)
+        self.acquire(self.capacity(), bytes).ok_or_else(|| self.reject())
     }
 
-    fn acquire(
-        self: &Arc<Self>,
-        capacity: usize,
-        bytes: usize,
-    ) -> Result<MailboxPermit, MailboxError> {
+    fn reject(&self) -> MailboxError {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+        MailboxError::Full
+    }
+
+    fn acquire(self: &Arc<Self>, capacity: usize, bytes: usize) -> Option<MailboxPermit> {
         let reserve = |held: usize| {
             let sum = held.saturating_add(bytes);
             (held == 0 || sum <= self.bytes_max).then_some(sum)
@@ -136,18 +137,16 @@ impl MailboxLimiter {
         if bytes > 0
             && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err()
         {
-            self.rejected.fetch_add(1, Ordering::Relaxed);
-            return Err(MailboxError::Full);
+            return None;
         }
         let acquired = self.depth.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |depth| {
             (depth < capacity).then_some(depth + 1)
         });
         if acquired.is_err() {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.rejected.fetch_add(1, Ordering::Relaxed);
-            return Err(MailboxError::Full);
+            return None;
         }
-        Ok(MailboxPermit { limiter: Arc::clone(self), bytes, since: now() })
+        Some(MailboxPermit { limiter: Arc::clone(self), bytes, since: now() })
     }
 }
 
@@ -357,6 +356,12 @@ impl<Q: ActorRequest> Mailbox<Q> {
     /// Sends a request. Fails with [`MailboxError::Full`] if there is no permit.
     pub fn send(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
         Ok(self.enqueue(request, self.limiter.try_acquire()?))
+    }
+
+    /// Like [`Self::send`], for a caller that retries: a full mailbox does not count as a rejection.
+    pub fn offer(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
+        let permit = self.limiter.acquire(self.limiter.capacity(), 0);
+        Ok(self.enqueue(request, permit.ok_or(MailboxError::Full)?))
     }
 
     /// Sends a request that must not be locked out by a flood of others.

@@ -126,7 +126,7 @@ fn a_stalled_stream_catches_up_without_gaps_or_duplicates() {
         response.header("X-Etcd-Index").and_then(|index| index.parse::<u64>().ok()).unwrap()
     };
     let mut expected: Vec<u64> = (0..WRITES / 2).map(|n| write(&mut client, n)).collect();
-    wait_for_watchers(&mut client, 0); // both lost their subscription because their channels were full
+    assert_eq!(watchers(&mut client), 2, "they are behind, and still open");
 
     // Now both are read while writes continue.
     let (sender, indexes) = mpsc::channel();
@@ -153,7 +153,6 @@ fn a_stalled_stream_catches_up_without_gaps_or_duplicates() {
         }
     });
     let mut client = Client::new(addr);
-    wait_for_watchers(&mut client, 2); // both get live events again
     let index = write(&mut client, WRITES);
     for mut watch in [stalled, from_later_index] {
         assert_eq!(index_of(&watch.next_line(TIMEOUT).unwrap().unwrap()), index);

@@ -40,7 +40,7 @@ impl Subscription {
 
     async fn try_start(api: &ApiContext, request: Subscribe) -> Result<Option<Self>, FeedError> {
         let cancel = &api.store.cancel;
-        let reply = api.store.subscribe.send(request).map_err(RequestError::from)?;
+        let reply = api.store.subscribe.offer(request).map_err(RequestError::from)?;
         let mut pending = PendingSubscription { cancel, reply };
         match (&mut pending.reply).await.map_err(RequestError::from)? {
             Ok(id) => Ok(Some(Subscription { cancel: cancel.clone(), id: Some(id) })),
