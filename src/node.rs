@@ -210,13 +210,13 @@ async fn serve(
     let audit = http_setup::open_audit_log(config)?;
     let certificate_metrics = ports.certificates.metrics(&dialer);
     backup::export_problems(&runtime.metrics);
-    let backup = config.backup.as_ref().map(|settings| runtime.start_backup(config, settings));
+    let backup = config.backup_to.as_ref().map(|to| runtime.start_backup(config, to));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let mut api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
     api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
     api.backup = backup.as_ref().map(BackupHandle::full_backups);
     let api = Arc::new(api);
-    if !config.auth.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
+    if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
         let api = Arc::clone(&api);
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
     }
@@ -231,7 +231,7 @@ async fn serve(
     let publishing =
         publish::publish(config, &runtime.published, raft_node, &runtime.actors.raft_limiter);
     tokio::pin!(publishing);
-    let election_timeout = Duration::from_millis(config.raft.election_timeout_ms);
+    let election_timeout = config.election_timeout;
     actix::spawn(publish::log_availability(Arc::clone(&runtime.published), election_timeout));
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.
@@ -248,15 +248,9 @@ async fn serve(
             };
         }
     };
-    // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
-    // dedicated workers.
-    let workers = if config.serving.http_workers == 1 { 0 } else { config.serving.http_workers };
-    let server_config = http_setup::server_config(config, workers);
     let server = {
         let api = Arc::clone(&api);
-        HttpServer::start_in_arbiter(&runtime.arbiter.handle(), move |_| {
-            HttpServer::new(api, server_config)
-        })
+        HttpServer::start_in_arbiter(&runtime.arbiter.handle(), move |_| HttpServer::new(api))
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
     boot::check_quota_fits(config);

@@ -80,14 +80,14 @@ impl HeldLines {
 impl Telemetry {
     /// Sets up logging for this process. Fails if called twice.
     pub fn init(config: &Config) -> Result<Telemetry, TelemetryError> {
-        let outputs = Outputs::open(&config.log.outputs)?;
-        let is_terminal = config.log.outputs == [LogOutput::Stderr] && io::stderr().is_terminal();
-        let style = match config.log.format {
+        let outputs = Outputs::open(&config.log_outputs)?;
+        let is_terminal = config.log_outputs == [LogOutput::Stderr] && io::stderr().is_terminal();
+        let style = match config.log_format {
             LogFormat::Auto if is_terminal => LineStyle::Terminal,
             LogFormat::Auto | LogFormat::Json => LineStyle::Json,
             LogFormat::Console => LineStyle::Console,
         };
-        let (subscriber, telemetry) = subscriber(&config.log.level, style, outputs)?;
+        let (subscriber, telemetry) = subscriber(&config.log_level, style, outputs)?;
         subscriber.try_init().map_err(|error| TelemetryError::Install(error.to_string()))?;
         Ok(telemetry)
     }

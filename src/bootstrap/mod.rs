@@ -55,30 +55,24 @@ pub async fn resolve_with(
     resolver: impl FnOnce() -> Result<TokioResolver, BootstrapError>,
 ) -> Result<Bootstrap, BootstrapError> {
     let own_urls: Vec<String> =
-        config.urls.initial_advertise_peer.iter().map(|url| url.as_str().to_owned()).collect();
-    let members = match &config.bootstrap.discovery {
-        Discovery::Off => assign_member_ids(
-            &config.bootstrap.initial_cluster,
-            &config.bootstrap.initial_cluster_token,
-        ),
+        config.initial_advertise_peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
+    let members = match &config.discovery {
+        Discovery::Off => assign_member_ids(&config.initial_cluster, &config.initial_cluster_token),
         Discovery::Srv { domain, service_name } => {
             let members = from_dns(
                 &resolver()?,
                 domain,
                 service_name,
                 &config.name,
-                &config.urls.initial_advertise_peer,
+                &config.initial_advertise_peer_urls,
             )
             .await?;
-            assign_member_ids(&members, &config.bootstrap.initial_cluster_token)
+            assign_member_ids(&members, &config.initial_cluster_token)
         }
         Discovery::Url { url, proxy, fallback } => {
             let own = member_id(&own_urls, url);
             let token = v2_discovery::Token::new(url, proxy.clone());
-            match token
-                .join(own, &entry(&config.name, &own_urls), config.membership.auto_rejoin)
-                .await
-            {
+            match token.join(own, &entry(&config.name, &own_urls), config.auto_rejoin).await {
                 Ok(entries) => assign_member_ids(&entries_to_members(&entries, url)?, url),
                 Err(BootstrapError::Full { entries, .. })
                     if *fallback == DiscoveryFallback::Proxy =>
@@ -108,10 +102,10 @@ pub async fn resolve_with(
     Ok(Bootstrap::Member(Applicant {
         own: own.clone(),
         initial: members,
-        is_new: config.bootstrap.initial_cluster_state == ClusterState::New,
-        policy: if config.bootstrap.unsafe_quorum_bootstrap {
+        is_new: config.initial_cluster_state == ClusterState::New,
+        policy: if config.unsafe_quorum_bootstrap {
             AdmissionPolicy::AnyQuorum
-        } else if config.bootstrap.wait_for_all_founders || config.membership.auto_rejoin {
+        } else if config.wait_for_all_founders || config.auto_rejoin {
             AdmissionPolicy::AllFounders
         } else {
             AdmissionPolicy::FoundingQuorum
@@ -121,10 +115,10 @@ pub async fn resolve_with(
 
 /// Returns this member as its name, peer URLs and cluster token describe it.
 pub fn configured_member(config: &Config) -> Member {
-    let urls = config.urls.initial_advertise_peer.iter();
+    let urls = config.initial_advertise_peer_urls.iter();
     let mut peer_urls: Vec<String> = urls.map(|url| url.as_str().to_owned()).collect();
     peer_urls.sort();
-    let id = member_id(&peer_urls, &config.bootstrap.initial_cluster_token);
+    let id = member_id(&peer_urls, &config.initial_cluster_token);
     Member { id, name: config.name.clone(), peer_urls, ..Member::default() }
 }
 
@@ -135,12 +129,9 @@ pub async fn former_member(
     known: Vec<Member>,
 ) -> Result<Applicant, BootstrapError> {
     let own = configured_member(config);
-    let mut initial = assign_member_ids(
-        &config.bootstrap.initial_cluster,
-        &config.bootstrap.initial_cluster_token,
-    );
+    let mut initial = assign_member_ids(&config.initial_cluster, &config.initial_cluster_token);
     if known.is_empty()
-        && !matches!(config.bootstrap.discovery, Discovery::Off)
+        && !matches!(config.discovery, Discovery::Off)
         && let Bootstrap::Member(discovered) = resolve(config).await?
     {
         initial = discovered.initial;

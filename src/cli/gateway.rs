@@ -80,7 +80,7 @@ pub(super) fn run(
     };
     notices.extend(ignored_variables(environment));
     let mut config = Config::default();
-    config.log.level = log_level;
+    config.log_level = log_level;
     if let Err(error) = Telemetry::init(&config) {
         streams.print_error(error);
         return ExitStatus::Failure.code();

@@ -82,12 +82,8 @@ pub(super) fn run(
 
 /// Runs a proxy for the members of `initial-cluster`, or for those in the cluster file.
 pub(super) fn run_for_members(config: &Config, _telemetry: Telemetry) -> Result<(), ProxyError> {
-    let peer_urls = config
-        .bootstrap
-        .initial_cluster
-        .iter()
-        .flat_map(|member| member.peer_urls.clone())
-        .collect();
+    let peer_urls =
+        config.initial_cluster.iter().flat_map(|member| member.peer_urls.clone()).collect();
     run_for_peers(config, peer_urls)
 }
 
@@ -101,7 +97,7 @@ pub(super) fn run_for_full_cluster(
         "the cluster is already full; running as a proxy"
     );
     let mut config = config.clone();
-    config.proxy.mode = ProxyMode::On;
+    config.proxy = ProxyMode::On;
     run_for_peers(&config, peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect())
 }
 

@@ -32,24 +32,24 @@ pub(super) fn run(
         Err(code) => return code,
     };
     // As in etcd, the data directory takes precedence over the flag.
-    let mode = loaded.config.proxy.mode;
+    let mode = loaded.config.proxy;
     match (DataOwner::of_dir(&loaded.config.data_dir), mode) {
         (DataOwner::Both, _) => return proxy::report_ambiguous_data_dir(&loaded, streams),
         (DataOwner::Proxy, ProxyMode::Off) => {
             loaded.notices.push(
                 "running as a proxy because the data directory belongs to a proxy".to_owned(),
             );
-            loaded.config.proxy.mode = ProxyMode::On;
+            loaded.config.proxy = ProxyMode::On;
         }
         (DataOwner::Member, ProxyMode::On | ProxyMode::ReadOnly) => {
             loaded.notices.push(
                 "option proxy has no effect: the data directory belongs to a member".to_owned(),
             );
-            loaded.config.proxy.mode = ProxyMode::Off;
+            loaded.config.proxy = ProxyMode::Off;
         }
         (DataOwner::None | DataOwner::Proxy, _) | (DataOwner::Member, ProxyMode::Off) => {}
     }
-    if loaded.config.proxy.mode == ProxyMode::Off
+    if loaded.config.proxy == ProxyMode::Off
         && let Err(error) = verify_new_member(&loaded)
     {
         streams.print_error_with_notices(&loaded.notices, &error);
@@ -65,7 +65,7 @@ fn serve(
     sources: &ConfigSources,
     telemetry: Telemetry,
 ) -> Result<(), ServeError> {
-    if config.proxy.mode != ProxyMode::Off {
+    if config.proxy != ProxyMode::Off {
         return Ok(proxy::run_for_members(config, telemetry)?);
     }
     match node::run(config, file, sources, telemetry)

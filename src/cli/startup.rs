@@ -75,7 +75,7 @@ pub(super) fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError
 /// result. Returns the exit status.
 fn check(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
     let LoadedConfig { config, notices, .. } = loaded;
-    if config.proxy.mode == ProxyMode::Off
+    if config.proxy == ProxyMode::Off
         && let Err(error) = verify_new_member(loaded)
     {
         streams.print_error_with_notices(notices, &error);

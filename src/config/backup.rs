@@ -1,43 +1,28 @@
 //! Reads the options for continuous backup.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use callboard_common::go_values::parse_duration;
 
-use super::{BackupSettings, error::ConfigError, raw::RawSettings};
+use super::{Config, error::ConfigError, raw::RawSettings};
 
-/// Reads the `backup-*` options. Returns `None` if `backup-to` is not set.
-pub(super) fn read(raw: &RawSettings) -> Result<Option<BackupSettings>, ConfigError> {
-    let to = raw.text("backup-to");
-    let (recovery_window, tiers) = parse_keep(&raw.text("backup-keep")).ok_or_else(|| {
-        let expected = "a duration, then optional comma-separated tiers such as `24h for 720h`";
-        raw.expected("backup-keep", expected)
-    })?;
-    if to.is_empty() {
-        return Ok(None);
-    }
+/// Reads `backup-keep`. If `backup-to` is set, also checks the other `backup-*` options.
+pub(super) fn read(config: &mut Config, raw: &RawSettings) -> Result<(), ConfigError> {
+    let expected = "a duration, then optional comma-separated tiers such as `24h for 720h`";
+    (config.backup_recovery_window, config.backup_tiers) = parse_keep(&raw.text("backup-keep"))
+        .ok_or_else(|| raw.expected("backup-keep", expected))?;
+    let Some(to) = &config.backup_to else { return Ok(()) };
     if to.contains('@') && to.contains("://") {
         let expected =
             "s3://BUCKET/PREFIX; put credentials in AWS_* variables or ~/.aws/credentials";
         return Err(raw.expected("backup-to", expected));
     }
-    let positive = |name| {
-        let duration = raw.duration(name)?;
-        if duration.is_zero() {
-            Err(raw.expected(name, "a positive duration"))
-        } else {
-            Ok(duration)
+    for name in ["backup-interval", "backup-full-interval"] {
+        if raw.value::<Duration>(name).is_zero() {
+            return Err(raw.expected(name, "a positive duration"));
         }
-    };
-    Ok(Some(BackupSettings {
-        to,
-        key_file: Some(PathBuf::from(raw.text("backup-key-file")))
-            .filter(|path| !path.as_os_str().is_empty()),
-        recovery_window,
-        tiers,
-        interval: positive("backup-interval")?,
-        full_interval: positive("backup-full-interval")?,
-    }))
+    }
+    Ok(())
 }
 
 /// Parses a retention policy such as `24h, 24h for 720h`.

@@ -8,12 +8,11 @@ use super::members::{InitialMember, parse_members};
 use super::raw::{RawSetting, RawSettings};
 use super::settings::{Setting, by_name, invalid_part};
 use super::{
-    AuditFile, AuthSettings, AutoCompaction, BootstrapSettings, ClientLimits, ClusterState, Config,
-    KeyspaceSettings, LogFormat, LogOutput, LogSettings, MailboxCapacities, MemberUrls,
-    MembershipSettings, MetricsDetail, ProxyConfig, ProxyMode, RaftSettings, ServingSettings,
-    StorageSettings, UiListeners, discovery, effects, rules,
+    AutoCompaction, Config, Dashboard, LogOutput, auth_token, backup, discovery, effects, rules,
+    services, tls,
 };
-use callboard_common::go_values::{parse_duration, parse_i64, parse_u64};
+use callboard_common::go_values::{parse_duration, parse_u64};
+use callboard_common::services::normalize_prefix;
 
 /// The quota when `quota-backend-bytes` is 0, as in etcd.
 pub(super) const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
@@ -22,19 +21,18 @@ const QUOTA_WARN_BYTES: u64 = 8 << 30;
 /// History does not make room under a smaller quota. etcd's tests set one to provoke NOSPACE by
 /// overwriting a key.
 const HISTORY_QUOTA_MIN: u64 = 1 << 20;
+/// The valid costs of bcrypt. Any other value is replaced by the default, as in etcd.
+const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
+/// The shortest interval between progress notifications of a watch, as in etcd.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl Config {
     /// Returns the quota under which the history must leave room, which only the default one does.
     pub fn history_quota(&self) -> Option<u64> {
-        let is_default = self.keyspace.auto_compaction == AutoCompaction::Default;
-        self.keyspace.quota_backend_bytes.filter(|&quota| is_default && quota >= HISTORY_QUOTA_MIN)
+        let is_default = self.auto_compaction == AutoCompaction::Default;
+        self.quota_backend_bytes.filter(|&quota| is_default && quota >= HISTORY_QUOTA_MIN)
     }
 }
-/// The valid costs of bcrypt. Any other value is replaced by the default, as in etcd.
-const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
-const BCRYPT_COST_DEFAULT: u32 = 10;
-/// The shortest interval between progress notifications of a watch, as in etcd.
-const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Builds and validates the configuration. Appends warnings to `notices`.
 ///
@@ -56,160 +54,67 @@ pub(super) fn build(
     }
     effects::check_supported(raw, notices)?;
 
-    let name = raw.text("name");
-    let initial_advertise_peer_urls = raw.urls("initial-advertise-peer-urls")?;
-    let initial_cluster = match raw.get("initial-cluster") {
-        Some(value) if !value.text.is_empty() => parse_members(&value.text).map_err(|error| {
-            let pairs = by_name("initial-cluster").map(Setting::expected).unwrap_or_default();
-            raw.expected("initial-cluster", pairs + &invalid_part(&value.text, &error.0))
-        })?,
-        // As in etcd, the default is a single-member cluster at the advertised peer URLs.
-        _ => vec![InitialMember {
-            name: name.clone(),
-            peer_urls: initial_advertise_peer_urls.clone(),
-        }],
-    };
-    let config = Config {
-        data_dir: raw.path("data-dir").unwrap_or_else(|| default_data_dir(raw, &name)),
-        wal_dir: raw.path("wal-dir"),
-        urls: MemberUrls {
-            listen_client: raw.urls("listen-client-urls")?,
-            advertise_client: raw.urls("advertise-client-urls")?,
-            listen_peer: raw.urls("listen-peer-urls")?,
-            initial_advertise_peer: initial_advertise_peer_urls,
-            listen_metrics: raw.urls("listen-metrics-urls")?,
-            listen_client_http: raw.urls("listen-client-http-urls")?,
-        },
-        bootstrap: BootstrapSettings {
-            initial_cluster,
-            initial_cluster_state: match raw.text("initial-cluster-state").as_str() {
-                "existing" => ClusterState::Existing,
-                _ => ClusterState::New,
-            },
-            initial_cluster_token: raw.text("initial-cluster-token"),
-            wait_for_all_founders: raw.bool("wait-for-all-founders")?,
-            unsafe_quorum_bootstrap: raw.bool("unsafe-quorum-bootstrap")?,
-            adopt_etcd_data: raw.bool("adopt-etcd-data")?,
-            force_new_cluster: raw.bool("force-new-cluster")?,
-            discovery: discovery::read(raw)?,
-        },
-        membership: MembershipSettings {
-            strict_reconfig_check: raw.bool("strict-reconfig-check")?,
-            max_learners: raw.count("max-learners")?,
-            promote_learners: raw.bool("promote-learners")?,
-            auto_rejoin: raw.bool("auto-rejoin")?,
-        },
-        raft: RaftSettings {
-            heartbeat_interval_ms: raw.count("heartbeat-interval")?,
-            election_timeout_ms: raw.count("election-timeout")?,
-            pre_vote: raw.bool("pre-vote")?,
-        },
-        storage: storage(raw)?,
-        keyspace: keyspace(raw, notices)?,
-        serving: serving(raw)?,
-        limits: limits(raw)?,
-        backup: super::backup::read(raw)?,
-        services_prefix: super::services::prefix(raw),
-        dns: super::services::dns(raw)?,
-        client_tls: super::tls::client_port(raw, notices)?,
-        peer_tls: super::tls::peer_port(raw)?,
-        auth: AuthSettings {
-            token: super::auth_token::read(raw, notices)?,
-            token_ttl: Duration::from_secs(raw.count("auth-token-ttl")?),
-            bcrypt_cost: bcrypt_cost(raw, notices)?,
-            client_cert_auth: super::tls::client_cert_auth(raw)?,
-            metrics_auth: raw.bool("metrics-auth")?,
-        },
-        log: LogSettings {
-            level: log_level(raw)?,
-            format: match raw.text("log-format").as_str() {
-                "auto" => LogFormat::Auto,
-                "json" => LogFormat::Json,
-                _ => LogFormat::Console,
-            },
-            outputs: log_outputs(raw)?,
-            warning_apply_duration: raw.duration("warning-apply-duration")?,
-            warning_unary_request_duration: raw.duration("warning-unary-request-duration")?,
-            audit: audit_log(raw)?,
-        },
-        mailbox: MailboxCapacities {
-            raft_node: raw.size("mailbox-raft-node")?,
-            wal_writer: raw.size("mailbox-wal-writer")?,
-            store: raw.size("mailbox-store")?,
-            snapshotter: raw.size("mailbox-snapshotter")?,
-            peer: raw.size("mailbox-peer")?,
-            peer_inbox: raw.size("mailbox-peer-inbox")?,
-            watch: raw.size("mailbox-watch")?,
-            dns: raw.size("mailbox-dns")?,
-            large_reads: raw.size("mailbox-large-reads")?,
-        },
-        proxy: proxy(raw)?,
-        name,
-    };
+    let mut config = Config::parse(|name| raw.text(name));
+    config.initial_cluster = initial_cluster(&config, raw)?;
+    config.discovery = discovery::read(raw)?;
+    config.quota_backend_bytes = quota(raw, notices);
+    config.auto_compaction = auto_compaction(raw, notices)?;
+    limit_history(&mut config, raw);
+    if config.max_response_bytes.is_some_and(|bytes| bytes < 1 << 20) {
+        return Err(raw.expected("max-response-bytes", "0, or at least 1048576"));
+    }
+    backup::read(&mut config, raw)?;
+    services::read_dns(&mut config, raw)?;
+    config.client_tls = tls::client_port(raw, notices)?;
+    config.peer_tls = tls::peer_port(raw)?;
+    config.auth_token = auth_token::read(raw, notices)?;
+    config.bcrypt_cost = bcrypt_cost(raw, notices);
+    config.log_outputs = log_outputs(raw)?;
+    adjust(&mut config, raw);
+
     effects::report_unused(&config, raw, notices);
     rules::validate(&config, raw, advertise_required, notices)?;
     Ok(config)
 }
 
-fn storage(raw: &RawSettings) -> Result<StorageSettings, ConfigError> {
-    Ok(StorageSettings {
-        snapshot_count: raw.count_or_default("snapshot-count")?,
-        snapshot_catchup_entries: raw.count_or_default("snapshot-catchup-entries")?,
-        snapshot_wal_ratio_percent: raw.count("snapshot-wal-ratio-percent")?,
-        snapshot_wal_bytes_min: raw.count("snapshot-wal-bytes-min")?,
-        max_snapshots: raw.count("max-snapshots")?,
-        max_wals: raw.count("max-wals")?,
-        wal_segment_bytes: raw.count("wal-segment-bytes")?,
-        unsafe_no_fsync: raw.bool("unsafe-no-fsync")?,
-        scrub_interval: raw.duration("scrub-interval")?,
-        corrupt_check_time: corrupt_check_time(raw)?,
-    })
+/// Fills in and corrects the values that depend on the machine, on a bound or on another option.
+fn adjust(config: &mut Config, raw: &RawSettings) {
+    if config.data_dir.as_os_str().is_empty() {
+        config.data_dir = default_data_dir(raw, &config.name);
+    }
+    if config.http_workers == 0 {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        config.http_workers = if cores < 4 { 1 } else { cores / 2 };
+    }
+    // Corruption checks run on heartbeats.
+    if !config.corrupt_check_time.is_zero() {
+        config.corrupt_check_time = config.corrupt_check_time.max(config.heartbeat_interval);
+    }
+    if !raw.value::<bool>("ui") {
+        config.dashboard = Dashboard::Off;
+    }
+    if raw.get("log-level").is_none() && raw.value("debug") {
+        "debug".clone_into(&mut config.log_level);
+    }
+    // As in etcd: 5 seconds for a slow disk plus two elections.
+    config.request_timeout = Duration::from_secs(5) + 2 * config.election_timeout;
+    config.watch_progress_interval = config.watch_progress_interval.max(PROGRESS_INTERVAL_MIN);
+    config.services_prefix = normalize_prefix(&config.services_prefix);
+    // With `ca-file` too, the common name of a client certificate identifies a user.
+    config.client_cert_auth |= !raw.text("ca-file").is_empty();
 }
 
-fn keyspace(raw: &RawSettings, notices: &mut Vec<String>) -> Result<KeyspaceSettings, ConfigError> {
-    Ok(KeyspaceSettings {
-        quota_backend_bytes: quota(raw, notices)?,
-        quota_auto_disarm: raw.bool("quota-auto-disarm")?,
-        auto_compaction: auto_compaction(raw, notices)?,
-        history_bytes_max: history_bytes_max(raw)?,
-        is_history_default: raw.text("auto-compaction-retention").is_empty()
-            && raw.read("history-bytes-max", parse_i64)? < 0,
-    })
-}
-
-fn serving(raw: &RawSettings) -> Result<ServingSettings, ConfigError> {
-    Ok(ServingSettings {
-        max_request_bytes: raw.count("max-request-bytes")?,
-        max_txn_ops: raw.count("max-txn-ops")?,
-        max_concurrent_streams: match raw.count("max-concurrent-streams")? {
-            0 => u32::MAX,
-            streams => u32::try_from(streams).unwrap_or(u32::MAX),
-        },
-        grpc_keepalive_min_time: raw.duration("grpc-keepalive-min-time")?,
-        grpc_keepalive_interval: raw.duration("grpc-keepalive-interval")?,
-        grpc_keepalive_timeout: raw.duration("grpc-keepalive-timeout")?,
-        enable_grpc_gateway: raw.bool("enable-grpc-gateway")?,
-        enable_v2: raw.bool("enable-v2")?,
-        ui: match raw.text("ui-listeners").as_str() {
-            _ if !raw.bool("ui")? => UiListeners::Off,
-            "http" => UiListeners::Http,
-            "metrics" => UiListeners::Metrics,
-            _ => UiListeners::Clients,
-        },
-        http_workers: match raw.size("http-workers")? {
-            0 => match std::thread::available_parallelism().map_or(1, std::num::NonZero::get) {
-                ..4 => 1,
-                cores => cores / 2,
-            },
-            workers => workers,
-        },
-        watch_progress_notify_interval: progress_interval(raw)?,
-        cors: raw.words_or_all("cors"),
-        host_whitelist: raw.words_or_all("host-whitelist"),
-        metrics: match raw.text("metrics").as_str() {
-            "extensive" => MetricsDetail::Extensive,
-            _ => MetricsDetail::Basic,
-        },
+fn initial_cluster(config: &Config, raw: &RawSettings) -> Result<Vec<InitialMember>, ConfigError> {
+    const NAME: &str = "initial-cluster";
+    let text = raw.text(NAME);
+    if text.is_empty() {
+        // As in etcd, the default is a single-member cluster at the advertised peer URLs.
+        let peer_urls = config.initial_advertise_peer_urls.clone();
+        return Ok(vec![InitialMember { name: config.name.clone(), peer_urls }]);
+    }
+    parse_members(&text).map_err(|error| {
+        let pairs = by_name(NAME).map(Setting::expected).unwrap_or_default();
+        raw.expected(NAME, pairs + &invalid_part(&text, &error.0))
     })
 }
 
@@ -221,89 +126,19 @@ fn default_data_dir(raw: &RawSettings, name: &str) -> PathBuf {
     quoted_dir.filter(|dir| dir.exists()).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")))
 }
 
-fn progress_interval(raw: &RawSettings) -> Result<Duration, ConfigError> {
-    const NAME: &str = "watch-progress-notify-interval";
-    let interval = raw.duration(NAME)?;
-    if interval.is_zero() {
-        let default = by_name(NAME).and_then(|setting| parse_duration(setting.default));
-        return Ok(default.unwrap_or(PROGRESS_INTERVAL_MIN));
-    }
-    Ok(interval.max(PROGRESS_INTERVAL_MIN))
-}
-
-fn bcrypt_cost(raw: &RawSettings, notices: &mut Vec<String>) -> Result<u32, ConfigError> {
+fn bcrypt_cost(raw: &RawSettings, notices: &mut Vec<String>) -> u32 {
     const NAME: &str = "bcrypt-cost";
-    let cost = raw.count(NAME)?;
+    let cost: u64 = raw.value(NAME);
     if BCRYPT_COSTS.contains(&cost) {
-        return Ok(cost as u32);
+        return cost as u32;
     }
-    let source = raw.effective(NAME).source;
-    notices.push(format!(
-        "option {source}: {cost} is outside the range 4 to 31; using {BCRYPT_COST_DEFAULT}"
-    ));
-    Ok(BCRYPT_COST_DEFAULT)
+    let (source, default) = (raw.effective(NAME).source, RawSettings::default().value(NAME));
+    notices.push(format!("option {source}: {cost} is outside the range 4 to 31; using {default}"));
+    default
 }
 
-/// Corruption checks run on heartbeats, so the interval is at least one heartbeat, or zero for off.
-fn corrupt_check_time(raw: &RawSettings) -> Result<Duration, ConfigError> {
-    let time = raw.duration("corrupt-check-time")?;
-    let heartbeat = Duration::from_millis(raw.count("heartbeat-interval")?);
-    Ok(if time.is_zero() { time } else { time.max(heartbeat) })
-}
-
-fn limits(raw: &RawSettings) -> Result<ClientLimits, ConfigError> {
-    Ok(ClientLimits {
-        connections: raw.size("max-connections")?,
-        connections_per_address: Some(raw.size("max-connections-per-address")?)
-            .filter(|max| *max > 0),
-        idle_timeout: raw.duration("http-idle-timeout")?,
-        stalled_timeout: raw.duration("stalled-client-timeout")?,
-        leases: raw.size("max-requests-leases")?,
-        writes: raw.size("max-requests-writes")?,
-        reads: raw.size("max-requests-reads")?,
-        large: raw.size("max-requests-large")?,
-        held: raw.size("max-requests-held")?,
-        response_bytes: match raw.count("max-response-bytes")? {
-            0 => None,
-            1..1_048_576 => {
-                return Err(raw.expected("max-response-bytes", "0, or at least 1048576"));
-            }
-            bytes => Some(bytes),
-        },
-        watches: raw.size("max-watches-per-connection")?,
-    })
-}
-
-fn audit_log(raw: &RawSettings) -> Result<Option<AuditFile>, ConfigError> {
-    let path = raw.text("audit-log");
-    if path.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(AuditFile {
-        path: path.into(),
-        max_bytes: raw.count("audit-log-max-bytes")?,
-        max_files: raw.count("audit-log-max-files")? as u32,
-    }))
-}
-
-fn proxy(raw: &RawSettings) -> Result<ProxyConfig, ConfigError> {
-    let millis = |name| Ok(Duration::from_millis(raw.count(name)?));
-    Ok(ProxyConfig {
-        mode: match raw.text("proxy").as_str() {
-            "on" => ProxyMode::On,
-            "readonly" => ProxyMode::ReadOnly,
-            _ => ProxyMode::Off,
-        },
-        failure_wait: millis("proxy-failure-wait")?,
-        refresh_interval: millis("proxy-refresh-interval")?,
-        dial_timeout: millis("proxy-dial-timeout")?,
-        write_timeout: millis("proxy-write-timeout")?,
-        read_timeout: millis("proxy-read-timeout")?,
-    })
-}
-
-fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, ConfigError> {
-    let bytes = match raw.read("quota-backend-bytes", parse_i64)? {
+fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Option<u64> {
+    let bytes = match raw.value::<i64>("quota-backend-bytes") {
         0 => Some(QUOTA_DEFAULT_BYTES),
         bytes => u64::try_from(bytes).ok(),
     };
@@ -313,17 +148,19 @@ fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, Co
             raw.effective("quota-backend-bytes").source
         ));
     }
-    Ok(bytes)
+    bytes
 }
 
-/// Returns `history-bytes-max`. Unless it is set, only the default retention has a limit.
-fn history_bytes_max(raw: &RawSettings) -> Result<u64, ConfigError> {
-    if let Ok(bytes) = u64::try_from(raw.read("history-bytes-max", parse_i64)?) {
-        return Ok(bytes);
-    }
-    let has_retention = !raw.text("auto-compaction-retention").is_empty();
-    let quota = quota(raw, &mut Vec::new())?.filter(|&quota| quota >= HISTORY_QUOTA_MIN);
-    Ok(if has_retention { 0 } else { quota.unwrap_or(QUOTA_DEFAULT_BYTES) / 2 })
+/// Reads `history-bytes-max`. Unless it is set, only the default retention has a limit.
+fn limit_history(config: &mut Config, raw: &RawSettings) {
+    let bytes = u64::try_from(raw.value::<i64>("history-bytes-max")).ok();
+    config.is_history_default = bytes.is_none() && raw.text("auto-compaction-retention").is_empty();
+    config.history_bytes_max = if config.is_history_default {
+        let quota = config.quota_backend_bytes.filter(|&quota| quota >= HISTORY_QUOTA_MIN);
+        quota.unwrap_or(QUOTA_DEFAULT_BYTES) / 2
+    } else {
+        bytes.unwrap_or(0)
+    };
 }
 
 /// Combines `auto-compaction-mode` and `auto-compaction-retention`.
@@ -386,13 +223,6 @@ fn auto_compaction(
             reason: "expected revision or periodic".to_owned(),
         }),
     }
-}
-
-fn log_level(raw: &RawSettings) -> Result<String, ConfigError> {
-    if raw.get("log-level").is_none() && raw.bool("debug")? {
-        return Ok("debug".to_owned());
-    }
-    Ok(raw.text("log-level"))
 }
 
 fn log_outputs(raw: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {

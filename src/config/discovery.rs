@@ -33,7 +33,7 @@ pub(super) fn read(raw: &RawSettings) -> Result<Discovery, ConfigError> {
             return Err(raw.invalid("discovery-endpoints", reason));
         }
         for name in TLS_SETTINGS {
-            if is_set(raw, name)? {
+            if is_set(raw, name) {
                 return Err(raw.invalid(name, reason));
             }
         }
@@ -53,8 +53,8 @@ pub(super) fn read(raw: &RawSettings) -> Result<Discovery, ConfigError> {
                 token: token(raw)?,
                 tls: Box::new(token_tls(raw, &endpoints)?),
                 endpoints,
-                dial_timeout: raw.duration("discovery-dial-timeout")?,
-                request_timeout: raw.duration("discovery-request-timeout")?,
+                dial_timeout: raw.value("discovery-dial-timeout"),
+                request_timeout: raw.value("discovery-request-timeout"),
             }
         }
         Some("discovery-srv") => Discovery::Srv {
@@ -115,9 +115,9 @@ fn token(raw: &RawSettings) -> Result<String, ConfigError> {
 fn endpoints(raw: &RawSettings) -> Result<Vec<Url>, ConfigError> {
     const NAME: &str = "discovery-endpoints";
     let expected = "comma-separated discovery server URLs, such as http://10.0.0.1:2379; --discovery-token requires them";
-    let mut is_secure = !raw.bool(INSECURE_TRANSPORT)?;
+    let mut is_secure = !raw.value::<bool>(INSECURE_TRANSPORT);
     for name in &TLS_SETTINGS[..3] {
-        is_secure |= is_set(raw, name)?;
+        is_secure |= is_set(raw, name);
     }
     let scheme = if is_secure { "https" } else { "http" };
     let mut endpoints = Vec::new();
@@ -141,11 +141,11 @@ fn endpoints(raw: &RawSettings) -> Result<Vec<Url>, ConfigError> {
 fn token_tls(raw: &RawSettings, endpoints: &[Url]) -> Result<TlsConfig, ConfigError> {
     let secure = endpoints.iter().filter(|url| url.scheme().is_tls()).count();
     for name in TLS_SETTINGS {
-        if secure == 0 && is_set(raw, name)? {
+        if secure == 0 && is_set(raw, name) {
             return Err(raw.invalid(name, "requires https URLs in --discovery-endpoints"));
         }
     }
-    if !raw.bool(INSECURE_TRANSPORT)? && secure < endpoints.len() {
+    if !raw.value::<bool>(INSECURE_TRANSPORT) && secure < endpoints.len() {
         let expected = "https URLs, since discovery-insecure-transport is false";
         return Err(raw.expected("discovery-endpoints", expected));
     }
@@ -154,17 +154,17 @@ fn token_tls(raw: &RawSettings, endpoints: &[Url]) -> Result<TlsConfig, ConfigEr
         cert_file: file(raw, "discovery-cert"),
         key_file: file(raw, "discovery-key"),
         ca_file: file(raw, "discovery-cacert"),
-        insecure_skip_verify: raw.bool("discovery-insecure-skip-tls-verify")?,
+        insecure_skip_verify: raw.value("discovery-insecure-skip-tls-verify"),
         suites: suites(raw)?,
         ..TlsConfig::default()
     })
 }
 
 /// Whether a TLS option has a value other than its default.
-fn is_set(raw: &RawSettings, name: &'static str) -> Result<bool, ConfigError> {
+fn is_set(raw: &RawSettings, name: &'static str) -> bool {
     match name {
-        "discovery-insecure-skip-tls-verify" => raw.bool(name),
-        _ => Ok(!raw.text(name).is_empty()),
+        "discovery-insecure-skip-tls-verify" => raw.value(name),
+        _ => !raw.text(name).is_empty(),
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_discovery_method_is_read() {
-        let of = |args: &[&str]| read(args).unwrap().bootstrap.discovery;
+        let of = |args: &[&str]| read(args).unwrap().discovery;
         assert_eq!(of(&[]), Discovery::Off);
         assert_eq!(of(&["--initial-cluster=default=http://localhost:2380"]), Discovery::Off);
         let url = "http://a/v2/keys/_etcd/registry/T";

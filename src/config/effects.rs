@@ -7,18 +7,6 @@ use super::settings::{Kind, Section, Setting, SettingSupport, by_name};
 use super::{AuthToken, Config, Discovery, DiscoveryFallback, ProxyMode};
 use callboard_common::go_values::{parse_bool, parse_limit, parse_u64};
 
-/// The options that a proxy uses, in addition to the TLS and logging options.
-const PROXY_SETTINGS: [&str; 8] = [
-    "name",
-    "data-dir",
-    "listen-client-urls",
-    "initial-cluster",
-    "discovery-srv",
-    "http-workers",
-    "max-request-bytes",
-    "proxy",
-];
-
 /// Adds a notice for each ignored option. Fails if an option requires an unsupported feature.
 pub(super) fn check_supported(
     raw: &RawSettings,
@@ -47,7 +35,7 @@ pub(super) fn check_supported(
 pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Vec<String>) {
     let is_set = |name: &str| raw.get(name).is_some();
     let is_changed = |(setting, value): &(&Setting, &RawSetting)| !is_default(setting, &value.text);
-    if config.proxy.mode != ProxyMode::Off {
+    if config.proxy != ProxyMode::Off {
         // `callboard proxy` takes its endpoints as an argument, whereas `callboard serve --proxy`
         // gets them from the members in `initial-cluster`.
         let has_endpoints =
@@ -65,21 +53,13 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
         }
         return;
     }
-    let may_be_proxy = matches!(
-        config.bootstrap.discovery,
-        Discovery::Url { fallback: DiscoveryFallback::Proxy, .. }
-    );
+    let may_be_proxy =
+        matches!(config.discovery, Discovery::Url { fallback: DiscoveryFallback::Proxy, .. });
     let [client_auto_tls, peer_auto_tls] =
         [&config.client_tls, &config.peer_tls.port].map(super::PortTls::is_self_signed);
     for (setting, value) in raw.iter().filter(is_changed) {
         let reason = match setting.name {
-            "proxy-failure-wait"
-            | "proxy-refresh-interval"
-            | "proxy-dial-timeout"
-            | "proxy-write-timeout"
-            | "proxy-read-timeout"
-                if !may_be_proxy =>
-            {
+            name if name.starts_with("proxy-") && !may_be_proxy => {
                 notices.push(format!("option {}: only a proxy uses it", value.source));
                 continue;
             }
@@ -94,15 +74,6 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             {
                 "discovery-token is not set"
             }
-            "audit-log-max-bytes" | "audit-log-max-files" if config.log.audit.is_none() => {
-                "audit-log is not set"
-            }
-            "dns-domain" | "dns-datacenter" | "dns-address-limit" | "dns-max-stale"
-            | "dns-resolvers" | "dns-ttl" | "dns-user" | "mailbox-dns"
-                if config.dns.is_none() =>
-            {
-                "listen-dns is not set"
-            }
             "self-signed-cert-validity" if !client_auto_tls && !peer_auto_tls => {
                 "neither auto-tls nor peer-auto-tls generates a certificate"
             }
@@ -111,10 +82,13 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             "ca-file" if is_set("trusted-ca-file") => "trusted-ca-file is set",
             "peer-ca-file" if is_set("peer-trusted-ca-file") => "peer-trusted-ca-file is set",
             "debug" if is_set("log-level") => "log-level is set",
-            "auth-token-ttl" if config.auth.token != AuthToken::Simple => {
+            "auth-token-ttl" if config.auth_token != AuthToken::Simple => {
                 "auth-token has its own ttl"
             }
-            _ => continue,
+            _ => match setting.needs.filter(|other| raw.text(other).is_empty()) {
+                Some(other) => &format!("{other} is not set"),
+                None => continue,
+            },
         };
         notices.push(format!("option {} has no effect: {reason}", value.source));
     }
@@ -126,7 +100,7 @@ fn is_used_by_proxy(setting: &Setting) -> bool {
         Section::Logging => !setting.name.starts_with("audit-log"),
         // `check_supported` has reported the options that have no effect anywhere.
         _ => {
-            PROXY_SETTINGS.contains(&setting.name)
+            setting.is_for_proxy
                 || setting.name.starts_with("proxy-")
                 || setting.support != SettingSupport::Used
         }

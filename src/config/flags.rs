@@ -98,7 +98,7 @@ fn argument(setting: &Setting, name: &'static str) -> Arg {
     if !setting.default.is_empty() {
         help.push(format!("[default: {}]", setting.default));
     }
-    if setting.is_reloadable() {
+    if setting.is_reloadable {
         help.push("[reloadable]".to_owned());
     }
     help.extend(match setting.support {

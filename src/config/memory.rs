@@ -77,8 +77,8 @@ impl Default for MemoryTable {
 impl Config {
     /// Returns the table of this member if it may use `memory`.
     pub fn memory_table(&self, memory: Option<u64>) -> MemoryTable {
-        let quota = self.keyspace.quota_backend_bytes;
-        MemoryTable::new(quota, memory.unwrap_or(u64::MAX), self.backup.is_some())
+        let quota = self.quota_backend_bytes;
+        MemoryTable::new(quota, memory.unwrap_or(u64::MAX), self.backup_to.is_some())
     }
 }
 

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use super::error::{ConfigError, ValueSource};
+use super::settings::value::{self, Value};
 use super::settings::{InvalidValue, Kind, Setting, by_name};
-use super::url::Url;
-use callboard_common::go_values::{parse_bool, parse_limit, parse_u64, unquoted};
+use callboard_common::go_values::unquoted;
 
 /// The unparsed text of one option and where it was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ impl RawSettings {
     /// Adds the value of an option. Fails if it is already set under an alias.
     pub(super) fn add(&mut self, setting: &Setting, value: RawSetting) -> Result<(), ConfigError> {
         let value = value.normalized(setting);
-        if value.text.is_empty() && setting.is_default_when_empty() {
+        if value.text.is_empty() && setting.is_empty_unset {
             return Ok(());
         }
         if let Some(first) = self.0.get(setting.name) {
@@ -109,60 +108,20 @@ impl RawSettings {
         })
     }
 
-    /// Parses the value of `name`, or its default, with `parse`.
-    pub(super) fn read<T>(
-        &self,
-        name: &'static str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<T, ConfigError> {
-        let RawSetting { text, source, .. } = self.effective(name);
-        parse(&text).ok_or_else(|| ConfigError::Syntax {
-            setting: source,
-            value: text,
-            expected: by_name(name).map(Setting::expected).unwrap_or_default(),
-        })
+    /// Returns the typed value of `name`, or its default. [`Self::check_syntax`] must have passed.
+    pub(super) fn value<T: Value>(&self, name: &'static str) -> T {
+        value::parse(name, &self.text(name))
     }
 
     pub(super) fn text(&self, name: &'static str) -> String {
         self.effective(name).text
     }
-    pub(super) fn bool(&self, name: &'static str) -> Result<bool, ConfigError> {
-        self.read(name, parse_bool)
-    }
-    pub(super) fn count(&self, name: &'static str) -> Result<u64, ConfigError> {
-        self.read(name, parse_u64)
-    }
-    /// Like `count`, for options where 0 means the default.
-    pub(super) fn count_or_default(&self, name: &'static str) -> Result<u64, ConfigError> {
-        let default = || by_name(name).and_then(|setting| parse_u64(setting.default));
-        self.read(name, |text| parse_u64(text).filter(|count| *count > 0).or_else(default))
-    }
-    pub(super) fn size(&self, name: &'static str) -> Result<usize, ConfigError> {
-        self.read(name, |text| usize::try_from(parse_u64(text)?).ok())
-    }
-    pub(super) fn duration(&self, name: &'static str) -> Result<Duration, ConfigError> {
-        self.read(name, parse_limit)
-    }
-    pub(super) fn urls(&self, name: &'static str) -> Result<Vec<Url>, ConfigError> {
-        self.read(
-            name,
-            |text| {
-                if text.is_empty() { Some(Vec::new()) } else { Url::parse_list(text).ok() }
-            },
-        )
-    }
+
+    /// Returns the items of a list. Unlike with [`Self::value`], those from a file may have commas.
     pub(super) fn words(&self, name: &'static str) -> Vec<String> {
         let RawSetting { text, list_items, .. } = self.effective(name);
         let items = list_items.unwrap_or_else(|| text.split(',').map(str::to_owned).collect());
         items.iter().map(|w| w.trim()).filter(|w| !w.is_empty()).map(str::to_owned).collect()
-    }
-    /// Like `words`, but returns `*` for an empty list.
-    pub(super) fn words_or_all(&self, name: &'static str) -> Vec<String> {
-        let words = self.words(name);
-        if words.is_empty() { vec!["*".to_owned()] } else { words }
-    }
-    pub(super) fn path(&self, name: &'static str) -> Option<PathBuf> {
-        Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
     /// Returns the error for a value of `name` that breaks a rule.

@@ -1,5 +1,7 @@
 //! Rereads the configuration file of a running member and finds the options that have changed.
 
+use std::collections::BTreeMap;
+
 use super::{
     Config, ConfigError, build,
     raw::RawSettings,
@@ -22,6 +24,8 @@ pub struct ConfigFile {
 #[derive(Debug)]
 pub struct Reloaded {
     pub config: Config,
+    /// The capacity of each mailbox, by its key in the `[mailbox]` table.
+    pub mailboxes: BTreeMap<&'static str, usize>,
     /// The reloadable options that have changed since the last reload.
     pub changes: Vec<Change>,
     /// The other options that differ from their values at startup. Their values are omitted because
@@ -55,21 +59,25 @@ impl ConfigFile {
         let (mut changes, mut needs_restart) = (Vec::new(), Vec::new());
         for setting in SETTINGS {
             let (option, to) = (setting.name, values.text(setting.name));
-            if setting.is_reloadable() {
+            if setting.is_reloadable {
                 let from = self.latest.text(option);
                 changes.extend((from != to).then_some(Change { option, from, to }));
             } else if self.at_startup.text(option) != to {
                 needs_restart.push(option);
             }
         }
+        let mailboxes = SETTINGS.iter().filter_map(|setting| {
+            Some((setting.name.strip_prefix("mailbox-")?, values.value(setting.name)))
+        });
+        let mailboxes = mailboxes.collect();
         self.latest = values;
-        Ok(Reloaded { config, changes, needs_restart, notices })
+        Ok(Reloaded { config, mailboxes, changes, needs_restart, notices })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::settings::Section, *};
+    use super::*;
 
     #[test]
     fn changes_are_relative_to_the_values_in_effect() {
@@ -90,14 +98,8 @@ mod tests {
         assert_eq!(reload(text), Ok((vec![], vec!["max-txn-ops"])));
         assert!(reload("[mailbox]\nstore = 9\nwatch = 0\n").is_err());
         assert_eq!(reload("[mailbox]\n"), Ok((store("7", "4096"), vec![])));
-    }
-
-    #[test]
-    fn every_mailbox_has_a_capacity_by_name() {
-        let capacities = Config::default().mailbox;
-        for setting in SETTINGS.iter().filter(|setting| setting.section == Section::Mailbox) {
-            let name = setting.name.strip_prefix("mailbox-").unwrap();
-            assert_eq!(capacities.by_name(name), setting.default.parse().ok(), "{name}");
-        }
+        std::fs::write(&path, text).unwrap();
+        let mailboxes = file.reload().unwrap().mailboxes;
+        assert_eq!((mailboxes["store"], mailboxes["peer-inbox"]), (7, 256));
     }
 }

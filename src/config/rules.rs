@@ -6,7 +6,7 @@ use super::members::have_same_addresses;
 use super::raw::RawSettings;
 use super::tls::{CLIENT_HTTPS, PEER_HTTPS, check_https};
 use super::url::Url;
-use super::{ClusterState, Config, Discovery, ProxyMode, UiListeners};
+use super::{ClusterState, Config, Dashboard, Discovery, ProxyMode};
 
 /// The longest election timeout, as in etcd. A longer one probably has the wrong unit.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -21,29 +21,29 @@ pub(super) fn validate(
     if config.name.is_empty() {
         return Err(raw.expected("name", "a non-empty name"));
     }
-    check_listen_urls(raw, "listen-peer-urls", &config.urls.listen_peer)?;
+    check_listen_urls(raw, "listen-peer-urls", &config.listen_peer_urls)?;
     let peer_tls = &config.peer_tls.port;
-    let urls = &config.urls.listen_peer;
+    let urls = &config.listen_peer_urls;
     check_https(raw, "listen-peer-urls", urls, peer_tls, PEER_HTTPS, notices)?;
-    let is_member = config.proxy.mode == ProxyMode::Off;
+    let is_member = config.proxy == ProxyMode::Off;
     if is_member {
         super::tls::check_no_plain_listener(raw, config)?; // a proxy has no peer port
     }
     for (name, urls) in [
-        ("listen-client-urls", &config.urls.listen_client),
-        ("listen-client-http-urls", &config.urls.listen_client_http),
-        ("listen-metrics-urls", &config.urls.listen_metrics),
+        ("listen-client-urls", &config.listen_client_urls),
+        ("listen-client-http-urls", &config.listen_client_http_urls),
+        ("listen-metrics-urls", &config.listen_metrics_urls),
     ] {
         check_listen_urls(raw, name, urls)?;
         check_https(raw, name, urls, &config.client_tls, CLIENT_HTTPS, notices)?;
     }
-    let peer_urls = &config.urls.initial_advertise_peer;
+    let peer_urls = &config.initial_advertise_peer_urls;
     check_advertised_urls(raw, "initial-advertise-peer-urls", peer_urls)?;
-    check_advertised_urls(raw, "advertise-client-urls", &config.urls.advertise_client)?;
-    for member in &config.bootstrap.initial_cluster {
+    check_advertised_urls(raw, "advertise-client-urls", &config.advertise_client_urls)?;
+    for member in &config.initial_cluster {
         check_advertised_urls(raw, "initial-cluster", &member.peer_urls)?;
     }
-    if config.urls.listen_peer.iter().any(|url| url.port() == 0 && !url.scheme().is_unix()) {
+    if config.listen_peer_urls.iter().any(|url| url.port() == 0 && !url.scheme().is_unix()) {
         notices.push(
             "option listen-peer-urls: port 0 selects a new port at every startup, but other members know only the first one"
                 .to_owned(),
@@ -69,8 +69,8 @@ pub(super) fn validate(
     }
     let has_https = |urls: &[Url]| urls.iter().any(|url| url.scheme().is_tls());
     for (name, advertised, listening) in [
-        ("advertise-client-urls", &config.urls.advertise_client, &config.urls.listen_client),
-        ("initial-advertise-peer-urls", peer_urls, &config.urls.listen_peer),
+        ("advertise-client-urls", &config.advertise_client_urls, &config.listen_client_urls),
+        ("initial-advertise-peer-urls", peer_urls, &config.listen_peer_urls),
     ] {
         if has_https(advertised) && !has_https(listening) {
             notices.push(format!(
@@ -91,53 +91,46 @@ pub(super) fn validate(
                 .to_owned(),
         );
     }
-    if config.storage.unsafe_no_fsync {
+    if config.unsafe_no_fsync {
         notices.push(
             "option unsafe-no-fsync: nothing is synced to disk; acknowledged writes may be lost"
                 .to_owned(),
         );
     }
     for (ui, name, urls) in [
-        (UiListeners::Http, "listen-client-http-urls", &config.urls.listen_client_http),
-        (UiListeners::Metrics, "listen-metrics-urls", &config.urls.listen_metrics),
+        (Dashboard::Http, "listen-client-http-urls", &config.listen_client_http_urls),
+        (Dashboard::Metrics, "listen-metrics-urls", &config.listen_metrics_urls),
     ] {
-        if config.serving.ui == ui && urls.is_empty() {
+        if config.dashboard == ui && urls.is_empty() {
             return Err(raw.invalid("ui-listeners", format!("requires --{name}")));
         }
     }
-    if config.serving.max_request_bytes == 0 {
+    if config.max_request_bytes == 0 {
         return Err(raw.expected("max-request-bytes", "a positive integer"));
     }
     check_feature_gates(raw, notices)
 }
 
 fn check_raft_timing(config: &Config, raw: &RawSettings) -> Result<(), ConfigError> {
-    if config.raft.heartbeat_interval_ms == 0 {
-        return Err(raw.expected("heartbeat-interval", "a positive number of milliseconds"));
+    let (heartbeat, election) = ("heartbeat-interval", "election-timeout");
+    let heartbeat_ms = config.heartbeat_interval.as_millis() as u64;
+    let election_ms = config.election_timeout.as_millis() as u64;
+    if heartbeat_ms == 0 {
+        return Err(raw.expected(heartbeat, "a positive number of milliseconds"));
     }
-    let min = config.raft.heartbeat_interval_ms.saturating_mul(5);
-    if config.raft.election_timeout_ms < min
-        || config.raft.election_timeout_ms > ELECTION_TIMEOUT_MS_MAX
-    {
-        // Name the option that the user set.
-        let (heartbeat, election) = ("heartbeat-interval", "election-timeout");
-        if raw.get(election).is_none() && raw.get(heartbeat).is_some() {
-            return Err(raw.expected(
-                heartbeat,
-                format!(
-                    "at most a fifth of election-timeout, which is {}",
-                    config.raft.election_timeout_ms
-                ),
-            ));
-        }
-        return Err(raw.expected(election,
-            format!(
-                "at least 5 times heartbeat-interval (5 × {} = {min}) and at most {ELECTION_TIMEOUT_MS_MAX} milliseconds",
-                config.raft.heartbeat_interval_ms
-            ),
-        ));
+    let min = heartbeat_ms.saturating_mul(5);
+    if (min..=ELECTION_TIMEOUT_MS_MAX).contains(&election_ms) {
+        return Ok(());
     }
-    Ok(())
+    // Name the option that the user set.
+    if raw.get(election).is_none() && raw.get(heartbeat).is_some() {
+        let expected = format!("at most a fifth of election-timeout, which is {election_ms}");
+        return Err(raw.expected(heartbeat, expected));
+    }
+    let expected = format!(
+        "at least 5 times heartbeat-interval (5 × {heartbeat_ms} = {min}) and at most {ELECTION_TIMEOUT_MS_MAX} milliseconds"
+    );
+    Err(raw.expected(election, expected))
 }
 
 fn check_listen_urls(
@@ -224,18 +217,18 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         let urls = |m: &super::InitialMember| -> Vec<String> {
             m.peer_urls.iter().map(|url| format!("{}={url}", m.name)).collect()
         };
-        config.bootstrap.initial_cluster.iter().flat_map(urls).collect::<Vec<_>>().join(",")
+        config.initial_cluster.iter().flat_map(urls).collect::<Vec<_>>().join(",")
     };
     let rule = |name: &str, value: String, reason: String| ConfigError::Rule {
         setting: ValueSource::Flag(name.to_owned()),
         value,
         reason,
     };
-    let joins = config.bootstrap.initial_cluster_state == ClusterState::Existing;
-    match &config.bootstrap.discovery {
+    let joins = config.initial_cluster_state == ClusterState::Existing;
+    match &config.discovery {
         Discovery::Off => {}
         Discovery::Url { url: value, .. } | Discovery::Token { token: value, .. } if joins => {
-            let name = match config.bootstrap.discovery {
+            let name = match config.discovery {
                 Discovery::Url { .. } => "discovery",
                 _ => "discovery-token",
             };
@@ -244,8 +237,7 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         }
         _ => return Ok(()), // the members are not known yet
     }
-    let Some(member) = config.bootstrap.initial_cluster.iter().find(|m| m.name == config.name)
-    else {
+    let Some(member) = config.initial_cluster.iter().find(|m| m.name == config.name) else {
         return Err(rule(
             "initial-cluster",
             cluster_text(),
@@ -253,11 +245,11 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         ));
     };
     // The cluster already has the peer URLs of a joining member, so etcd does not compare them.
-    if !joins && !have_same_addresses(&member.peer_urls, &config.urls.initial_advertise_peer) {
+    if !joins && !have_same_addresses(&member.peer_urls, &config.initial_advertise_peer_urls) {
         let join = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
         return Err(rule(
             "initial-advertise-peer-urls",
-            join(&config.urls.initial_advertise_peer),
+            join(&config.initial_advertise_peer_urls),
             format!(
                 "expected the URLs of {:?} in initial-cluster: {}",
                 config.name,
@@ -265,8 +257,7 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
             ),
         ));
     }
-    let mut urls: Vec<&Url> =
-        config.bootstrap.initial_cluster.iter().flat_map(|m| &m.peer_urls).collect();
+    let mut urls: Vec<&Url> = config.initial_cluster.iter().flat_map(|m| &m.peer_urls).collect();
     urls.sort();
     if urls.windows(2).any(|pair| pair[0] == pair[1]) {
         let reason = "two members have the same URL";

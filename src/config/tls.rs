@@ -2,12 +2,16 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use super::{Config, error::ConfigError, raw::RawSettings, url::Url};
+use super::{
+    Config,
+    error::ConfigError,
+    raw::{RawSetting, RawSettings},
+    url::Url,
+};
 use crate::tls::{Dialer, FileSetting, SelfSignedConfig, Suites, TlsConfig, TlsError, Version};
-use callboard_common::go_values::parse_u64;
 
 /// The TLS options of one port.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortTls {
     /// The server side of the port.
     pub serving: TlsConfig,
@@ -18,7 +22,7 @@ pub struct PortTls {
 }
 
 /// The TLS options for connections between members.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerTls {
     pub port: PortTls,
     /// Connections to other members.
@@ -94,7 +98,7 @@ pub(super) fn client_port(
         key_file: file(raw, "key-file"),
         crl_file: file(raw, "client-crl-file"),
         // As in etcd, a CA for client certificates makes them mandatory.
-        client_cert_auth: raw.bool("client-cert-auth")? || ca_file.is_some(),
+        client_cert_auth: raw.value("client-cert-auth") || ca_file.is_some(),
         ca_file,
         allowed_cn: raw.words("client-cert-allowed-cn"),
         allowed_hostname: raw.words("client-cert-allowed-hostname"),
@@ -113,12 +117,6 @@ pub(super) fn client_port(
     port(raw, serving, "auto-tls")
 }
 
-/// Whether the common name of a client certificate identifies a user. This is enabled by
-/// `client-cert-auth`, and by `ca-file`, etcd 2.3's name for `trusted-ca-file`.
-pub(super) fn client_cert_auth(raw: &RawSettings) -> Result<bool, ConfigError> {
-    Ok(raw.bool("client-cert-auth")? || file(raw, "ca-file").is_some())
-}
-
 /// Reads the TLS options for peer connections: `peer-cert-file` and related options.
 pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     let ca_file = file(raw, "peer-trusted-ca-file").or_else(|| file(raw, "peer-ca-file"));
@@ -127,7 +125,7 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
         key_file: file(raw, "peer-key-file"),
         crl_file: file(raw, "peer-crl-file"),
         // As in etcd, a CA for members' certificates makes them mandatory.
-        client_cert_auth: raw.bool("peer-client-cert-auth")? || ca_file.is_some(),
+        client_cert_auth: raw.value("peer-client-cert-auth") || ca_file.is_some(),
         ca_file,
         allowed_cn: raw.words("peer-cert-allowed-cn"),
         allowed_hostname: raw.words("peer-cert-allowed-hostname"),
@@ -139,7 +137,7 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     let port = port(raw, serving, "peer-auto-tls")?;
     let is_self_signed = port.is_self_signed();
     let needs_ca = [
-        ("peer-client-cert-auth", raw.bool("peer-client-cert-auth")?),
+        ("peer-client-cert-auth", raw.value("peer-client-cert-auth")),
         ("peer-crl-file", port.serving.crl_file.is_some()),
         ("peer-cert-allowed-cn", !port.serving.allowed_cn.is_empty()),
         ("peer-cert-allowed-hostname", !port.serving.allowed_hostname.is_empty()),
@@ -164,16 +162,20 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     // As in etcd, members found through DNS need a certificate for the domain unless a CA is set.
     let domain = Some(raw.text("discovery-srv")).filter(|domain| !domain.is_empty());
     let server_name = domain.filter(|_| outgoing.ca_file.is_none());
-    let checks_address = !raw.bool("peer-skip-client-san-verification")?;
+    let checks_address = !raw.value::<bool>("peer-skip-client-san-verification");
     Ok(PeerTls { port, outgoing, server_name, checks_address })
 }
 
 fn port(raw: &RawSettings, serving: TlsConfig, auto: &'static str) -> Result<PortTls, ConfigError> {
-    let self_signed_years =
-        raw.read("self-signed-cert-validity", |text| u32::try_from(parse_u64(text)?).ok())?;
-    let tls = PortTls { serving, auto: raw.bool(auto)?, self_signed_years };
+    const VALIDITY: &str = "self-signed-cert-validity";
+    let self_signed_years = u32::try_from(raw.value::<u64>(VALIDITY)).map_err(|_| {
+        let RawSetting { text, source, .. } = raw.effective(VALIDITY);
+        let expected = "a non-negative integer".to_owned();
+        ConfigError::Syntax { setting: source, value: text, expected }
+    })?;
+    let tls = PortTls { serving, auto: raw.value(auto), self_signed_years };
     if tls.auto && tls.self_signed_years == 0 {
-        return Err(raw.expected("self-signed-cert-validity", "a positive number of years"));
+        return Err(raw.expected(VALIDITY, "a positive number of years"));
     }
     Ok(tls)
 }
@@ -200,11 +202,11 @@ pub(super) fn check_no_plain_listener(
     config: &Config,
 ) -> Result<(), ConfigError> {
     let tls = &config.peer_tls.port.serving;
-    let requires_certificates = raw.bool("peer-client-cert-auth")?
+    let requires_certificates = raw.value("peer-client-cert-auth")
         || file(raw, "peer-ca-file").is_some()
         || !tls.allowed_cn.is_empty()
         || !tls.allowed_hostname.is_empty();
-    if requires_certificates && config.urls.listen_peer.iter().any(|url| !url.scheme().is_tls()) {
+    if requires_certificates && config.listen_peer_urls.iter().any(|url| !url.scheme().is_tls()) {
         let expected = "only https URLs, because members must present a certificate";
         return Err(raw.expected("listen-peer-urls", expected));
     }
@@ -254,7 +256,7 @@ pub(super) fn check_https(
 
 /// Returns the file that the option `name` names, or `None` if it is not set.
 pub(super) fn file(raw: &RawSettings, name: &'static str) -> Option<FileSetting> {
-    raw.path(name).map(|path| FileSetting { name, path })
+    raw.value::<Option<PathBuf>>(name).map(|path| FileSetting { name, path })
 }
 
 /// Reads the TLS versions and cipher suites.

@@ -40,7 +40,7 @@ const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn lock(config: &Config) -> Result<Option<EtcdFiles>, RunError> {
     let checked = DataDir::check(&RealDisk, &config.data_dir, config.wal_dir.as_deref());
     let is_etcds = matches!(checked, Err(DataDirError::Etcd(_) | DataDirError::Adopting(_)));
-    if !is_etcds || !config.bootstrap.adopt_etcd_data {
+    if !is_etcds || !config.adopt_etcd_data {
         return Ok(None);
     }
     let is_locked = |error: &_| matches!(error, EtcdFilesError::Locked(_));
@@ -117,7 +117,7 @@ impl Adoption<'_> {
     ) -> Result<(), AdoptionError> {
         let EtcdMember { state, log, has_v2_data, .. } = member;
         let (data, mut state) = summarize(state, has_v2_data).await;
-        let client_urls = self.config.urls.advertise_client.iter();
+        let client_urls = self.config.advertise_client_urls.iter();
         let mut own = AdoptionReport {
             log,
             pledge: files.pledged(),
@@ -128,7 +128,7 @@ impl Adoption<'_> {
         // This member's state and those that it has caught up to, by digest. They share their memory.
         let mut states = BTreeMap::from([(data.digest, state.clone())]);
         let mut probe = Poller::<Peer>::new(Arc::clone(dialer));
-        let (is_forced, mut logged) = (self.config.bootstrap.force_new_cluster, None);
+        let (is_forced, mut logged) = (self.config.force_new_cluster, None);
         let mut electable_at = None;
         let (digest, is_source) = loop {
             self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
@@ -294,7 +294,7 @@ impl Adoption<'_> {
         let mut urls: Vec<String> = others.flat_map(|it| it.peer_urls.clone()).collect();
         // A member that was added recently may not have the current members in its log yet.
         if own.log.members.iter().all(|member| member.id != own.log.member) {
-            let configured = self.config.bootstrap.initial_cluster.iter();
+            let configured = self.config.initial_cluster.iter();
             let configured = configured.filter(|member| member.name != self.config.name);
             urls.extend(configured.flat_map(|it| &it.peer_urls).map(|url| url.as_str().to_owned()));
         }

@@ -24,7 +24,7 @@ use crate::{
         raft_node::{ReadIndex, actor::RaftNode},
     },
     backup_target::{BackupKey, Destination, KeyId, Keyring, MountGuard},
-    config::BackupSettings,
+    config::Config,
     metrics::Metrics,
     published::PublishedState,
     storage::{
@@ -48,8 +48,8 @@ pub(super) struct BackupHandle {
 impl BackupHandle {
     /// Starts BackupWriter. Does not access the destination.
     pub(super) fn start(
-        settings: &BackupSettings,
-        pending_bytes_max: usize,
+        config: &Config,
+        to: &str,
         disk: &Arc<dyn Disk>,
         data_dir: &DataDir,
         raft_node: Addr<RaftNode>,
@@ -57,42 +57,41 @@ impl BackupHandle {
         metrics: &Arc<Metrics>,
     ) -> io::Result<BackupHandle> {
         let (cluster, member) = (published.identity.cluster_id, published.identity.member_id);
-        let destination = Destination::parse(&settings.to).map_err(io::Error::other)?;
-        let key = settings.key_file.as_deref().map(read_key).transpose()?;
+        let destination = Destination::parse(to).map_err(io::Error::other)?;
+        let key = config.backup_key_file.as_deref().map(read_key).transpose()?;
         let key_id = key.as_ref().map(BackupKey::id);
         let keyring = Keyring { keys: key.into_iter().collect(), allows_unencrypted: false };
         let scratch = data_dir.backup_scratch(&**disk).map_err(io::Error::other)?;
         let mount = destination.mount_guard(scratch.join(BACKUP_MOUNT_FILE));
         let runner = || -> io::Result<JobRunner> {
             let target = destination.open_writer(member, mount.clone());
-            let target =
-                target.map_err(|error| io::Error::other(format!("{}: {error}", settings.to)))?;
+            let target = target.map_err(|error| io::Error::other(format!("{to}: {error}")))?;
             Ok(JobRunner {
                 cluster,
                 member,
                 target: keyring.clone().wrap(target),
                 verify: Box::new({
-                    let (settings, scratch) = (settings.clone(), scratch.clone());
-                    move |backup| verify(&settings, &scratch, backup)
+                    let (to, scratch) = (to.to_owned(), scratch.clone());
+                    let key_file = config.backup_key_file.clone().unwrap_or_default();
+                    move |backup| verify(&to, &key_file, &scratch, backup)
                 }),
                 read_barrier: read_barrier(raft_node.clone()),
                 disk: Arc::clone(disk),
                 scratch: scratch.clone(),
-                full_interval: settings.full_interval,
+                full_interval: config.backup_full_interval,
                 retention: Retention {
-                    recovery_window: settings.recovery_window,
-                    full_backups: settings.tiers.clone(),
+                    recovery_window: config.backup_recovery_window,
+                    full_backups: config.backup_tiers.clone(),
                 },
                 sent_bytes: metrics.backup.bytes.clone(),
             })
         };
-        let (interval, full_interval) = (settings.interval, settings.full_interval);
         let options = BackupOptions {
             cluster,
-            interval,
-            full_interval,
+            interval: config.backup_interval,
+            full_interval: config.backup_full_interval,
             backoff_max: BACKOFF_MAX,
-            pending_bytes_max,
+            pending_bytes_max: super::boot::memory_table(config).backup_log,
         };
         let writer = BackupWriter {
             driver: BackupDriver::new(options, Arc::clone(metrics)),
@@ -100,7 +99,7 @@ impl BackupHandle {
             full_lane: runner()?,
             raft_node: raft_node.recipient(),
             published: Arc::clone(published),
-            check_config: config_check(settings, key_id, mount),
+            check_config: config_check(config, key_id, mount),
         };
         let key_label = key_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         metrics.backup.key.with_label_values(&[key_label]).set(1);
@@ -131,11 +130,11 @@ fn read_key(path: &Path) -> io::Result<BackupKey> {
 }
 
 fn config_check(
-    settings: &BackupSettings,
+    config: &Config,
     key_id: Option<KeyId>,
     mount: Option<Arc<MountGuard>>,
 ) -> ConfigCheck {
-    let key_file = settings.key_file.clone();
+    let key_file = config.backup_key_file.clone();
     Box::new(move || {
         let key_error = key_file.as_deref().and_then(|path| match read_key(path) {
             Ok(key) if Some(key.id()) == key_id => None,
@@ -163,14 +162,14 @@ fn read_barrier(raft_node: Addr<RaftNode>) -> ReadBarrier {
 
 /// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
 /// server's. Its temporary files go into `scratch`, because `/tmp` may not be writable.
-fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Result<(), BackupError> {
+fn verify(to: &str, key_file: &Path, scratch: &Path, backup: &FileName) -> Result<(), BackupError> {
     let mut command = Command::new("/proc/self/exe");
-    command.args(["backup", "verify", &format!("--from={}", settings.to)]);
+    command.args(["backup", "verify", &format!("--from={to}")]);
     command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(scratch);
     // By default, the allocator keeps freed memory for a second, which adds two thirds to the peak.
     command.env("MIMALLOC_PURGE_DELAY", "0");
     // An empty value overrides the environment.
-    command.arg("--key-file").arg(settings.key_file.clone().unwrap_or_default());
+    command.arg("--key-file").arg(key_file);
     let message = match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => match String::from_utf8_lossy(&output.stderr).lines().last() {

@@ -221,7 +221,7 @@ pub fn open(
         tracing::warn!(%error, "ignoring the roster; adopting that of the first peer");
     }
     known_peers.identify(own, DirectoryId(rand::random()))?;
-    if config.bootstrap.force_new_cluster {
+    if config.force_new_cluster {
         if recovered.state.members().is_empty() {
             return Err(BootError::NothingToForce);
         }
@@ -245,8 +245,7 @@ pub fn open(
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {
-    let storage = &config.storage;
-    WalOptions { segment_bytes: storage.wal_segment_bytes, fsync: !storage.unsafe_no_fsync }
+    WalOptions { segment_bytes: config.wal_segment_bytes, fsync: !config.unsafe_no_fsync }
 }
 
 /// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL
@@ -291,11 +290,11 @@ pub(super) fn memory_table(config: &Config) -> MemoryTable {
 
 /// Logs a warning if a full store does not fit in the memory.
 pub(super) fn check_quota_fits(config: &Config) {
-    let (Some(quota), Some(memory)) = (config.keyspace.quota_backend_bytes, memory_limit()) else {
+    let (Some(quota), Some(memory)) = (config.quota_backend_bytes, memory_limit()) else {
         return;
     };
     let (needed, fitting) =
-        (memory_for_quota(quota, config.backup.is_some()), memory_table(config).store);
+        (memory_for_quota(quota, config.backup_to.is_some()), memory_table(config).store);
     if memory < needed && quota > fitting {
         tracing::warn!(
             "a full store can need {} of memory, but only {} is available; add memory or set \
@@ -314,16 +313,15 @@ pub fn store_driver(
     metrics: &Arc<Metrics>,
 ) -> StoreDriver {
     let state = State::clone(&published.state.load());
-    let compactor =
-        Compactor::with_limit(retention(config.keyspace.auto_compaction), history_limit(config));
+    let compactor = Compactor::with_limit(retention(config.auto_compaction), history_limit(config));
     metrics
         .memory
         .compacts_automatically
-        .set((config.keyspace.auto_compaction != AutoCompaction::Off).into());
+        .set((config.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =
-        ApplyTimer { metrics: Arc::clone(metrics), warn_after: config.log.warning_apply_duration };
+        ApplyTimer { metrics: Arc::clone(metrics), warn_after: config.warning_apply_duration };
     let (published, stats) = (Arc::clone(published), Arc::clone(stats));
     StoreDriver::new(engine, StoreDriverConfig { published, stats, timer })
 }
@@ -352,7 +350,7 @@ pub fn raft_driver(
 }
 
 fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> RaftStartState {
-    let catch_up_entries = config.storage.snapshot_catchup_entries;
+    let catch_up_entries = config.snapshot_catchup_entries;
     let has_peers = recovered.state.members().len() > 1;
     let recent = recovered.recent.last(if has_peers { catch_up_entries as usize } else { 0 });
     let hard = recovered.hard_state;
@@ -362,18 +360,16 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
         commit: hard.commit.0,
         ..eraftpb::HardState::default()
     };
-    let election_ticks =
-        config.raft.election_timeout_ms.div_ceil(config.raft.heartbeat_interval_ms.max(1));
     RaftStartState {
         id,
-        election_ticks: election_ticks as usize,
-        pre_vote: config.raft.pre_vote,
-        promote_learners: config.membership.promote_learners,
-        proposal_ticks: proposal_ticks(config),
-        uncommitted_bytes_max: (memory_table(config).raft_log as u64)
-            .max(4 * config.serving.max_request_bytes),
+        election_ticks: ticks_ceil(config, config.election_timeout) as usize,
+        pre_vote: config.pre_vote,
+        promote_learners: config.promote_learners,
+        proposal_ticks: ticks_ceil(config, config.request_timeout),
+        uncommitted_bytes_max: memory_table(config).raft_log.max(4 * config.max_request_bytes)
+            as u64,
         catch_up_entries,
-        keeps_log: config.backup.is_some(),
+        keeps_log: config.backup_to.is_some(),
         seed: rand::random(),
         applied: recovered.state.applied_index,
         before: recent.after,
@@ -383,29 +379,24 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
     }
 }
 
-/// Returns the timeout of proposals and reads. As in etcd, it allows 5 seconds for a slow disk plus
-/// two elections.
-pub fn request_timeout(config: &Config) -> Duration {
-    Duration::from_millis(5000 + 2 * config.raft.election_timeout_ms)
-}
-
-fn proposal_ticks(config: &Config) -> u64 {
-    (request_timeout(config).as_millis() as u64).div_ceil(config.raft.heartbeat_interval_ms.max(1))
+/// Returns the number of ticks in `time`, rounded up.
+fn ticks_ceil(config: &Config, time: Duration) -> u64 {
+    time.as_millis().div_ceil(config.heartbeat_interval.as_millis()) as u64
 }
 
 /// Creates the checker that compares the members' states every `--corrupt-check-time`.
 fn corruption_checker(config: &Config) -> CorruptionChecker {
     /// The time allowed for hashing a large state in the background.
     const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-    let ticks = |time: Duration| time.as_millis() as u64 / config.raft.heartbeat_interval_ms.max(1);
-    CorruptionChecker::new(ticks(config.storage.corrupt_check_time), ticks(HASH_TIMEOUT))
+    let ticks = |time: Duration| (time.as_millis() / config.heartbeat_interval.as_millis()) as u64;
+    CorruptionChecker::new(ticks(config.corrupt_check_time), ticks(HASH_TIMEOUT))
 }
 
 /// Returns the maximum size of an encoded proposal: the largest request plus overhead for the path
 /// and the command's other fields.
 pub fn proposal_bytes_max(config: &Config) -> usize {
-    const OVERHEAD: u64 = 512 << 10; // as in etcd's gRPC limit
-    (config.serving.max_request_bytes + OVERHEAD) as usize
+    const OVERHEAD: usize = 512 << 10; // as in etcd's gRPC limit
+    config.max_request_bytes + OVERHEAD
 }
 
 /// Returns a slog logger for the `raft` crate that forwards to our log.
@@ -448,9 +439,9 @@ impl ProgressLog {
 /// Returns the size at which history is compacted regardless of its retention.
 pub(super) fn history_limit(config: &Config) -> HistoryLimit {
     HistoryLimit {
-        bytes_max: config.keyspace.history_bytes_max,
+        bytes_max: config.history_bytes_max,
         quota: config.history_quota(),
-        memory: config.keyspace.is_history_default.then(|| memory_table(config).store),
+        memory: config.is_history_default.then(|| memory_table(config).store),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         },
         mailbox::{Mailbox, MailboxLimiter},
     },
-    config::{Config, DnsSettings},
+    config::Config,
     net,
     service::ApiContext,
 };
@@ -34,7 +34,6 @@ type Sockets = (TcpListener, PktInfoUdpSocket);
 /// A DNS server whose sockets are bound, but which does not answer yet.
 pub(super) struct BoundDns {
     sockets: Vec<Sockets>,
-    settings: DnsSettings,
     pub(super) status: Arc<DnsStatus>,
 }
 
@@ -44,15 +43,16 @@ pub(super) struct DnsHandle(Arbiter);
 impl BoundDns {
     /// Binds the sockets. Returns `None` if DNS is disabled.
     pub(super) fn bind(config: &Config) -> Result<Option<BoundDns>, RunError> {
-        let Some(settings) = &config.dns else { return Ok(None) };
-        let sockets = settings.addresses.iter().map(|&address| {
+        if config.listen_dns.is_empty() {
+            return Ok(None);
+        }
+        let sockets = config.listen_dns.iter().map(|&address| {
             let url = address.to_string();
             bind(address).map_err(|error| RunError::Listen { setting: "listen-dns", url, error })
         });
-        let (user, address_limit) = (DnsUser(settings.user.clone()), settings.address_limit);
+        let (user, address_limit) = (DnsUser(config.dns_user.clone()), config.dns_address_limit);
         Ok(Some(BoundDns {
             sockets: sockets.collect::<Result<_, _>>()?,
-            settings: settings.clone(),
             status: Arc::new(DnsStatus { user, address_limit, ..DnsStatus::default() }),
         }))
     }
@@ -63,28 +63,29 @@ impl BoundDns {
         config: &Config,
         api: &ApiContext,
     ) -> Result<DnsHandle, RunError> {
-        let BoundDns { sockets, settings, status } = self;
+        let BoundDns { sockets, status } = self;
         let keys = api.catalog.latest().span(None);
         if status.user.readable_part(api.published.state.load().auth(), &keys).is_empty() {
             tracing::warn!(
                 "DNS refuses all queries: authentication is enabled, and dns-user is not set or may not read any service"
             );
         }
-        let limiter = MailboxLimiter::new("dns", config.mailbox.dns);
+        let limiter = MailboxLimiter::new("dns", config.mailbox_dns);
         api.monitoring.metrics.register_mailbox(Arc::clone(&limiter));
         let options = ZoneOptions {
-            domain: settings.domain,
-            datacenter: settings.datacenter,
-            ttl_seconds: settings.ttl_seconds,
-            address_limit: settings.address_limit,
+            domain: config.dns_domain.clone(),
+            datacenter: config.dns_datacenter.clone(),
+            ttl_seconds: config.dns_ttl.as_secs() as u32,
+            address_limit: config.dns_address_limit,
             user: status.user.clone(),
         };
         let engine = DnsEngine::new(options, rand::random());
         let engine = engine.expect("the configuration has validated the domain");
         let (published, catalog) = (Arc::clone(&api.published), Arc::clone(&api.catalog));
+        let (resolvers, max_stale) = (config.dns_resolvers.clone(), config.dns_max_stale);
         let start = move || {
-            let hosts = HostResolver::new(&settings.resolvers).map_err(io::Error::other)?;
-            let server = DnsServer::new(engine, published, catalog, hosts, settings.max_stale);
+            let hosts = HostResolver::new(&resolvers).map_err(io::Error::other)?;
+            let server = DnsServer::new(engine, published, catalog, hosts, max_stale);
             let mailbox = Mailbox::new(server.start().recipient(), limiter);
             serve(sockets, &DnsTransport { mailbox, status })
         };

@@ -1,18 +1,18 @@
 //! The lines that end the startup of a member on a terminal.
 
-use crate::config::{Config, UiListeners, Url};
+use crate::config::{Config, Dashboard, Url};
 
 /// Returns where the member can be reached, and a command to try.
 pub(super) fn text(config: &Config) -> String {
-    let Some(client) = config.urls.advertise_client.first() else { return String::new() };
+    let Some(client) = config.advertise_client_urls.first() else { return String::new() };
     let mut lines = vec![format!("Client URL:  {}", client.as_str())];
-    let http = match config.serving.ui {
-        UiListeners::Off => None,
-        UiListeners::Metrics => browsable(&config.urls.listen_metrics),
-        _ if !config.urls.listen_client_http.is_empty() => {
-            browsable(&config.urls.listen_client_http)
+    let http = match config.dashboard {
+        Dashboard::Off => None,
+        Dashboard::Metrics => browsable(&config.listen_metrics_urls),
+        _ if !config.listen_client_http_urls.is_empty() => {
+            browsable(&config.listen_client_http_urls)
         }
-        UiListeners::Clients | UiListeners::Http => browsable(&config.urls.advertise_client),
+        Dashboard::Clients | Dashboard::Http => browsable(&config.advertise_client_urls),
     };
     lines.extend(http.map(|url| format!("Dashboard:   {url}/ui/")));
     let endpoints = match client.as_str() {
@@ -52,11 +52,11 @@ mod tests {
              Try:         callboard put /greeting hello\n\n"
         );
         let mut metrics = default.clone();
-        metrics.serving.ui = UiListeners::Metrics;
-        metrics.urls.listen_metrics = urls("http://0.0.0.0:2381");
+        metrics.dashboard = Dashboard::Metrics;
+        metrics.listen_metrics_urls = urls("http://0.0.0.0:2381");
         assert!(text(&metrics).contains("Dashboard:   http://localhost:2381/ui/"));
         let mut local = default;
-        local.urls.advertise_client = urls("unix:///run/c.sock");
+        local.advertise_client_urls = urls("unix:///run/c.sock");
         let local = text(&local);
         assert!(local.contains("--endpoints unix:///run/c.sock put") && !local.contains("/ui/"));
     }

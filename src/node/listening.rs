@@ -52,9 +52,9 @@ pub struct Certificates {
 impl Certificates {
     /// Loads the certificates, generating them for `--auto-tls` and `--peer-auto-tls`.
     pub fn read(config: &Config) -> Result<Certificates, RunError> {
-        let http = config.urls.listen_client_http.iter().chain(&config.urls.listen_metrics);
-        let clients: Vec<&Url> = config.urls.listen_client.iter().chain(http).collect();
-        let peers: Vec<&Url> = config.urls.listen_peer.iter().collect();
+        let http = config.listen_client_http_urls.iter().chain(&config.listen_metrics_urls);
+        let clients: Vec<&Url> = config.listen_client_urls.iter().chain(http).collect();
+        let peers: Vec<&Url> = config.listen_peer_urls.iter().collect();
         let dir = config.data_dir.join("fixtures");
         let client_dir = dir.join("client");
         let client = load(&config.client_tls, &clients, "auto-tls", client_dir, CLIENT_PROTOCOLS)?;
@@ -86,7 +86,7 @@ impl Certificates {
     /// Listens for other members.
     pub fn listen_for_peers(&self, config: &Config) -> Result<PeerListeners, RunError> {
         const SETTING: &str = "listen-peer-urls";
-        let (tls, urls) = (self.peer.as_ref(), &config.urls.listen_peer);
+        let (tls, urls) = (self.peer.as_ref(), &config.listen_peer_urls);
         let tcp = listen_with(tls, SETTING, urls)?;
         let (local, files) = listen_local_with(tls, SETTING, urls)?.into_iter().unzip();
         Ok(PeerListeners { tcp, local, files })
@@ -97,9 +97,9 @@ impl Certificates {
     pub fn listen_local(&self, config: &Config) -> Result<ClientSockets, RunError> {
         let (mut listeners, mut files) = (Vec::new(), Vec::new());
         for (setting, port, urls) in [
-            ("listen-client-urls", ListenerKind::Clients, &config.urls.listen_client),
-            ("listen-client-http-urls", ListenerKind::Http, &config.urls.listen_client_http),
-            ("listen-metrics-urls", ListenerKind::Probes, &config.urls.listen_metrics),
+            ("listen-client-urls", ListenerKind::Clients, &config.listen_client_urls),
+            ("listen-client-http-urls", ListenerKind::Http, &config.listen_client_http_urls),
+            ("listen-metrics-urls", ListenerKind::Probes, &config.listen_metrics_urls),
         ] {
             for (local, file) in listen_local_with(self.client.as_ref(), setting, urls)? {
                 listeners.push((port, local));
@@ -129,10 +129,10 @@ impl Certificates {
 
 /// Loads the certificate files of each port that uses TLS, without generating any.
 pub fn check_certificates(config: &Config) -> Result<(), RunError> {
-    let http = config.urls.listen_client_http.iter().chain(&config.urls.listen_metrics);
+    let http = config.listen_client_http_urls.iter().chain(&config.listen_metrics_urls);
     let has_client_tls =
-        config.urls.listen_client.iter().chain(http).any(|url| url.scheme().is_tls());
-    let has_peer_tls = config.urls.listen_peer.iter().any(|url| url.scheme().is_tls());
+        config.listen_client_urls.iter().chain(http).any(|url| url.scheme().is_tls());
+    let has_peer_tls = config.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
     for (is_used, tls) in
         [(has_client_tls, &config.client_tls), (has_peer_tls, &config.peer_tls.port)]
     {
@@ -150,8 +150,8 @@ pub fn check_certificates(config: &Config) -> Result<(), RunError> {
 /// Loads the certificates for outgoing peer connections if a peer URL is `https`, so that errors in
 /// the files are logged at startup and later changes are detected.
 pub fn prepare(dialer: &Dialer, config: &Config) {
-    let own = config.urls.initial_advertise_peer.iter().chain(&config.urls.listen_peer);
-    let others = config.bootstrap.initial_cluster.iter().flat_map(|member| &member.peer_urls);
+    let own = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls);
+    let others = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
     if own.chain(others).any(|url| url.scheme().is_tls())
         && let Err(error) = dialer.prepare()
     {
@@ -227,10 +227,10 @@ fn no_certificate(setting: &'static str, url: &Url) -> RunError {
 pub fn choose_ports(config: &Config) -> Result<(Config, Vec<OwnedFd>), RunError> {
     let (mut config, mut reserved) = (config.clone(), Vec::new());
     for (setting, urls) in [
-        ("listen-client-urls", &mut config.urls.listen_client),
-        ("listen-client-http-urls", &mut config.urls.listen_client_http),
-        ("listen-metrics-urls", &mut config.urls.listen_metrics),
-        ("listen-peer-urls", &mut config.urls.listen_peer),
+        ("listen-client-urls", &mut config.listen_client_urls),
+        ("listen-client-http-urls", &mut config.listen_client_http_urls),
+        ("listen-metrics-urls", &mut config.listen_metrics_urls),
+        ("listen-peer-urls", &mut config.listen_peer_urls),
     ] {
         let mut chosen = BTreeMap::new();
         for url in urls.iter_mut().filter(|url| url.port() == 0 && !url.scheme().is_unix()) {
@@ -256,12 +256,12 @@ pub fn choose_ports(config: &Config) -> Result<(Config, Vec<OwnedFd>), RunError>
             }
         }
     };
-    fill_ports(&mut config.urls.advertise_client, &config.urls.listen_client);
+    fill_ports(&mut config.advertise_client_urls, &config.listen_client_urls);
     // Member IDs depend on the peer URLs. In a multi-member cluster, every member must be
     // configured with the same URLs, so ephemeral ports cannot be used.
-    if let [member] = &mut config.bootstrap.initial_cluster[..] {
-        fill_ports(&mut config.urls.initial_advertise_peer, &config.urls.listen_peer);
-        fill_ports(&mut member.peer_urls, &config.urls.listen_peer);
+    if let [member] = &mut config.initial_cluster[..] {
+        fill_ports(&mut config.initial_advertise_peer_urls, &config.listen_peer_urls);
+        fill_ports(&mut member.peer_urls, &config.listen_peer_urls);
     }
     Ok((config, reserved))
 }

@@ -84,9 +84,9 @@ pub(super) async fn open_storage(
     let options = StartupOptions {
         own: bootstrap::configured_member(config),
         process: ports.status.borrow().process,
-        may_rejoin: config.membership.auto_rejoin,
-        is_forced: config.bootstrap.force_new_cluster,
-        adopts_from: config.bootstrap.adopt_etcd_data.then(|| config.data_dir.clone()),
+        may_rejoin: config.auto_rejoin,
+        is_forced: config.force_new_cluster,
+        adopts_from: config.adopt_etcd_data.then(|| config.data_dir.clone()),
     };
     let (rounds, started) = (Rounds::new(Arc::clone(dialer)), Instant::now());
     let (initial, logged) = (Vec::new(), None);

@@ -101,7 +101,7 @@ impl PeerRuntime {
         };
         let arbiter = Arbiter::new();
         PeerRuntime {
-            streams_arbiter: if config.serving.http_workers == 1 {
+            streams_arbiter: if config.http_workers == 1 {
                 raft_arbiter.handle()
             } else {
                 arbiter.handle()
@@ -113,11 +113,9 @@ impl PeerRuntime {
             requires_tls: config.peer_tls.port.serving.client_cert_auth,
             reverse_streams: ReverseStreams::default(),
             published: Arc::clone(published),
-            outbox: limiter("peer", config.mailbox.peer),
-            inbox: limiter("peer-inbox", config.mailbox.peer_inbox),
-            timeouts: SessionTimeouts::for_heartbeat(Duration::from_millis(
-                config.raft.heartbeat_interval_ms,
-            )),
+            outbox: limiter("peer", config.mailbox_peer),
+            inbox: limiter("peer-inbox", config.mailbox_peer_inbox),
+            timeouts: SessionTimeouts::for_heartbeat(config.heartbeat_interval),
             payload_max: wire::payload_max(
                 boot::proposal_bytes_max(config).max(PEER_ENTRY_BYTES_MAX),
             ),

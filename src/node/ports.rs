@@ -5,7 +5,7 @@ use std::{cell::RefCell, rc::Rc, sync::Arc};
 use tokio::{signal::unix::Signal, task::JoinSet};
 
 use super::{
-    RunError, boot,
+    RunError,
     listening::{self, Certificates, PeerListeners},
     peering, system,
 };
@@ -42,22 +42,22 @@ impl Ports {
         certificates.watch(dialer, hangup);
         let (local, files) = certificates.listen_local(config)?;
         let start = server::Start {
-            clients: certificates.listen("listen-client-urls", &config.urls.listen_client)?,
+            clients: certificates.listen("listen-client-urls", &config.listen_client_urls)?,
             http: certificates
-                .listen("listen-client-http-urls", &config.urls.listen_client_http)?,
-            probes: certificates.listen("listen-metrics-urls", &config.urls.listen_metrics)?,
+                .listen("listen-client-http-urls", &config.listen_client_http_urls)?,
+            probes: certificates.listen("listen-metrics-urls", &config.listen_metrics_urls)?,
             local,
         };
         let status =
             Rc::new(RefCell::new(StartupStatus { process: rand::random(), ..Default::default() }));
         // Without data, there are no users to authenticate.
-        let metrics = (!config.auth.metrics_auth).then(|| Arc::clone(metrics));
+        let metrics = (!config.metrics_auth).then(|| Arc::clone(metrics));
         let local = |is_probes| {
             let local = start.local.iter();
             local.filter(move |it| (it.0 == ListenerKind::Probes) == is_probes).map(|it| &it.1)
         };
         let (clients, mut tasks) = (start.clients.iter().chain(&start.http), JoinSet::new());
-        let port = Port::Clients(metrics.clone(), boot::request_timeout(config));
+        let port = Port::Clients(metrics.clone(), config.request_timeout);
         startup::serve(port, &status, clients, local(false), &mut tasks)
             .map_err(system("serving the client port"))?;
         startup::serve(Port::Probes(metrics), &status, &start.probes, local(true), &mut tasks)

@@ -32,7 +32,7 @@ pub(super) fn publish(
     const RETRY_DELAY: Duration = Duration::from_millis(100);
     let MemberIdentity { member_id: id, ref name, .. } = published.identity;
     let client_urls: Vec<String> =
-        config.urls.advertise_client.iter().map(|url| url.as_str().to_owned()).collect();
+        config.advertise_client_urls.iter().map(|url| url.as_str().to_owned()).collect();
     let command = Command::PublishMember { id, name: name.clone(), client_urls };
     let mailbox = Mailbox::<Propose>::new(raft_node.recipient(), Arc::clone(limiter));
     let published = Arc::clone(published);

@@ -6,7 +6,7 @@ use actix::Addr;
 use tokio::signal::unix::Signal;
 use tracing::{error, info, warn};
 
-use super::http_setup;
+use super::boot;
 use crate::{
     config::{Change, ConfigFile, Reloaded},
     http::server::{HttpServer, SetConnectionLimits},
@@ -38,23 +38,23 @@ pub(super) async fn on_hangup(
 }
 
 async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>) {
-    let Reloaded { config, changes, needs_restart, notices } = reloaded;
+    let Reloaded { config, mailboxes, changes, needs_restart, notices } = reloaded;
     let has_changed = |options: [&str; 2]| changes.iter().any(|it| options.contains(&it.option));
     for mailbox in api.monitoring.metrics.mailboxes() {
-        if let Some(capacity) = config.mailbox.by_name(mailbox.name()) {
+        if let Some(&capacity) = mailboxes.get(mailbox.name()) {
             mailbox.resize(capacity);
         }
     }
-    api.limits.reconfigure(http_setup::limits(config));
+    api.limits.reconfigure(config, boot::memory_table(config));
     if has_changed(["max-connections", "max-connections-per-address"]) {
-        let (max, per_address) = (config.limits.connections, config.limits.connections_per_address);
+        let (max, per_address) = (config.max_connections, config.max_connections_per_address);
         _ = server.send(SetConnectionLimits { max, per_address }).await; // fails during shutdown
     }
     // A level that was set over HTTP stays unless the file's level has changed.
     let set_level = || {
         if let Some(telemetry) = &api.monitoring.telemetry
             && has_changed(["log-level", "debug"])
-            && let Err(error) = telemetry.set_level(&config.log.level)
+            && let Err(error) = telemetry.set_level(&config.log_level)
         {
             error!(%error, "failed to change the log level");
         }

@@ -7,7 +7,7 @@ use actix::{Addr, Arbiter};
 use super::{
     RunError,
     backup::BackupHandle,
-    boot, clocks, directory_watch, http_setup, listening, peering, signals,
+    boot, clocks, directory_watch, listening, peering, signals,
     stop::{StopReason, StopSignal},
     system,
     timed_disk::TimedDisk,
@@ -22,7 +22,7 @@ use crate::{
         wal_writer::Control,
     },
     audit_log::AuditLog,
-    config::{BackupSettings, Config, MetricsDetail},
+    config::{Config, MetricsDetail},
     http::grpc::methods::Method,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog},
@@ -103,7 +103,7 @@ impl MemberRuntime {
             )
             .map_err(system("serving peers"))?;
         let clocks = clocks::Clocks::start(
-            Duration::from_millis(config.raft.heartbeat_interval_ms),
+            config.heartbeat_interval,
             Arc::clone(&published),
             actors.raft_node.clone(),
             actors.store.clone(),
@@ -135,7 +135,7 @@ impl MemberRuntime {
         peer_dialer: Arc<Dialer>,
     ) -> ApiContext {
         let memory = boot::memory_table(config);
-        let limits = service::limits::Limits::new(http_setup::limits(config));
+        let limits = service::limits::Limits::new(config, memory);
         self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
         ApiContext {
             raft_node: self.actors.raft_node_handle(),
@@ -145,7 +145,7 @@ impl MemberRuntime {
                 memory.history_index,
             )),
             quota: service::quota::Quota::new(
-                config.keyspace.quota_auto_disarm,
+                config.quota_auto_disarm,
                 boot::history_limit(config),
             ),
             store: self.actors.store_handle(),
@@ -159,7 +159,7 @@ impl MemberRuntime {
                 metrics: Arc::clone(&self.metrics),
                 grpc: Arc::new(GrpcMetrics::new(
                     &Method::labels(),
-                    config.serving.metrics == MetricsDetail::Extensive,
+                    config.metrics == MetricsDetail::Extensive,
                 )),
                 v2_stats: Arc::clone(&self.stats),
                 certificates,
@@ -167,34 +167,22 @@ impl MemberRuntime {
                 activity: service::activity::Activity::new(memory.absent_watchers),
                 audit,
                 telemetry: Some(telemetry),
+                start_time: crate::clock::wall_clock(),
                 cluster_state: tokio::sync::Mutex::default(),
             },
             drain: service::drain::DrainSignal::default(),
             authenticator,
-            settings: http_setup::api_config(config),
+            settings: config.clone(),
             backup: None,
             peer_dialer,
         }
     }
 
     /// Starts the continuous backup.
-    pub(super) fn start_backup(
-        &self,
-        config: &Config,
-        settings: &BackupSettings,
-    ) -> std::io::Result<BackupHandle> {
+    pub(super) fn start_backup(&self, config: &Config, to: &str) -> std::io::Result<BackupHandle> {
         let (raft_node, published) = (self.actors.raft_node.clone(), &self.published);
         let (data_dir, disk) = (&self.locked.dir, &self.locked.shared_disk());
-        let pending_bytes_max = boot::memory_table(config).backup_log;
-        BackupHandle::start(
-            settings,
-            pending_bytes_max,
-            disk,
-            data_dir,
-            raft_node,
-            published,
-            &self.metrics,
-        )
+        BackupHandle::start(config, to, disk, data_dir, raft_node, published, &self.metrics)
     }
 
     /// Waits until the member has to stop. Takes a snapshot on each SIGUSR1.

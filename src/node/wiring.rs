@@ -111,11 +111,11 @@ impl Wiring<'_> {
         peering: &PeerRuntime,
     ) -> Result<Actors, RunError> {
         let Wiring { config, published, metrics, .. } = *self;
-        let raft_limiter = self.limiter("raft-node", config.mailbox.raft_node);
-        let wal_limiter = self.limiter("wal-writer", config.mailbox.wal_writer);
-        let store_limiter = self.limiter("store", config.mailbox.store);
+        let raft_limiter = self.limiter("raft-node", config.mailbox_raft_node);
+        let wal_limiter = self.limiter("wal-writer", config.mailbox_wal_writer);
+        let store_limiter = self.limiter("store", config.mailbox_store);
         let (snapshotter, commands) =
-            SnapshotterHandle::channel(self.limiter("snapshotter", config.mailbox.snapshotter));
+            SnapshotterHandle::channel(self.limiter("snapshotter", config.mailbox_snapshotter));
         let (append, wal_writer, wal_inbox) = wal_writer::actor::channels();
         let snapshot_index = recovered.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
         let status = Arc::new(WalStatus::default());
@@ -188,18 +188,18 @@ impl Wiring<'_> {
         wal: Arc<WalStatus>,
         wal_writer: WakingSender<Control>,
     ) -> SnapshotterDeps {
-        let storage = &self.config.storage;
+        let config = self.config;
         SnapshotterDeps {
             disk: TimedDisk::for_snapshots(&self.locked.shared_disk(), self.metrics),
             dir,
-            keep: storage.max_snapshots as usize,
+            keep: config.max_snapshots,
             policy: Policy {
-                ratio_percent: storage.snapshot_wal_ratio_percent,
-                bytes_min: storage.snapshot_wal_bytes_min,
-                entries: storage.snapshot_count,
+                ratio_percent: config.snapshot_wal_ratio_percent,
+                bytes_min: config.snapshot_wal_bytes_min,
+                entries: config.snapshot_count,
             },
             scrub: ScrubConfig {
-                interval: storage.scrub_interval,
+                interval: config.scrub_interval,
                 wal_dir: self.locked.dir.wal().to_owned(),
             },
             published: Arc::clone(self.published),

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use crate::{
-    config::{self, Config},
+    config::Config,
     http::cors::Cors,
     service::drain::DrainSignal,
     tls::{Dialer, TlsError},
@@ -41,8 +41,7 @@ const BODY_BYTES_TOTAL_MAX: usize = 256 << 20;
 
 /// The state of an HTTP proxy, shared by all workers.
 pub struct Proxy {
-    /// Mode and timeouts.
-    pub settings: config::ProxyConfig,
+    pub settings: Config,
     /// Maximum request body size (`--max-request-bytes`).
     pub body_bytes_max: usize,
     /// The cross-origin policy. Endpoints apply their own as well.
@@ -65,13 +64,12 @@ impl Proxy {
     /// Creates a proxy without endpoints. As in etcd, connections to endpoints use the client
     /// port's TLS configuration, falling back to the peer TLS configuration.
     pub fn new(config: &Config) -> Result<Arc<Proxy>, TlsError> {
-        let settings = config.proxy;
         let peers_tls = config.peer_tls.dialer()?;
         Ok(Arc::new(Proxy {
-            settings,
-            body_bytes_max: usize::try_from(config.serving.max_request_bytes).unwrap_or(usize::MAX),
-            cors: Cors::new(&config.serving.cors),
-            director: director::Director::new(settings.failure_wait),
+            settings: config.clone(),
+            body_bytes_max: config.max_request_bytes,
+            cors: Cors::new(&config.cors),
+            director: director::Director::new(config.proxy_failure_wait),
             endpoints_tls: match config.client_tls.outgoing() {
                 Some(tls) => Dialer::new(tls, None)?,
                 None => Arc::clone(&peers_tls),

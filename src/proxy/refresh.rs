@@ -61,7 +61,7 @@ enum MembersResponse {
 /// Updates the list at the configured interval. Returns after the first update if the interval is
 /// zero.
 pub async fn run(proxy: Arc<Proxy>, mut source: MemberSource) {
-    let interval = proxy.settings.refresh_interval;
+    let interval = proxy.settings.proxy_refresh_interval;
     let mut has_endpoints = matches!(source, MemberSource::Endpoints(_));
     loop {
         if has_endpoints {

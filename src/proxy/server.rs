@@ -115,7 +115,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     if let MemberSource::Endpoints(urls) = &source {
         proxy.director.replace(urls); // before the first request arrives
     }
-    let workers = config.serving.http_workers.max(1);
+    let workers = config.http_workers.max(1);
     // A request needs up to two file descriptors: one for the client and one for the endpoint.
     let connections_max = fit_connections(CONNECTIONS_MAX, files_max() / 2);
     let mut server = Server::build()
@@ -123,7 +123,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
         .max_concurrent_connections(connections_max.div_ceil(workers))
         .shutdown_timeout(DRAIN_SECONDS_MAX)
         .disable_signals();
-    for (listener, security) in listen(&config.urls.listen_client, tls.as_ref())? {
+    for (listener, security) in listen(&config.listen_client_urls, tls.as_ref())? {
         let address = listener.local_addr().map_err(system("listening"))?.to_string();
         info!(address, "serving HTTP as a proxy");
         let proxy = Arc::clone(&proxy);
@@ -134,7 +134,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     let handle = server.handle();
     let server_task = actix::spawn(server);
     let refresh_task = actix::spawn(refresh::run(Arc::clone(&proxy), source));
-    info!(readonly = config.proxy.mode == ProxyMode::ReadOnly, "ready to serve client requests");
+    info!(readonly = config.proxy == ProxyMode::ReadOnly, "ready to serve client requests");
     // This fails if the process does not run under systemd, which is fine.
     crate::systemd::notify(crate::systemd::READY);
     let signal = tokio::select! {
@@ -155,7 +155,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
 
 /// Loads or generates the certificates of the listeners. `None` if there is no `https` URL.
 fn certificates(config: &Config) -> Result<Option<PortCertificates>, RunError> {
-    let urls: Vec<_> = config.urls.listen_client.iter().collect();
+    let urls: Vec<_> = config.listen_client_urls.iter().collect();
     if !urls.iter().any(|url| url.scheme().is_tls()) {
         return Ok(None);
     }
@@ -271,7 +271,7 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     {
         proxy.metrics.dropped(&method, "cross_origin");
         Some(local::message(StatusCode::FORBIDDEN, &error.to_string()))
-    } else if proxy.settings.mode == ProxyMode::ReadOnly && method != Method::GET {
+    } else if proxy.settings.proxy == ProxyMode::ReadOnly && method != Method::GET {
         proxy.metrics.dropped(&method, "readonly");
         Some(local::empty(StatusCode::NOT_IMPLEMENTED))
     } else {

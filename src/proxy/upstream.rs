@@ -89,7 +89,7 @@ pub struct UpstreamResponse {
 pub async fn send(
     endpoint: &Arc<Endpoint>,
     request: &UpstreamRequest,
-    settings: &config::ProxyConfig,
+    settings: &config::Config,
     dialer: &Dialer,
 ) -> Result<UpstreamResponse, UpstreamError> {
     let mut message = request.for_endpoint(endpoint);
@@ -125,16 +125,16 @@ async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
 /// Opens a connection to an endpoint.
 async fn dial(
     endpoint: &Endpoint,
-    settings: &config::ProxyConfig,
+    settings: &config::Config,
     dialer: &Dialer,
 ) -> io::Result<UpstreamConnection> {
     let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
     let connecting = TcpStream::connect(endpoint.url.address());
-    let tcp = within(settings.dial_timeout, connecting).await.ok_or_else(timed_out)??;
+    let tcp = within(settings.proxy_dial_timeout, connecting).await.ok_or_else(timed_out)??;
     tcp.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(&tcp, true)?;
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
-    let write_timeout = u32::try_from(settings.write_timeout.as_millis()).unwrap_or(u32::MAX);
+    let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
     let destination = endpoint.destination();
     let handshake = dialer.handshake(&destination, tcp);
@@ -151,10 +151,10 @@ async fn exchange(
     mut connection: UpstreamConnection,
     request: Request<Full<Bytes>>,
     endpoint: &Arc<Endpoint>,
-    settings: &config::ProxyConfig,
+    settings: &config::Config,
 ) -> Result<UpstreamResponse, (UpstreamError, Option<Request<Full<Bytes>>>)> {
     let sending = connection.try_send(request);
-    let Some(result) = within(settings.read_timeout, sending).await else {
+    let Some(result) = within(settings.proxy_read_timeout, sending).await else {
         return Err((UpstreamError::NoResponse("i/o timeout".to_owned()), None));
     };
     let response = result.map_err(|mut error| {
@@ -166,7 +166,7 @@ async fn exchange(
         incoming,
         connection: Some(connection),
         endpoint: Arc::clone(endpoint),
-        read_timeout: settings.read_timeout,
+        read_timeout: settings.proxy_read_timeout,
         timeout: None,
     };
     if body.incoming.is_end_stream() {

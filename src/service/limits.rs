@@ -22,6 +22,7 @@ pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},
+    config::{Config, MemoryTable},
     service::{activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics},
 };
 
@@ -30,70 +31,11 @@ pub const SHORT_BYTES: usize = 4096;
 /// The unread data that the transport holds for a large request while it waits.
 const WAITING_REQUEST_BYTES: usize = 128 << 10;
 
-/// The configured limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LimitsConfig {
-    /// `--max-requests-leases`. The next four fields have similar flags.
-    pub leases: usize,
-    /// Key writes.
-    pub writes: usize,
-    /// Linearizable reads.
-    pub reads: usize,
-    /// Running reads of many keys or of old revisions.
-    pub large: usize,
-    /// `--mailbox-large-reads`: the initial capacity for such reads that wait.
-    pub queued_reads: usize,
-    /// Long polls and streams. The same limit applies separately to keep-alive streams.
-    pub held: usize,
-    /// `--max-response-bytes`: the memory of unread responses. Large reads get one half, so that
-    /// they never delay others.
-    pub response_bytes: usize,
-    /// The memory of large request bodies.
-    pub large_request_bytes: usize,
-    /// The memory of the large writes that are in flight.
-    pub large_write_bytes: usize,
-    /// The size of the smaller writes that are in flight.
-    pub small_write_bytes: usize,
-    /// The memory of the large writes that wait.
-    pub queued_write_bytes: usize,
-    /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
-    pub store_bytes: Option<u64>,
-    /// The memory of compacted versions that are still in use, beyond an eighth of the store.
-    pub compacted_bytes: usize,
-    /// `--max-watches-per-connection`.
-    pub watches: usize,
-    /// `--mailbox-watch`: how many events may be queued for a watcher before it has to catch up
-    /// from history.
-    pub watch_events: usize,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        LimitsConfig {
-            leases: 16_384,
-            writes: 16_384,
-            reads: 16_384,
-            large: 4,
-            queued_reads: 16_384,
-            held: 100_000,
-            response_bytes: 128 << 20,
-            large_request_bytes: 24 << 20,
-            large_write_bytes: 12 << 20,
-            small_write_bytes: 256 << 20,
-            queued_write_bytes: 256 << 20,
-            store_bytes: None,
-            compacted_bytes: 32 << 20,
-            watches: 100_000,
-            watch_events: 128,
-        }
-    }
-}
-
-impl LimitsConfig {
-    /// Returns the limit of each class, in the order of [`RequestClass::ALL`].
-    fn classes(&self) -> [usize; 5] {
-        [self.leases, self.writes, self.reads, self.held, self.held]
-    }
+/// Returns the limit of each class, in the order of [`RequestClass::ALL`]. Keep-alive streams have
+/// the same limit as other streams.
+fn class_limits(config: &Config) -> [usize; 5] {
+    let held = config.max_requests_held;
+    [config.max_requests_leases, config.max_requests_writes, config.max_requests_reads, held, held]
 }
 
 /// The class of a request, which determines its limit.
@@ -314,9 +256,9 @@ pub struct Limits {
     pub small_writes: Arc<Limiter>,
     /// The writes that did not get one of their turns, or no memory.
     pub large_writes_rejected: AtomicU64,
-    /// See [`LimitsConfig::store_bytes`].
+    /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
     pub store_bytes_max: Option<u64>,
-    /// See [`LimitsConfig::compacted_bytes`].
+    /// The memory of compacted versions that are still in use, beyond an eighth of the store.
     pub compacted_bytes_max: u64,
     responses: Arc<Limiter>,
     watches: AtomicUsize,
@@ -327,49 +269,55 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits::new(LimitsConfig::default())
+        Limits::new(&Config::default(), MemoryTable::default())
     }
 }
 
 impl Limits {
     /// Creates the limiters with no permits in use.
-    pub fn new(settings: LimitsConfig) -> Limits {
-        let large_reads =
-            Budget::new("large-reads", settings.queued_reads, Some(Counter::QueuedReads));
-        large_reads.set_limits(settings.large, settings.response_bytes / 2);
+    pub fn new(config: &Config, memory: MemoryTable) -> Limits {
+        // The memory of the large writes that wait. The small ones in flight may take as much,
+        // because each is held twice.
+        let queued_write_bytes = 4 * memory.raft_log;
         let of_bytes = |name, bytes_max| {
-            let budget =
-                Budget::new(name, settings.queued_write_bytes / WAITING_REQUEST_BYTES, None);
+            let budget = Budget::new(name, queued_write_bytes / WAITING_REQUEST_BYTES, None);
             budget.set_limits(usize::MAX, bytes_max);
             budget
         };
-        Limits {
-            classes: settings.classes().map(Limiter::new),
-            large_reads,
-            large_requests: of_bytes("large-requests", settings.large_request_bytes),
-            large_writes: of_bytes("large-writes", settings.large_write_bytes),
-            small_writes: Limiter::new(settings.small_write_bytes),
-            store_bytes_max: settings.store_bytes,
-            compacted_bytes_max: settings.compacted_bytes as u64,
+        let queued_reads = config.mailbox_large_reads;
+        let limits = Limits {
+            classes: std::array::from_fn(|_| Limiter::new(0)),
+            large_reads: Budget::new("large-reads", queued_reads, Some(Counter::QueuedReads)),
+            large_requests: of_bytes("large-requests", memory.large_requests),
+            large_writes: of_bytes("large-writes", memory.large_writes),
+            small_writes: Limiter::new(memory.small_writes),
+            store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
+            compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),
-            responses: Limiter::new(settings.response_bytes / 2),
-            watches: settings.watches.into(),
-            watch_events: settings.watch_events.into(),
+            responses: Limiter::new(0),
+            watches: AtomicUsize::default(),
+            watch_events: AtomicUsize::default(),
             connections: Arc::default(),
-        }
+        };
+        limits.reconfigure(config, memory);
+        limits
     }
 
-    /// Changes the limits. Requests in flight keep their permits, and open connections and watches
-    /// keep the watch limits that they started with.
-    pub fn reconfigure(&self, settings: LimitsConfig) {
-        for (limiter, max) in self.classes.iter().zip(settings.classes()) {
+    /// Sets the reloadable limits. Requests in flight keep their permits, and open connections and
+    /// watches keep the watch limits that they started with.
+    pub fn reconfigure(&self, config: &Config, memory: MemoryTable) {
+        for (limiter, max) in self.classes.iter().zip(class_limits(config)) {
             limiter.max.store(max, Ordering::Relaxed);
         }
-        self.large_reads.set_limits(settings.large, settings.response_bytes / 2);
-        self.responses.max.store(settings.response_bytes / 2, Ordering::Relaxed);
+        // Large reads get one half, so that they never delay others.
+        let response_bytes = config.max_response_bytes.unwrap_or(memory.responses) / 2;
+        // More threads would only take the cores from other requests.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        self.large_reads.set_limits(config.max_requests_large.min(cores), response_bytes);
+        self.responses.max.store(response_bytes, Ordering::Relaxed);
         self.responses.has_room.notify_one();
-        self.watches.store(settings.watches, Ordering::Relaxed);
-        self.watch_events.store(settings.watch_events, Ordering::Relaxed);
+        self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
+        self.watch_events.store(config.mailbox_watch, Ordering::Relaxed);
     }
 
     /// Returns the maximum number of v3 watches on a new connection.
@@ -429,7 +377,8 @@ mod tests {
 
     #[test]
     fn classes_have_separate_limits() {
-        let limits = Limits::new(LimitsConfig { writes: 2, leases: 1, ..LimitsConfig::default() });
+        let config = Config { max_requests_writes: 2, max_requests_leases: 1, ..Config::default() };
+        let limits = Limits::new(&config, MemoryTable::default());
         let first = limits.acquire(RequestClass::Writes).unwrap();
         let _second = limits.acquire(RequestClass::Writes).unwrap();
         assert_eq!(limits.acquire(RequestClass::Writes).unwrap_err(), LimitExceeded);

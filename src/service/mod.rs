@@ -2,10 +2,7 @@
 //! the change feed and membership changes. This layer uses actor messages and the published state,
 //! and does not depend on HTTP or Protobuf.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use actix::Recipient;
 use callboard_common::cluster::ClusterState;
@@ -23,6 +20,7 @@ use crate::{
     },
     audit_log::AuditLog,
     command::AlarmKind,
+    config::Config,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog, Unavailable},
     storage::{mvcc::State, v2_tree::stats::V2Stats},
@@ -75,7 +73,8 @@ pub struct ApiContext {
     pub page_cache: Arc<page_cache::PageCache>,
     /// The keys that parts of the history have changed, for watches that catch up.
     pub history_index: Arc<history_index::HistoryIndex>,
-    pub settings: ApiConfig,
+    /// The configuration at startup. A reload does not change it.
+    pub settings: Config,
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
     pub drain: drain::DrainSignal,
     /// Requests full backups from `BackupWriter`, if backups are configured.
@@ -110,6 +109,8 @@ pub struct StoreHandle {
 /// What the handlers record and report about the member.
 pub struct Monitoring {
     pub metrics: Arc<Metrics>,
+    /// When the process started.
+    pub start_time: crate::types::UnixNanos,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
     /// The statistics for `/v2/stats/store`.
@@ -148,86 +149,5 @@ impl ApiContext {
         let alarms = state.alarms();
         !alarms.is_empty()
             && alarms.contains(&(self.published.identity.member_id, AlarmKind::Corrupt))
-    }
-}
-
-#[allow(clippy::struct_excessive_bools, reason = "settings are independent switches")]
-#[derive(Clone, Debug)]
-pub struct ApiConfig {
-    /// `--max-request-bytes`: the maximum request size.
-    pub max_request_bytes: usize,
-    /// `--watch-progress-notify-interval`.
-    pub watch_progress_interval: Duration,
-    /// `--cors`: the allowed origins. `*` allows all, an empty list none.
-    pub cors: Vec<String>,
-    /// How long a write or a linearizable read may take before it fails with `request timed out`.
-    pub request_timeout: Duration,
-    /// `--election-timeout`, used to tell whether a request timed out because of an election.
-    pub election_timeout: Duration,
-    /// `--warning-unary-request-duration`: slower RPCs are logged.
-    pub slow_request: Duration,
-    /// `--strict-reconfig-check`: reject membership changes that could cause quorum loss.
-    pub strict_reconfig_check: bool,
-    /// `--stalled-client-timeout`: how long a client may stop reading a response before it is
-    /// disconnected. Zero disables the timeout.
-    pub stalled_timeout: Duration,
-    /// `--max-learners`.
-    pub max_learners: usize,
-    /// `--max-txn-ops`.
-    pub max_txn_ops: usize,
-    /// `--quota-backend-bytes`, or `None` if there is no quota.
-    pub quota_backend_bytes: Option<u64>,
-    /// `--enable-v2`: whether `/v2` is served.
-    pub enable_v2: bool,
-    /// `--enable-grpc-gateway`: whether the JSON gateway is served.
-    pub enable_gateway: bool,
-    /// Where the dashboard is served.
-    pub dashboard: Dashboard,
-    /// `--client-cert-auth`: whether the common name of a client certificate authenticates a user.
-    pub client_cert_auth: bool,
-    /// `--metrics-auth`: whether `/metrics` requires `root` while authentication is enabled.
-    pub metrics_auth: bool,
-    /// `--host-whitelist`: the host names allowed in requests. `*` allows all.
-    pub host_whitelist: Vec<String>,
-    pub http2: Http2Config,
-    /// When the process started, for `/v2/stats/self` (RFC 3339).
-    pub start_time: crate::types::UnixNanos,
-}
-
-/// The listeners that serve the dashboard: `--ui` and `--ui-listeners`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dashboard {
-    /// No listener.
-    Off,
-    /// All listeners that serve the APIs over HTTP.
-    Clients,
-    /// Only the `--listen-client-http-urls` listeners.
-    Http,
-    /// Only the `--listen-metrics-urls` listeners, which then also serve the APIs that the
-    /// dashboard needs.
-    Metrics,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct Http2Config {
-    /// `--max-concurrent-streams`: the maximum number of streams per connection.
-    pub max_concurrent_streams: u32,
-    /// `--grpc-keepalive-min-time`: clients that ping more often are disconnected.
-    pub keepalive_min_time: Duration,
-    /// `--grpc-keepalive-interval`: how often an idle client is pinged.
-    pub keepalive_interval: Duration,
-    /// `--grpc-keepalive-timeout`: how long a client may take to respond to a ping.
-    pub keepalive_timeout: Duration,
-}
-
-impl Default for Http2Config {
-    /// etcd's defaults.
-    fn default() -> Self {
-        Http2Config {
-            max_concurrent_streams: u32::MAX,
-            keepalive_min_time: Duration::from_secs(5),
-            keepalive_interval: Duration::from_hours(2),
-            keepalive_timeout: Duration::from_secs(20),
-        }
     }
 }

@@ -1,11 +1,14 @@
 //! Describes an option: its names, type, help text and valid values. [`SETTINGS`] lists them all.
 
 mod table;
+pub(super) mod value;
 
-pub use self::table::SETTINGS;
-use self::table::{DEFAULT_WHEN_EMPTY, RELOADABLE, VALUE_ALIASES};
+pub use self::table::{Config, SETTINGS};
 use super::url::Url;
 use callboard_common::go_values::{parse_bool, parse_i64, parse_limit, parse_u64, unquoted};
+
+/// Alternative spellings of values, as (option, alias, value).
+const VALUE_ALIASES: [(&str, &str, &str); 1] = [("log-level", "warning", "warn")];
 
 /// The type of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +101,7 @@ pub struct InvalidValue {
 
 /// One option: a row of [`SETTINGS`].
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent property")]
 pub struct Setting {
     /// The current name, from which the file key, the flag and the variable are derived.
     pub name: &'static str,
@@ -117,6 +121,74 @@ pub struct Setting {
     pub is_in_etcd: bool,
     /// Whether all members should have the same value.
     pub is_cluster_wide: bool,
+    /// Whether a running member applies a new value when it reloads its configuration file.
+    pub is_reloadable: bool,
+    /// Whether a proxy uses the option. It also uses those for TLS and logging, and `proxy-*`.
+    pub is_for_proxy: bool,
+    /// Whether an empty value counts as not set, as in etcd.
+    pub is_empty_unset: bool,
+    /// Whether 0, or an empty text or list, selects the default.
+    pub is_zero_default: bool,
+    /// The option without which this one has no effect.
+    pub needs: Option<&'static str>,
+}
+
+/// The constructor and the modifiers for the rows of the table.
+impl Setting {
+    const fn new(
+        section: Section,
+        name: &'static str,
+        kind: Kind,
+        default: &'static str,
+        help: &'static str,
+    ) -> Setting {
+        Setting {
+            name,
+            aliases: &[],
+            section,
+            kind,
+            default,
+            help,
+            support: SettingSupport::Used,
+            is_in_etcd: true,
+            is_cluster_wide: false,
+            is_reloadable: matches!(section, Section::Mailbox),
+            is_for_proxy: false,
+            is_empty_unset: matches!(kind, Kind::Urls),
+            is_zero_default: false,
+            needs: None,
+        }
+    }
+    const fn aliases(self, aliases: &'static [&'static str]) -> Setting {
+        Setting { aliases, ..self }
+    }
+    const fn ignored(self, why: &'static str) -> Setting {
+        Setting { support: SettingSupport::Ignored(why), ..self }
+    }
+    const fn not_yet(self, feature: &'static str) -> Setting {
+        Setting { support: SettingSupport::NotYet(feature), ..self }
+    }
+    const fn not_in_etcd(self) -> Setting {
+        Setting { is_in_etcd: false, ..self }
+    }
+    const fn cluster_wide(self) -> Setting {
+        Setting { is_cluster_wide: true, ..self }
+    }
+    const fn reloadable(self) -> Setting {
+        Setting { is_reloadable: true, ..self }
+    }
+    const fn for_proxy(self) -> Setting {
+        Setting { is_for_proxy: true, ..self }
+    }
+    const fn empty_is_unset(self) -> Setting {
+        Setting { is_empty_unset: true, ..self }
+    }
+    const fn zero_is_default(self) -> Setting {
+        Setting { is_zero_default: true, ..self }
+    }
+    const fn needs(self, option: &'static str) -> Setting {
+        Setting { needs: Some(option), ..self }
+    }
 }
 
 impl Setting {
@@ -148,16 +220,6 @@ impl Setting {
             }
             _ => text.to_owned(),
         }
-    }
-
-    /// Whether a running member applies a new value when it reloads its configuration file.
-    pub fn is_reloadable(&self) -> bool {
-        self.section == Section::Mailbox || RELOADABLE.contains(&self.name)
-    }
-
-    /// Whether an empty value means the default, as in etcd.
-    pub fn is_default_when_empty(&self) -> bool {
-        self.kind == Kind::Urls || DEFAULT_WHEN_EMPTY.contains(&self.name)
     }
 
     /// Checks that `text` has the right type.

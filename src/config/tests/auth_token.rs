@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn auth_token_options_are_parsed() {
     let config = |text: &str| try_load(&[&format!("--auth-token={text}")], &[]);
-    let token = |text: &str| config(text).expect("valid").config.auth.token;
+    let token = |text: &str| config(text).expect("valid").config.auth_token;
     assert_eq!(token("simple"), AuthToken::Simple);
     assert_eq!(
         token("jwt,pub-key=a,priv-key=b,sign-method=RS256,ttl=1m"),
@@ -34,7 +34,7 @@ fn auth_token_options_are_parsed() {
     ] {
         let loaded = config(text).unwrap_or_else(|error| panic!("{text}: {error}"));
         let notice_count = loaded.notices.len();
-        assert_eq!((loaded.config.auth.token, notice_count), (expected, notices), "{text}");
+        assert_eq!((loaded.config.auth_token, notice_count), (expected, notices), "{text}");
     }
     for (bad, part) in [
         ("none", "unknown token type \"none\""),

@@ -20,13 +20,13 @@ fn flags_use_go_syntax() {
         (&["--pre-vote=F"], false),
         (&["--pre-vote=0"], false),
     ] {
-        assert_eq!(config(args).raft.pre_vote, pre_vote, "{args:?}");
+        assert_eq!(config(args).pre_vote, pre_vote, "{args:?}");
     }
-    assert_eq!(config(&["--quota-backend-bytes", "-1"]).keyspace.quota_backend_bytes, None);
-    assert_eq!(config(&["--quota-backend-bytes=0x1000"]).keyspace.quota_backend_bytes, Some(4096));
+    assert_eq!(config(&["--quota-backend-bytes", "-1"]).quota_backend_bytes, None);
+    assert_eq!(config(&["--quota-backend-bytes=0x1000"]).quota_backend_bytes, Some(4096));
     assert_eq!(config(&["--wal-dir="]).wal_dir, None);
     assert_eq!(config(&["--name", "--odd"]).name, "--odd", "the next argument is the value");
-    assert_eq!(config(&["--initial-cluster-token=a=b"]).bootstrap.initial_cluster_token, "a=b");
+    assert_eq!(config(&["--initial-cluster-token=a=b"]).initial_cluster_token, "a=b");
     assert_eq!(config(&["--name", "x", "--"]).name, "x");
 }
 
@@ -53,32 +53,28 @@ fn flags_become_typed_values() {
     ]);
     assert_eq!(config.data_dir, Path::new("n1.etcd"));
     assert_eq!(config.wal_dir.as_deref(), Some(Path::new("/wal")));
-    assert_eq!(config.urls.listen_client.len(), 2);
-    assert_eq!(config.urls.advertise_client[0].host(), "n1.example");
-    let members: Vec<(&str, usize)> = config
-        .bootstrap
-        .initial_cluster
-        .iter()
-        .map(|m| (m.name.as_str(), m.peer_urls.len()))
-        .collect();
+    assert_eq!(config.listen_client_urls.len(), 2);
+    assert_eq!(config.advertise_client_urls[0].host(), "n1.example");
+    let members: Vec<(&str, usize)> =
+        config.initial_cluster.iter().map(|m| (m.name.as_str(), m.peer_urls.len())).collect();
     assert_eq!(members, [("n2", 2), ("n1", 1)], "in the order given");
-    assert_eq!(config.bootstrap.initial_cluster_state, ClusterState::Existing);
-    assert_eq!(config.serving.metrics, MetricsDetail::Extensive);
-    assert_eq!(config.log.warning_apply_duration, Duration::from_secs(90));
+    assert_eq!(config.initial_cluster_state, ClusterState::Existing);
+    assert_eq!(config.metrics, MetricsDetail::Extensive);
+    assert_eq!(config.warning_apply_duration, Duration::from_secs(90));
     let file = LogOutput::File("/var/log/x.log".into());
-    assert_eq!(config.log.outputs, [LogOutput::Stderr, LogOutput::Stdout, file]);
-    assert_eq!(config.log.format, LogFormat::Console);
-    assert_eq!(config.serving.cors, ["http://a.example", "http://b.example"]);
-    assert_eq!(config.serving.host_whitelist, ["*"]);
-    assert_eq!((config.mailbox.watch, config.serving.http_workers), (1, 3));
-    assert_eq!(config.auth.token_ttl, Duration::from_secs(60));
+    assert_eq!(config.log_outputs, [LogOutput::Stderr, LogOutput::Stdout, file]);
+    assert_eq!(config.log_format, LogFormat::Console);
+    assert_eq!(config.cors, ["http://a.example", "http://b.example"]);
+    assert_eq!(config.host_whitelist, ["*"]);
+    assert_eq!((config.mailbox_watch, config.http_workers), (1, 3));
+    assert_eq!(config.auth_token_ttl_seconds, 60);
 }
 
 #[test]
 fn the_default_initial_cluster_is_this_member_alone() {
     let named = config(&["--name=n7", "--initial-advertise-peer-urls=http://10.0.0.7:2380"]);
-    assert_eq!(named.bootstrap.initial_cluster[0].name, "n7");
-    assert_eq!(named.bootstrap.initial_cluster[0].peer_urls[0].as_str(), "http://10.0.0.7:2380");
+    assert_eq!(named.initial_cluster[0].name, "n7");
+    assert_eq!(named.initial_cluster[0].peer_urls[0].as_str(), "http://10.0.0.7:2380");
     assert_eq!(verify_bootstrap(&named), Ok(()));
 }
 
@@ -405,7 +401,7 @@ fn auto_compaction_settings_mean_what_they_mean_in_etcd() {
         (&["--auto-compaction-retention=5m"], AutoCompaction::Period(Duration::from_secs(300))),
         (&["--auto-compaction-retention=0"], AutoCompaction::Off),
     ] {
-        assert_eq!(config(args).keyspace.auto_compaction, expected, "{args:?}");
+        assert_eq!(config(args).auto_compaction, expected, "{args:?}");
     }
     assert_eq!(loaded(&["--auto-compaction-mode=periodic"], &[]).notices.len(), 1);
     for args in [
@@ -426,7 +422,7 @@ fn variables_set_the_same_settings_as_flags() {
     let LoadedConfig { config, notices, .. } = loaded(&[], &env);
     assert_eq!(config.name, "ours", "CALLBOARD_ takes precedence");
     assert_eq!(notices, ["option ETCD_NAME has no effect: CALLBOARD_NAME is set"]);
-    assert!(!config.raft.pre_vote);
+    assert!(!config.pre_vote);
     assert_eq!(loaded(&["--name=x"], &[("ETCD_NAME", "")]).config.name, "x", "empty means not set");
     assert_eq!(
         loaded(&[], &[("CALLBOARD_NAME", ""), ("ETCD_NAME", "etcd")]).config.name,
@@ -437,9 +433,9 @@ fn variables_set_the_same_settings_as_flags() {
         ("ETCD_LISTEN_CLIENT_URLS", "http://127.0.0.1:1"),
         ("CALLBOARD_ADVERTISE_CLIENT_URLS", "http://a:1"),
     ];
-    assert_eq!(loaded(&[], &advertised).config.urls.advertise_client[0].as_str(), "http://a:1");
+    assert_eq!(loaded(&[], &advertised).config.advertise_client_urls[0].as_str(), "http://a:1");
     let old_name = [("ETCD_EXPERIMENTAL_WARNING_APPLY_DURATION", "1s")];
-    assert_eq!(loaded(&[], &old_name).config.log.warning_apply_duration, Duration::from_secs(1));
+    assert_eq!(loaded(&[], &old_name).config.warning_apply_duration, Duration::from_secs(1));
     let unknown = [
         ("ETCD_NAMES", "x"),
         ("CALLBOARD_ENDPOINTS", "127.0.0.1:2379"), // for client commands
@@ -550,22 +546,18 @@ fn arguments_and_variables_must_be_utf_8() {
 
 #[test]
 fn a_proxy_has_timeouts_and_needs_no_advertised_urls() {
-    assert_eq!(Config::default().proxy.mode, ProxyMode::Off);
+    assert_eq!(Config::default().proxy, ProxyMode::Off);
     let listen = "--listen-client-urls=http://127.0.0.1:1";
     assert!(rejected(&[listen], &[]).0.contains("--advertise-client-urls"));
     for (word, mode) in [("on", ProxyMode::On), ("readonly", ProxyMode::ReadOnly)] {
         let word = format!("--proxy={word}");
         let parsed = config(&[listen, &word, "--proxy-read-timeout=7", "--proxy-dial-timeout=0"]);
         let millis = Duration::from_millis;
-        let expected = ProxyConfig {
-            mode,
-            failure_wait: millis(5000),
-            refresh_interval: millis(30_000),
-            dial_timeout: Duration::ZERO,
-            write_timeout: millis(5000),
-            read_timeout: millis(7),
-        };
-        assert_eq!(parsed.proxy, expected);
+        assert_eq!((parsed.proxy, parsed.proxy_read_timeout), (mode, millis(7)));
+        assert_eq!(
+            (parsed.proxy_dial_timeout, parsed.proxy_failure_wait),
+            (millis(0), millis(5000))
+        );
     }
     assert!(rejected(&["--proxy=off", listen], &[]).0.contains("--advertise-client-urls"));
 }
@@ -581,7 +573,7 @@ fn an_explicit_retention_wins_over_the_default_history_limit() {
     ] {
         let config = config(args);
         assert_eq!(
-            (config.keyspace.history_bytes_max, config.history_quota()),
+            (config.history_bytes_max, config.history_quota()),
             (bytes_max, quota),
             "{args:?}"
         );

@@ -17,10 +17,7 @@ fn a_file_replaces_flags_and_variables() {
         Config {
             name: "from-file".to_owned(),
             data_dir: "from-file.etcd".into(),
-            bootstrap: BootstrapSettings {
-                initial_cluster: config.bootstrap.initial_cluster.clone(),
-                ..Config::default().bootstrap
-            },
+            initial_cluster: config.initial_cluster.clone(),
             ..Config::default()
         }
     );
@@ -79,22 +76,16 @@ fn yaml_is_read_as_in_etcd() {
     for name in ["x.yaml", "x.yml", "etcd.conf"] {
         let LoadedConfig { config, notices, .. } = from_file(name, &text).unwrap();
         assert_eq!(config.name, "n1");
-        assert_eq!((config.storage.snapshot_count, config.raft.heartbeat_interval_ms), (5000, 50));
-        assert_eq!(config.keyspace.quota_backend_bytes, None);
-        assert_eq!(
-            config.keyspace.auto_compaction,
-            AutoCompaction::Period(Duration::from_secs(3600))
-        );
-        assert_eq!(config.log.warning_apply_duration, Duration::from_millis(200));
-        assert_eq!(config.serving.grpc_keepalive_timeout, Duration::from_secs(3));
-        assert!(
-            config.membership.strict_reconfig_check && !config.raft.pre_vote,
-            "the old words for booleans"
-        );
-        assert_eq!(config.log.level, "debug");
-        assert_eq!(config.log.outputs, [LogOutput::Stderr, LogOutput::Stdout]);
-        assert_eq!(config.mailbox.watch, 9);
-        assert_eq!(config.urls.advertise_client[0].as_str(), "http://localhost:2379");
+        assert_eq!((config.snapshot_count, config.heartbeat_interval.as_millis()), (5000, 50));
+        assert_eq!(config.quota_backend_bytes, None);
+        assert_eq!(config.auto_compaction, AutoCompaction::Period(Duration::from_secs(3600)));
+        assert_eq!(config.warning_apply_duration, Duration::from_millis(200));
+        assert_eq!(config.grpc_keepalive_timeout, Duration::from_secs(3));
+        assert!(config.strict_reconfig_check && !config.pre_vote, "the old words for booleans");
+        assert_eq!(config.log_level, "debug");
+        assert_eq!(config.log_outputs, [LogOutput::Stderr, LogOutput::Stdout]);
+        assert_eq!(config.mailbox_watch, 9);
+        assert_eq!(config.advertise_client_urls[0].as_str(), "http://localhost:2379");
         for expected in [
             format!("ignoring unknown key nonsense in {name}"),
             format!("ignoring unknown key socket-options.odd in {name}"),
@@ -111,12 +102,12 @@ fn json_toml_and_empty_files_are_read() {
         "{\"name\": \"j\", \"pre-vote\": false, \"initial-cluster\": \"j=http://localhost:2380\"}";
     for name in ["x.json", "x.yaml", "x"] {
         let config = from_file(name, json).unwrap().config;
-        assert_eq!((config.name.as_str(), config.raft.pre_vote), ("j", false), "{name}");
+        assert_eq!((config.name.as_str(), config.pre_vote), ("j", false), "{name}");
     }
     let toml = "name = \"t\"\nwarning-apply-duration = \"1s\"\n[mailbox]\nraft-node = 1\n";
     for name in ["x.toml", "x"] {
         let config = from_file(name, toml).unwrap().config;
-        assert_eq!((config.name.as_str(), config.mailbox.raft_node), ("t", 1), "{name}");
+        assert_eq!((config.name.as_str(), config.mailbox_raft_node), ("t", 1), "{name}");
     }
     for name in ["x.toml", "x.yaml", "x"] {
         for text in ["", "# nothing\n"] {
@@ -225,10 +216,10 @@ fn the_last_of_repeated_yaml_keys_is_used() {
         ("x.yaml", "mailbox:\n  store: 1\nmailbox:\n  watch: 9\nname: b\n", &["mailbox"]),
     ] {
         let LoadedConfig { config, notices, .. } = from_file(name, text).unwrap();
-        let default = Config::default().mailbox;
-        let watch = if text.contains("watch") { 9 } else { default.watch };
-        assert_eq!((config.name.as_str(), config.mailbox.watch), ("b", watch), "{text}");
-        assert_eq!(config.mailbox.store, default.store, "{text}");
+        let default = Config::default();
+        let watch = if text.contains("watch") { 9 } else { default.mailbox_watch };
+        assert_eq!((config.name.as_str(), config.mailbox_watch), ("b", watch), "{text}");
+        assert_eq!(config.mailbox_store, default.mailbox_store, "{text}");
         let expected = repeated
             .iter()
             .map(|key| format!("key {key} in {name}: given more than once; the last one is used"));
@@ -278,7 +269,7 @@ fn yaml_numbers_are_read_in_every_notation() {
     ] {
         for name in ["x.yaml", "x"] {
             let config = from_file(name, &format!("quota-backend-bytes: {value}")).unwrap().config;
-            assert_eq!(config.keyspace.quota_backend_bytes, Some(quota), "{value}");
+            assert_eq!(config.quota_backend_bytes, Some(quota), "{value}");
         }
     }
     let line = |text| from_file("x.yaml", text).unwrap_err().to_string();
@@ -292,7 +283,7 @@ fn yaml_numbers_are_read_in_every_notation() {
     );
     let LoadedConfig { config, notices, .. } =
         from_file("x.toml", "grpc-keepalive-timeout = 20").unwrap();
-    assert_eq!(config.serving.grpc_keepalive_timeout, Duration::from_nanos(20));
+    assert_eq!(config.grpc_keepalive_timeout, Duration::from_nanos(20));
     assert_eq!(
         notices,
         ["key grpc-keepalive-timeout in x.toml: 20 is in nanoseconds; write \"20s\" for seconds"]
@@ -314,9 +305,7 @@ auth:
     for section in [plain, &nested] {
         let text = format!("discovery-config:\n  {}", section.trim_end().replace('\n', "\n  "));
         let LoadedConfig { config, notices, .. } = from_file("x.yaml", &text).unwrap();
-        let Discovery::Token { token, endpoints, tls, dial_timeout, .. } =
-            config.bootstrap.discovery
-        else {
+        let Discovery::Token { token, endpoints, tls, dial_timeout, .. } = config.discovery else {
             panic!("{text}");
         };
         assert_eq!((token.as_str(), endpoints[0].as_str()), ("T", "https://a:1"));
@@ -368,13 +357,12 @@ fn windows_files_are_read_and_other_encodings_are_rejected() {
 #[test]
 fn list_items_that_can_contain_commas_are_not_split() {
     let loaded = from_file("x.yaml", "log-outputs: [\"/a,b/log\", stdout]").unwrap();
-    assert_eq!(loaded.config.log.outputs, [LogOutput::File("/a,b/log".into()), LogOutput::Stdout]);
+    assert_eq!(loaded.config.log_outputs, [LogOutput::File("/a,b/log".into()), LogOutput::Stdout]);
     let urls = |items| {
         from_file("x.yaml", &format!("listen-peer-urls: ['http://[::1]:1{items}http://[::1]:2']"))
             .unwrap()
             .config
-            .urls
-            .listen_peer
+            .listen_peer_urls
     };
     assert_eq!(urls(","), urls("', '"));
 }

@@ -20,7 +20,7 @@ fn a_merged_file_overrides_only_its_own_options() {
     ] {
         let LoadedConfig { config, notices, sources, .. } = with_file(name, text, &[flag], &env);
         assert_eq!((&*config.name, &*config.data_dir), ("n1", Path::new("/data")), "{text}");
-        assert_eq!(config.mailbox.store, 7);
+        assert_eq!(config.mailbox_store, 7);
         let [notice] = &notices[..] else { panic!("{notices:?}") };
         assert!(notice.ends_with("with other values: ETCD_MAILBOX_STORE"), "{notice}");
         assert_eq!(sources.0[0].0, "file");

@@ -4,7 +4,10 @@ use super::*;
 
 #[test]
 fn dns_is_off_by_default() {
-    assert_eq!((config(&[]).dns, config(&[]).services_prefix), (None, "/services/".to_owned()));
+    assert_eq!(
+        (config(&[]).listen_dns, config(&[]).services_prefix),
+        (vec![], "/services/".to_owned())
+    );
     let notices = loaded(&["--dns-user=dns"], &[]).notices;
     assert!(notices[0].contains("listen-dns is not set"), "{notices:?}");
 }
@@ -19,12 +22,14 @@ fn service_options_are_normalized() {
         "--dns-datacenter=EU-1",
         "--dns-resolvers=::1, 127.0.0.1:54",
     ]);
-    let dns = config.dns.unwrap();
-    assert_eq!(format!("{:?}", dns.addresses), "[127.0.0.1:53, [::1]:53, 0.0.0.0:8600]");
-    assert_eq!(format!("{:?}", dns.resolvers), "[[::1]:53, 127.0.0.1:54]");
-    assert_eq!((&*dns.datacenter, dns.address_limit, dns.max_stale), ("eu-1", None, None));
+    assert_eq!(format!("{:?}", config.listen_dns), "[127.0.0.1:53, [::1]:53, 0.0.0.0:8600]");
+    assert_eq!(format!("{:?}", config.dns_resolvers), "[[::1]:53, 127.0.0.1:54]");
     assert_eq!(
-        (&*config.services_prefix, &*dns.domain, dns.ttl_seconds),
+        (&*config.dns_datacenter, config.dns_address_limit, config.dns_max_stale),
+        ("eu-1", None, None)
+    );
+    assert_eq!(
+        (&*config.services_prefix, &*config.dns_domain, config.dns_ttl.as_secs()),
         ("/sd/", "sd.example", 60)
     );
 }

@@ -106,7 +106,7 @@ fn callboard_toml_has_every_setting_with_its_default() {
     assert_eq!(text, commented_toml(), "UPDATE_GOLDEN=1 rewrites it from the table");
     let unchanged = from_file("callboard.toml", &text).unwrap();
     let mut expected = Config::default();
-    expected.serving.cors = vec!["none".to_owned()];
+    expected.cors = vec!["none".to_owned()];
     assert_eq!((&unchanged.config, unchanged.notices.len()), (&expected, 0));
 
     // Uncommenting every option must not change the configuration.
@@ -127,8 +127,8 @@ fn the_etcd_style_example_loads() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/etcd-style.yaml");
     let LoadedConfig { config, .. } = loaded(&["--config-file", path.to_str().unwrap()], &[]);
     assert_eq!(config.name, "member-1");
-    assert_eq!(config.serving.cors, ["none"]);
-    assert_eq!(config.keyspace.auto_compaction, AutoCompaction::Period(Duration::from_secs(3600)));
+    assert_eq!(config.cors, ["none"]);
+    assert_eq!(config.auto_compaction, AutoCompaction::Period(Duration::from_secs(3600)));
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }
 
@@ -138,8 +138,8 @@ fn the_single_member_example_loads_without_notices() {
     let LoadedConfig { config, notices, .. } =
         loaded(&["--config-file", path.to_str().unwrap()], &[]);
     assert_eq!((config.name.as_str(), notices.len()), ("callboard-1", 0), "{notices:?}");
-    assert_eq!(config.keyspace.auto_compaction, Config::default().keyspace.auto_compaction);
-    assert_eq!(config.serving.cors, ["none"]);
+    assert_eq!(config.auto_compaction, Config::default().auto_compaction);
+    assert_eq!(config.cors, ["none"]);
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }
 

@@ -69,7 +69,7 @@ fn choices_and_empty_values_are_accepted_as_in_etcd() {
         ("fatal", "fatal"),
         ("", "info"),
     ] {
-        assert_eq!(config(&[&format!("--log-level={text}")]).log.level, level);
+        assert_eq!(config(&[&format!("--log-level={text}")]).log_level, level);
     }
     for empty in [
         "--metrics=",
@@ -93,7 +93,7 @@ fn lists_may_have_empty_entries_and_whitespace() {
     let urls = |urls: &[Url]| urls.iter().map(|url| url.as_str().to_owned()).collect::<Vec<_>>();
     for list in ["http://a:1,http://b:2", "http://a:1,,http://b:2,", " http://a:1 , http://b:2\r"] {
         let parsed = config(&[&format!("--advertise-client-urls={list}")]);
-        assert_eq!(urls(&parsed.urls.advertise_client), ["http://a:1", "http://b:2"], "{list:?}");
+        assert_eq!(urls(&parsed.advertise_client_urls), ["http://a:1", "http://b:2"], "{list:?}");
     }
     for list in [
         "default=http://localhost:2380,",
@@ -102,15 +102,11 @@ fn lists_may_have_empty_entries_and_whitespace() {
         "default = http://localhost:2380 ,, ",
     ] {
         let parsed = config(&[&format!("--initial-cluster={list}")]);
-        assert_eq!(
-            parsed.bootstrap.initial_cluster,
-            Config::default().bootstrap.initial_cluster,
-            "{list:?}"
-        );
+        assert_eq!(parsed.initial_cluster, Config::default().initial_cluster, "{list:?}");
     }
-    assert_eq!(config(&["--host-whitelist=a, b,"]).serving.host_whitelist, ["a", "b"]);
-    assert_eq!(config(&["--cors=http://a:1,"]).serving.cors, ["http://a:1"]);
-    assert_eq!(config(&["--log-outputs=stderr,"]).log.outputs, [LogOutput::Stderr]);
+    assert_eq!(config(&["--host-whitelist=a, b,"]).host_whitelist, ["a", "b"]);
+    assert_eq!(config(&["--cors=http://a:1,"]).cors, ["http://a:1"]);
+    assert_eq!(config(&["--log-outputs=stderr,"]).log_outputs, [LogOutput::Stderr]);
 }
 
 #[test]
@@ -121,12 +117,12 @@ fn numbers_out_of_range_are_replaced_as_in_etcd() {
     }
     for (cost, used) in [("3", 10), ("4", 4), ("31", 31), ("32", 10), ("99999999999", 10)] {
         let LoadedConfig { config, notices, .. } = loaded(&[&format!("--bcrypt-cost={cost}")], &[]);
-        assert_eq!(config.auth.bcrypt_cost, used, "{cost}");
+        assert_eq!(config.bcrypt_cost, used, "{cost}");
         assert_eq!(notices.is_empty(), used.to_string() == cost, "{cost}: {notices:?}");
     }
     for (streams, used) in [("0", u32::MAX), ("7", 7)] {
         let parsed = config(&[&format!("--max-concurrent-streams={streams}")]);
-        assert_eq!(parsed.serving.max_concurrent_streams, used, "{streams}");
+        assert_eq!(parsed.max_concurrent_streams, used, "{streams}");
     }
     let millis = Duration::from_millis;
     for (interval, used) in
@@ -136,16 +132,13 @@ fn numbers_out_of_range_are_replaced_as_in_etcd() {
             ["watch-progress-notify-interval", "experimental-watch-progress-notify-interval"]
         {
             let parsed = config(&[&format!("--{name}={interval}")]);
-            assert_eq!(parsed.serving.watch_progress_notify_interval, millis(used), "{interval}");
+            assert_eq!(parsed.watch_progress_interval, millis(used), "{interval}");
         }
     }
-    assert_eq!(
-        config(&["--grpc-keepalive-timeout=-5s"]).serving.grpc_keepalive_timeout,
-        Duration::ZERO
-    );
+    assert_eq!(config(&["--grpc-keepalive-timeout=-5s"]).grpc_keepalive_timeout, Duration::ZERO);
     for (time, used) in [("0", 0), ("1ms", 100), ("5m", 300_000)] {
         let parsed = config(&[&format!("--corrupt-check-time={time}")]);
-        assert_eq!(parsed.storage.corrupt_check_time, millis(used), "{time}");
+        assert_eq!(parsed.corrupt_check_time, millis(used), "{time}");
     }
 }
 
@@ -161,7 +154,7 @@ fn quotes_around_variables_are_removed() {
     ];
     let LoadedConfig { config, notices, .. } = loaded(&[], &env);
     assert_eq!((config.name.as_str(), config.data_dir.as_path()), ("n1", Path::new("/var/lib/x")));
-    assert_eq!((config.storage.snapshot_count, config.wal_dir.clone()), (5000, None));
+    assert_eq!((config.snapshot_count, config.wal_dir.clone()), (5000, None));
     assert_eq!(verify_bootstrap(&config), Ok(()));
     assert_eq!(
         notices,
@@ -232,7 +225,7 @@ fn the_proxy_command_overrides_the_setting_of_a_file() {
     };
     flags.set_proxy(true);
     let LoadedConfig { config, notices, .. } = load(&flags, &Variables::new([]).unwrap()).unwrap();
-    assert_eq!(config.proxy.mode, ProxyMode::ReadOnly);
+    assert_eq!(config.proxy, ProxyMode::ReadOnly);
     let source = format!("key initial-cluster in {}", path.display());
     assert_eq!(notices, [format!("a proxy does not use these options: {source}")]);
 }

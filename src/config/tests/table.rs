@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::settings::{SETTINGS, Setting, by_name};
+use super::super::settings::{Kind, SETTINGS, Setting, by_name};
 use super::*;
 
 #[test]
@@ -12,20 +12,23 @@ fn defaults_are_those_of_etcd_except_for_the_documented_ones() {
     assert_eq!(loaded(&[], &[]).notices, Vec::<String>::new());
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, Path::new("default.etcd"));
-    assert_eq!(config.urls.listen_client[0].as_str(), "http://localhost:2379");
-    assert_eq!(config.bootstrap.initial_cluster[0].name, "default");
-    assert_eq!(config.bootstrap.initial_cluster[0].peer_urls[0].as_str(), "http://localhost:2380");
-    assert_eq!((config.raft.heartbeat_interval_ms, config.raft.election_timeout_ms), (100, 1000));
-    assert_eq!(config.keyspace.quota_backend_bytes, Some(2 << 30));
-    assert_eq!(config.serving.watch_progress_notify_interval, Duration::from_secs(600));
-    assert_eq!(config.serving.grpc_keepalive_interval, Duration::from_secs(7200));
-    assert!(config.serving.http_workers >= 1);
-    assert_eq!(config.serving.cors, ["*"]);
+    assert_eq!(config.listen_client_urls[0].as_str(), "http://localhost:2379");
+    assert_eq!(config.initial_cluster[0].name, "default");
+    assert_eq!(config.initial_cluster[0].peer_urls[0].as_str(), "http://localhost:2380");
+    assert_eq!(
+        (config.heartbeat_interval.as_millis(), config.election_timeout.as_millis()),
+        (100, 1000)
+    );
+    assert_eq!(config.quota_backend_bytes, Some(2 << 30));
+    assert_eq!(config.watch_progress_interval, Duration::from_secs(600));
+    assert_eq!(config.grpc_keepalive_interval, Duration::from_secs(7200));
+    assert!(config.http_workers >= 1);
+    assert_eq!(config.cors, ["*"]);
     // Different from etcd:
-    assert_eq!(config.storage.max_snapshots, 2);
-    assert!(config.serving.enable_v2);
-    assert_eq!(config.keyspace.auto_compaction, AutoCompaction::Default);
-    assert_eq!(config.mailbox.raft_node, 4096);
+    assert_eq!(config.max_snapshots, 2);
+    assert!(config.enable_v2);
+    assert_eq!(config.auto_compaction, AutoCompaction::Default);
+    assert_eq!(config.mailbox_raft_node, 4096);
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }
 
@@ -47,16 +50,27 @@ fn every_setting_has_unique_names_a_valid_default_and_help() {
 }
 
 #[test]
+fn every_word_of_a_choice_has_a_variant() {
+    for setting in SETTINGS {
+        let Kind::Choice(words) = setting.kind else { continue };
+        for word in words {
+            let result = try_load(&[&format!("--{}={word}", setting.name)], &[]);
+            assert!(matches!(result, Ok(_) | Err(ConfigError::Rule { .. })), "{result:?}");
+        }
+    }
+}
+
+#[test]
 fn backup_copy_interval_is_a_hidden_alias() {
-    let expected = config(&["--backup-to=b", "--backup-full-interval=2h"]).backup;
-    assert_ne!(expected, config(&["--backup-to=b"]).backup);
-    assert_eq!(config(&["--backup-to=b", "--backup-copy-interval=2h"]).backup, expected);
+    let expected = config(&["--backup-to=b", "--backup-full-interval=2h"]);
+    assert_ne!(expected, config(&["--backup-to=b"]));
+    assert_eq!(config(&["--backup-to=b", "--backup-copy-interval=2h"]), expected);
     for variable in ["ETCD_BACKUP_COPY_INTERVAL", "CALLBOARD_BACKUP_COPY_INTERVAL"] {
         let LoadedConfig { config, notices, .. } = loaded(&["--backup-to=b"], &[(variable, "2h")]);
-        assert_eq!((&config.backup, notices.len()), (&expected, 0), "{variable}");
+        assert_eq!((&config, notices.len()), (&expected, 0), "{variable}");
     }
     let file = from_file("x.toml", "backup-to = 'b'\nbackup-copy-interval = '2h'").unwrap();
-    assert_eq!(file.config.backup, expected);
+    assert_eq!(file.config, expected);
     let help = flags::command().render_long_help().to_string();
     assert!(help.contains("--backup-full-interval") && !help.contains("backup-copy-interval"));
 }

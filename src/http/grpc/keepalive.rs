@@ -20,7 +20,7 @@ use super::{
     authority,
     pings::{FrameKind, FrameScanner, HEAD_BYTES, PingPolicy},
 };
-use crate::service::Http2Config;
+use crate::config::Config;
 
 /// Length of the connection preface, which precedes the client's first frame.
 const PREFACE_BYTES: usize = 24;
@@ -74,15 +74,11 @@ pub struct MonitoredStream<S> {
 
 impl<S> MonitoredStream<S> {
     /// Wraps a connection that has not been read from yet.
-    pub fn new(
-        io: S,
-        activity: Rc<ConnectionActivity>,
-        settings: &Http2Config,
-    ) -> MonitoredStream<S> {
+    pub fn new(io: S, activity: Rc<ConnectionActivity>, settings: &Config) -> MonitoredStream<S> {
         MonitoredStream {
             io,
             activity,
-            pings: PingPolicy::new(settings.keepalive_min_time),
+            pings: PingPolicy::new(settings.grpc_keepalive_min_time),
             opened: Instant::now(),
             read_scanner: FrameScanner::starting_after(PREFACE_BYTES),
             write_scanner: FrameScanner::starting_after(0),
@@ -218,11 +214,11 @@ impl Keepalive {
     pub fn new(
         pings: Option<PingPong>,
         activity: Rc<ConnectionActivity>,
-        settings: &Http2Config,
+        settings: &Config,
     ) -> Keepalive {
-        let interval = settings.keepalive_interval;
+        let interval = settings.grpc_keepalive_interval;
         let timer = (!interval.is_zero() && pings.is_some()).then(|| Box::pin(sleep(interval)));
-        let timeout = settings.keepalive_timeout;
+        let timeout = settings.grpc_keepalive_timeout;
         Keepalive {
             pings,
             reads: activity.reads.get(),

@@ -62,11 +62,8 @@ pub async fn serve<S>(
     let activity = Rc::new(ConnectionActivity::default());
     let (io, is_write_incomplete) = WriteMonitor::new(io);
     let write_buffer = WriteBuffer::new(io);
-    let io = MonitoredStream::new(
-        write_buffer.clone(),
-        Rc::clone(&activity),
-        &context.api.settings.http2,
-    );
+    let io =
+        MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);
     let handshake = builder(&context).handshake::<_, TrackedBytes>(io);
     activity.is_h2_ready.set(true);
     let handshake = tokio::select! {
@@ -91,7 +88,7 @@ fn streams_max(setting: u32) -> u32 {
 }
 
 fn builder(context: &GrpcContext) -> Builder {
-    let settings = &context.api.settings.http2;
+    let settings = &context.api.settings;
     let mut builder = Builder::new();
     builder
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -116,7 +113,7 @@ async fn accept_requests<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let settings = &context.api.settings.http2;
+    let settings = &context.api.settings;
     let mut keepalive = Keepalive::new(connection.ping_pong(), Rc::clone(&activity), settings);
     let mut drained = pin!(context.drained());
     let mut is_draining = false;

@@ -68,40 +68,14 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTIONS_MAX: usize = 1_000_000;
 /// How long closing a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HttpServerConfig {
-    /// Number of worker threads. If 0, connections are served on the actor's thread.
-    pub workers: usize,
-    /// Maximum connections per listener. Excess connections are closed.
-    pub connections_max: usize,
-    /// Maximum connections per listener from one address. `None` means no per-address limit.
-    pub connections_per_address: Option<usize>,
-    /// The length of a listener's accept queue.
-    pub backlog: i32,
-    /// How long a connection may be idle between two requests.
-    pub idle_timeout: Duration,
-    /// How long in-flight requests may continue after [`Drain`].
-    pub drain_timeout: Duration,
-}
-
-impl Default for HttpServerConfig {
-    fn default() -> Self {
-        HttpServerConfig {
-            workers: std::thread::available_parallelism().map_or(2, usize::from).min(4),
-            connections_max: 50_000,
-            connections_per_address: None,
-            backlog: 4096,
-            idle_timeout: Duration::from_mins(5),
-            drain_timeout: Duration::from_secs(10),
-        }
-    }
-}
+/// How long in-flight requests may continue after [`Drain`].
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The length of a listener's accept queue.
+const BACKLOG: i32 = 4096;
 
 /// Owns the client listeners and their workers.
 pub struct HttpServer {
     api: Arc<ApiContext>,
-    settings: HttpServerConfig,
     running: Option<ConnectionWorkers>,
     limiters: ListenerLimiters,
 }
@@ -114,8 +88,8 @@ enum ConnectionWorkers {
 
 impl HttpServer {
     /// Creates the actor. It does not serve until it receives [`Start`].
-    pub fn new(api: Arc<ApiContext>, settings: HttpServerConfig) -> HttpServer {
-        HttpServer { api, settings, running: None, limiters: ListenerLimiters::default() }
+    pub fn new(api: Arc<ApiContext>) -> HttpServer {
+        HttpServer { api, running: None, limiters: ListenerLimiters::default() }
     }
 }
 
@@ -177,7 +151,7 @@ impl BoundListener {
 
 /// Shuts the server down gracefully: stops accepting connections, completes in-flight requests, and
 /// ends long polls with an empty body. The reply is sent when all connections are closed, or after
-/// `drain_timeout`.
+/// [`DRAIN_TIMEOUT`].
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Drain;
@@ -196,14 +170,8 @@ impl Handler<Start> for HttpServer {
     type Result = io::Result<()>;
 
     fn handle(&mut self, start: Start, _ctx: &mut Context<Self>) -> Self::Result {
-        let HttpServerConfig {
-            workers,
-            connections_max,
-            connections_per_address,
-            backlog,
-            idle_timeout,
-            drain_timeout,
-        } = self.settings;
+        let (workers, idle_timeout) =
+            (self.api.settings.http_workers, self.api.settings.http_idle_timeout);
         let count_unix = |of| start.local.iter().filter(|(port, _)| *port == of).count();
         let probes_count = start.probes.len() + count_unix(ListenerKind::Probes);
         let http_count = start.http.len() + count_unix(ListenerKind::Http);
@@ -237,20 +205,22 @@ impl Handler<Start> for HttpServer {
             info!(%address, tls, plain, "serving HTTP");
         };
         for (BoundListener { socket, security }, apis) in clients.chain(http).chain(probes) {
-            rustix::net::listen(&socket, backlog)?; // sets the length of the accept queue
+            rustix::net::listen(&socket, BACKLOG)?;
             log(&socket.local_addr()?, &security);
             listeners.push((socket, listener_config(apis, security, true)));
         }
         let mut unix_listeners = Vec::new();
         for (of, BoundUnixListener { socket, path, security }) in start.local {
-            rustix::net::listen(&socket, backlog)?;
+            rustix::net::listen(&socket, BACKLOG)?;
             log(&path.display(), &security);
             socket.set_nonblocking(true)?;
             unix_listeners.push((socket, path, listener_config(apis(of), security, false)));
         }
-        let (max, per_address) = (connections_max, connections_per_address);
+        let (max, per_address) =
+            (self.api.settings.max_connections, self.api.settings.max_connections_per_address);
         self.limiters.apply(SetConnectionLimits { max, per_address });
-        if workers == 0 {
+        // A single worker shares the thread of RaftNode and Store.
+        if workers == 1 {
             let local_worker = LocalWorker::new(total);
             for (listener, config) in listeners {
                 listener.set_nonblocking(true)?;
@@ -269,7 +239,7 @@ impl Handler<Start> for HttpServer {
         let mut server = Server::build()
             .workers(workers)
             .max_concurrent_connections(total.div_ceil(workers))
-            .shutdown_timeout(drain_timeout.as_secs())
+            .shutdown_timeout(DRAIN_TIMEOUT.as_secs())
             .disable_signals();
         for (listener, config) in listeners {
             let (name, api) = (listener.local_addr()?.to_string(), Arc::clone(&self.api));
@@ -472,12 +442,12 @@ impl Handler<Drain> for HttpServer {
     fn handle(&mut self, _: Drain, _ctx: &mut Context<Self>) -> Self::Result {
         self.api.published.obstacles.is_stopping.store(true, Ordering::Release);
         self.api.drain.trigger();
-        let (running, drain_timeout) = (self.running.take(), self.settings.drain_timeout);
+        let running = self.running.take();
         Box::pin(async move {
             match running {
                 Some(ConnectionWorkers::Workers(handle)) => handle.stop(true).await,
                 Some(ConnectionWorkers::Local(local_worker)) => {
-                    local_worker.wait_until_closed(drain_timeout).await;
+                    local_worker.wait_until_closed(DRAIN_TIMEOUT).await;
                 }
                 None => {}
             }

@@ -34,7 +34,7 @@ async fn own_stats(api: Api) -> ApiResponse {
     let state = if published.is_leader() { "StateLeader" } else { "StateFollower" };
     let id = published.identity.member_id;
     body.extend_from_slice(format!(r#","id":"{id:x}","state":"{state}","startTime":""#).as_bytes());
-    json::push_time(&mut body, api.settings.start_time);
+    json::push_time(&mut body, api.monitoring.start_time);
     body.extend_from_slice(br#"","leaderInfo":{"leader":""#);
     match leader {
         Some(leader) => {

@@ -34,14 +34,14 @@ impl Scout {
     pub async fn start(config: &Config, dialer: &Arc<Dialer>, paths: EtcdPaths) -> Scout {
         let stored = etcd_dir::known_members(&RealDisk, &paths).into_iter();
         let stored = stored.map(|member| (member.name, member.peer_urls));
-        let configured = config.bootstrap.initial_cluster.iter().map(|member| {
+        let configured = config.initial_cluster.iter().map(|member| {
             let urls = member.peer_urls.iter().map(|url| url.as_str().to_owned());
             (member.name.clone(), urls.collect())
         });
         let is_own =
-            |url: &String| config.urls.initial_advertise_peer.iter().any(|it| it.as_str() == url);
+            |url: &String| config.initial_advertise_peer_urls.iter().any(|it| it.as_str() == url);
         let others = stored.chain(configured).filter(|(name, urls): &(String, Vec<String>)| {
-            *name != config.name && !urls.iter().any(is_own) && !config.bootstrap.force_new_cluster
+            *name != config.name && !urls.iter().any(is_own) && !config.force_new_cluster
         });
         let mut probe = Poller::<Peer>::new(Arc::clone(dialer));
         for url in others.flat_map(|(_, urls)| urls) {

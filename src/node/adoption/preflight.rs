@@ -116,13 +116,13 @@ pub(super) fn read(
     let target = EtcdPaths::new(&config.data_dir, config.wal_dir.as_deref());
     let memory = memory_limit().unwrap_or(u64::MAX);
     let hash_password = |password: &[u8]| {
-        let hash = bcrypt::hash(password, config.auth.bcrypt_cost);
+        let hash = bcrypt::hash(password, config.bcrypt_cost);
         PasswordHash(hash.expect("the configuration has a valid cost"))
     };
     let options = ReadOptions {
         time: wall_clock(),
-        ttl_min: (config.raft.election_timeout_ms * 3 / 2).div_ceil(1000),
-        learners_max: config.membership.max_learners,
+        ttl_min: (config.election_timeout.as_millis() as u64 * 3 / 2).div_ceil(1000),
+        learners_max: config.max_learners as u64,
         hash_password: &hash_password,
         // The allocator needs up to a quarter more than the state's own estimate.
         state_bytes_max: memory.saturating_sub(BASE_MEMORY_BYTES) / 5 * 4,
@@ -132,10 +132,10 @@ pub(super) fn read(
         member => member?,
     };
     let size = member.state.size_bytes();
-    if let Some(quota) = config.keyspace.quota_backend_bytes.filter(|&quota| size > quota) {
+    if let Some(quota) = config.quota_backend_bytes.filter(|&quota| size > quota) {
         return Err(AdoptionError::Quota { size, quota });
     }
-    if let Some(quota) = config.keyspace.quota_backend_bytes {
+    if let Some(quota) = config.quota_backend_bytes {
         member.notices.extend(describe_lost_room(size, member.database_bytes, quota));
     }
     let (root, database) = (&config.data_dir, paths.snap.join("db"));
@@ -153,7 +153,7 @@ pub(super) fn read(
         ));
     }
     // The log has a segment in use and a spare one.
-    let wal_bytes = 2 * config.storage.wal_segment_bytes;
+    let wal_bytes = 2 * config.wal_segment_bytes;
     let device = |path: &PathBuf| stat(path).ok().map(|it| it.st_dev);
     let shared = if device(&target.snap) == device(&target.wal) { wal_bytes } else { 0 };
     for (path, needed) in [(target.snap, size + shared), (target.wal, wal_bytes)] {

@@ -113,16 +113,6 @@ pub struct AuthenticatedUser {
     pub pinned: bool,
 }
 
-impl Default for Authenticator {
-    /// The defaults of `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`.
-    fn default() -> Self {
-        Authenticator::new(
-            Tokens::Simple { ttl: Duration::from_secs(300) },
-            bcrypt::DEFAULT_COST.min(10),
-        )
-    }
-}
-
 #[allow(clippy::disallowed_methods, reason = "tokens and delays expire in real time")]
 fn now() -> Instant {
     Instant::now()

@@ -30,15 +30,19 @@ use callboard::{
         },
     },
     command::{Command, Proposal, ProposalId},
+    config::{Config, MemoryTable},
     http::{
         grpc::methods::Method,
-        server::{BoundListener, Drain, HttpServer, HttpServerConfig, Start},
+        server::{BoundListener, Drain, HttpServer, Start},
     },
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
     service::{
-        ApiConfig, ApiContext, Http2Config, Monitoring, RaftNodeHandle, StoreHandle,
-        drain::DrainSignal, quota::Quota, rpc_metrics::GrpcMetrics,
+        ApiContext, Monitoring, RaftNodeHandle, StoreHandle,
+        auth::{Authenticator, Tokens},
+        drain::DrainSignal,
+        quota::Quota,
+        rpc_metrics::GrpcMetrics,
     },
     storage::{
         mvcc::{Member as ClusterMember, State},
@@ -185,6 +189,15 @@ impl Member {
             },
         )
         .start();
+        let settings = Config {
+            http_workers: 2,
+            mailbox_watch: limits.watch_capacity,
+            max_request_bytes: limits.request_bytes,
+            quota_backend_bytes: None,
+            request_timeout: Duration::from_secs(2),
+            watch_progress_interval: limits.watch_progress_interval,
+            ..Config::default()
+        };
         let api = Arc::new(ApiContext {
             raft_node: RaftNodeHandle {
                 propose: Mailbox::new(log.clone().recipient(), Arc::clone(&raft_limiter)),
@@ -214,42 +227,17 @@ impl Member {
                 activity: callboard::service::activity::Activity::new(32 << 20),
                 audit: None,
                 telemetry: None,
+                start_time: NOW,
                 cluster_state: tokio::sync::Mutex::default(),
             },
-            limits: callboard::service::limits::Limits::new(
-                callboard::service::limits::LimitsConfig {
-                    watch_events: limits.watch_capacity,
-                    ..Default::default()
-                },
-            ),
-            authenticator: callboard::service::auth::Authenticator::default(),
-            settings: ApiConfig {
-                max_request_bytes: limits.request_bytes,
-                watch_progress_interval: limits.watch_progress_interval,
-                cors: urls("*"),
-                enable_v2: true,
-                enable_gateway: true,
-                client_cert_auth: false,
-                metrics_auth: false,
-                dashboard: callboard::service::Dashboard::Clients,
-                max_txn_ops: 128,
-                quota_backend_bytes: None,
-                http2: Http2Config::default(),
-                host_whitelist: urls("*"),
-                request_timeout: Duration::from_secs(2),
-                election_timeout: Duration::from_secs(1),
-                slow_request: Duration::from_millis(300),
-                strict_reconfig_check: true,
-                max_learners: 1,
-                stalled_timeout: Duration::from_secs(60),
-                start_time: NOW,
-            },
+            limits: callboard::service::limits::Limits::new(&settings, MemoryTable::default()),
+            authenticator: Authenticator::new(Tokens::Simple { ttl: Duration::from_secs(300) }, 4),
+            settings,
             drain: DrainSignal::default(),
             backup: None,
             peer_dialer: callboard::tls::Dialer::with_system_roots(),
         });
-        let settings = HttpServerConfig { workers: 2, ..HttpServerConfig::default() };
-        let http = HttpServer::new(Arc::clone(&api), settings).start();
+        let http = HttpServer::new(Arc::clone(&api)).start();
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a free port");
         let (client, probe) = (listen(), listen());
         let (clients, probes) = (client.local_addr().unwrap(), probe.local_addr().unwrap());
