@@ -14,13 +14,11 @@ use crate::{
     clock,
     config::{InitialMember, Url, have_same_addresses, parse_members},
     http::v3::hash::hash_kv,
-    identity::{cluster_id, member_id},
     storage::{
         data_dir::DataDir,
         disk::{Disk, RealDisk},
         etcd_db,
-        member_init::{self, RestoredCluster},
-        mvcc::{Member, codec},
+        member_init::{self, IdSeed, MemberInitError, NewCluster, RestoredMember},
         wal::{Entry, Record, WalOptions, WalReplay},
     },
     types::UnixNanos,
@@ -52,7 +50,7 @@ impl LocalData for StoredData {
         // same state. In that case, changes without a timestamp in the file get none.
         let is_alone = !request.initial_cluster.contains(',');
         let time = if is_alone { clock::wall_clock() } else { UnixNanos(0) };
-        let mut loaded = member_init::load(&*disk, &request.file, time)
+        let loaded = member_init::load(&*disk, &request.file, time)
             .map_err(|error| LocalDataError::read(&request.file, error))?;
         if !request.skip_hash_check {
             let has_checksum = member_init::has_checksum(&*disk, &request.file);
@@ -60,33 +58,20 @@ impl LocalData for StoredData {
                 return Err(LocalDataError::MissingHash);
             }
         }
-        if let Some(by) = request.bump_revision {
-            loaded
-                .state
-                .raise_revision(by.get())
-                .map_err(|error| LocalDataError::read(&request.file, error))?;
-        }
-        // All members therefore compute the same IDs, which differ from the old cluster's.
-        let token =
-            format!("{} {:08x}", request.initial_cluster_token, codec::digest(&loaded.state));
-        let notices = loaded.notice_lines();
-        let cluster = restored_cluster(request, &token)?;
-        let id = cluster.id;
-        let own_id = cluster.own_id;
-        let count = cluster.members.len();
-        let state = member_init::restore(
-            &disk,
-            loaded,
-            cluster,
-            &request.data_dir,
-            request.wal_dir.as_deref(),
-        )
-        .map_err(LocalDataError::storage)?;
+        let (notices, cluster) = (loaded.notice_lines(), new_cluster(request)?);
+        let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
+        let RestoredMember { cluster, member, state } =
+            member_init::restore(&disk, loaded.state, cluster, &request.data_dir, wal_dir)
+                .map_err(|error| match error {
+                    MemberInitError::Revision(_) => LocalDataError::read(&request.file, error),
+                    error => LocalDataError::storage(error),
+                })?;
         Ok(format!(
-            "{notices}restored revision {} with {} keys into {}: cluster {id:x} of {count}, added member {own_id:x}",
+            "{notices}restored revision {} with {} keys into {}: cluster {cluster:x} of {count}, added member {:x}",
             state.revision,
             state.key_count(),
             request.data_dir.display(),
+            member.id,
         ))
     }
 
@@ -153,38 +138,25 @@ fn settle(uncommitted: &mut VecDeque<Entry>, record: Record) -> (Vec<Entry>, boo
     (uncommitted.drain(..count).collect(), is_committed)
 }
 
-/// Returns the cluster that a request describes, with IDs derived from `token`.
-fn restored_cluster(
-    request: &RestoreRequest,
-    token: &str,
-) -> Result<RestoredCluster, LocalDataError> {
+/// Returns the cluster that a request describes.
+fn new_cluster(request: &RestoreRequest) -> Result<NewCluster<'_>, LocalDataError> {
     let initial = parse_members(&request.initial_cluster)
         .map_err(|reason| LocalDataError::InitialCluster(reason.to_string()))?;
-    let advertised = Url::parse_list(&request.initial_advertise_peer_urls.join(","));
-    let is_advertised = |member: &InitialMember| {
-        advertised.as_ref().is_ok_and(|urls| have_same_addresses(&member.peer_urls, urls))
-    };
-    let has_same_urls =
-        initial.iter().any(|member| member.name == request.name && is_advertised(member));
-    let members: Vec<Member> = initial
-        .into_iter()
-        .map(|member| {
-            let mut peer_urls: Vec<String> =
-                member.peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
-            peer_urls.sort();
-            let id = member_id(&peer_urls, token);
-            Member { id, name: member.name, peer_urls, client_urls: Vec::new(), learner: false }
-        })
-        .collect();
-    let own = members.iter().find(|member| member.name == request.name);
+    let own = initial.iter().position(|member| member.name == request.name);
     let own = own.ok_or_else(|| LocalDataError::UnknownMember(request.name.clone()))?;
-    if !has_same_urls {
-        let (name, listed) = (own.name.clone(), own.peer_urls.clone());
+    let advertised = Url::parse_list(&request.initial_advertise_peer_urls.join(","));
+    if !advertised.is_ok_and(|urls| have_same_addresses(&initial[own].peer_urls, &urls)) {
+        let (name, listed) = initial[own].clone().into_texts();
         let advertised = request.initial_advertise_peer_urls.clone();
         return Err(LocalDataError::PeerUrlMismatch { name, listed, advertised });
     }
-    let ids: Vec<_> = members.iter().map(|member| member.id).collect();
-    Ok(RestoredCluster { id: cluster_id(&ids), own_id: own.id, members })
+    Ok(NewCluster {
+        members: initial.into_iter().map(InitialMember::into_texts).collect(),
+        own,
+        token: &request.initial_cluster_token,
+        seed: IdSeed::Snapshot,
+        bump_revision: request.bump_revision.map(u64::from),
+    })
 }
 
 #[cfg(test)]

@@ -10,29 +10,18 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::{StdStreams, cert::in_one_line, snapshot_input};
 use crate::clock;
 use crate::config::{ExitStatus, Url};
-use crate::identity::{cluster_id, member_id};
 use crate::storage::{
     disk::{Disk, RealDisk},
     etcd_db::ImportedDatabase,
-    member_init::{self, MemberInitError, RestoredCluster},
-    mvcc::{Member, RaiseRevisionError, State},
+    member_init::{self, IdSeed, MemberInitError, NewCluster, RestoredMember},
+    mvcc::State,
 };
-use crate::types::ClusterId;
 
 const NAME: &str = "name";
 const PEER_URLS: &str = "initial-advertise-peer-urls";
 const TOKEN: &str = "initial-cluster-token";
 const BUMP_REVISION: &str = "bump-revision";
 const MARK_COMPACTED: &str = "mark-compacted";
-
-/// Why a data directory cannot be restored.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RestoreError {
-    #[error(transparent)]
-    BumpRevision(#[from] RaiseRevisionError),
-    #[error(transparent)]
-    Storage(#[from] MemberInitError),
-}
 
 pub(super) fn command() -> Command {
     let path = || value_parser!(PathBuf);
@@ -122,8 +111,7 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let loaded = member_init::load(&*disk, file, clock::wall_clock());
-    let loaded = loaded.map_err(RestoreError::from);
-    let restored = loaded.and_then(|loaded| restore_state(&matches, &disk, loaded, dir));
+    let restored = loaded.and_then(|loaded| restore_alone(&matches, loaded, dir));
     match restored {
         Ok(summary) => {
             if let Ok(false) = member_init::has_checksum(&*disk, file) {
@@ -144,48 +132,46 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     }
 }
 
-/// Writes a member's data directory with this state. Returns a summary for the user.
-pub(super) fn restore_state(
+/// Writes the data directory of the only member of a new cluster. Returns a summary for the user.
+pub(super) fn restore_alone(
     matches: &ArgMatches,
-    disk: &Arc<dyn Disk>,
-    mut loaded: ImportedDatabase,
+    loaded: ImportedDatabase,
     dir: &Path,
-) -> Result<String, RestoreError> {
-    if let Some(&by) = matches.get_one::<u64>(BUMP_REVISION) {
-        loaded.state.raise_revision(by)?;
-    }
+) -> Result<String, MemberInitError> {
+    let old = loaded.state.membership().member(loaded.meta.member_id);
+    let name = matches.get_one::<String>(NAME).map(String::as_str);
+    let name = name.unwrap_or(old.map_or("default", |old| &old.name)).to_owned();
+    let peer_urls = match (matches.get_one::<Vec<Url>>(PEER_URLS), old) {
+        (Some(urls), _) => urls.iter().map(Url::to_string).collect(),
+        (None, Some(old)) => old.peer_urls.clone(),
+        (None, None) => vec!["http://localhost:2380".to_owned()],
+    };
     let notices = loaded.notice_lines();
     let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
-    let new_member = new_member(matches, &loaded);
-    let wal_dir = matches.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
-    let (id, member) = new_member.clone();
-    let cluster = RestoredCluster { id, own_id: member.id, members: vec![member] };
-    let state = member_init::restore(disk, loaded, cluster, dir, wal_dir)?;
-    Ok(notices + &summary(source, &state, &new_member))
+    let seed = IdSeed::Time(clock::wall_clock());
+    let restored = write(matches, loaded.state, vec![(name, peer_urls)], 0, seed, dir)?;
+    Ok(notices + &summary(source, &restored))
 }
 
-/// Returns the restored member and its cluster ID. Both IDs are new.
-fn new_member(matches: &ArgMatches, loaded: &ImportedDatabase) -> (ClusterId, Member) {
-    let text = |name| matches.get_one::<String>(name).cloned();
-    let old_member = loaded.state.membership().member(loaded.meta.member_id);
-    let name = text(NAME).or_else(|| old_member.map(|member| member.name.clone()));
-    let mut peer_urls: Vec<String> = match matches.get_one::<Vec<Url>>(PEER_URLS) {
-        Some(urls) => urls.iter().map(|url| url.as_str().to_owned()).collect(),
-        None => old_member.map_or_else(
-            || vec!["http://localhost:2380".to_owned()],
-            |member| member.peer_urls.clone(),
-        ),
-    };
-    peer_urls.sort();
-    let seed = format!("{}{}", text(TOKEN).unwrap_or_default(), clock::wall_clock().0);
-    let id = member_id(&peer_urls, &seed);
-    let name = name.unwrap_or_else(|| "default".to_owned());
-    let member = Member { id, name, peer_urls, client_urls: Vec::new(), learner: false };
-    (cluster_id(&[id]), member)
+/// Writes the data directory of the member at the position `own` in `members`.
+pub(super) fn write(
+    matches: &ArgMatches,
+    state: State,
+    members: Vec<(String, Vec<String>)>,
+    own: usize,
+    seed: IdSeed,
+    dir: &Path,
+) -> Result<RestoredMember, MemberInitError> {
+    let token = matches.get_one::<String>(TOKEN).map_or("", String::as_str);
+    let bump_revision = matches.get_one(BUMP_REVISION).copied();
+    let wal_dir = matches.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
+    let cluster = NewCluster { members, own, token, seed, bump_revision };
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    member_init::restore(&disk, state, cluster, dir, wal_dir)
 }
 
 /// Describes the restored data, and how to start the member.
-fn summary(source: &str, state: &State, (cluster, member): &(ClusterId, Member)) -> String {
+fn summary(source: &str, RestoredMember { cluster, member, state }: &RestoredMember) -> String {
     let auth = state.auth();
     format!(
         "restored from {source}: revision {}, compacted {}, {} keys, {} leases, {} users, {} roles, \

@@ -12,6 +12,13 @@ pub struct InitialMember {
     pub peer_urls: Vec<Url>,
 }
 
+impl InitialMember {
+    /// Returns the name, and the peer URLs as text.
+    pub fn into_texts(self) -> (String, Vec<String>) {
+        (self.name, self.peer_urls.iter().map(Url::to_string).collect())
+    }
+}
+
 /// An entry of a member list that is not a valid `name=url` pair.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid entry {0:?}: expected name=url, such as n1=http://10.0.0.1:2380")]

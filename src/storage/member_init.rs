@@ -18,14 +18,17 @@ use super::{
     etcd_db::{self, EtcdDbError, ImportedDatabase},
     etcd_dir::{self, EtcdDirError},
     known_peers::init_roster,
-    mvcc::{Member, Membership, RaiseRevisionError, State},
+    mvcc::{Member, Membership, RaiseRevisionError, State, codec},
     rejoin_record::RejoinRecord,
     roster::Roster,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
     state_file::{self, StateFileError},
     wal::{Wal, WalError, WalMeta, WalOptions},
 };
-use crate::types::{ClusterId, Index, MemberId, UnixNanos};
+use crate::{
+    identity::{cluster_id, member_id},
+    types::{ClusterId, Index, UnixNanos},
+};
 
 /// An error from writing a member's initial files.
 #[derive(Debug, thiserror::Error)]
@@ -126,18 +129,62 @@ pub(super) fn write_first_files(
     Ok(())
 }
 
-/// The new cluster created by a restore, and the member whose files are written.
-#[derive(Clone, Debug)]
-pub struct RestoredCluster {
-    /// The cluster ID.
-    pub id: ClusterId,
-    /// All members. Each restores the same snapshot.
-    pub members: Vec<Member>,
-    /// The ID of the local member.
-    pub own_id: MemberId,
+/// What makes the IDs of a restored cluster differ from those of the original one.
+///
+/// Members of different releases may restore the same data, so the derivations must not change.
+#[derive(Clone, Copy, Debug)]
+pub enum IdSeed {
+    /// The time, for a member that is restored alone.
+    Time(UnixNanos),
+    /// The contents of a snapshot. Members that restore the same state compute the same IDs. Any
+    /// that restores another state gets another cluster ID, so it cannot join with different data.
+    Snapshot,
+    /// Likewise, the contents of a backup at a position in the log.
+    Backup,
 }
 
-/// Writes the files for a member of a new cluster whose state is `loaded`. The directory must not
+/// The cluster that a restore creates.
+#[derive(Clone, Debug)]
+pub struct NewCluster<'a> {
+    /// The name and the peer URLs of each member.
+    pub members: Vec<(String, Vec<String>)>,
+    /// The position in `members` of the member whose files are written.
+    pub own: usize,
+    /// `--initial-cluster-token`.
+    pub token: &'a str,
+    pub seed: IdSeed,
+    /// The amount by which to raise the revision. All history is then compacted.
+    pub bump_revision: Option<u64>,
+}
+
+impl NewCluster<'_> {
+    /// Returns the members with the IDs that they have in a cluster that starts from `state`.
+    fn identify(self, state: &State) -> Vec<Member> {
+        let NewCluster { members, token, seed, .. } = self;
+        let token = match seed {
+            IdSeed::Time(time) => format!("{token}{}", time.0),
+            IdSeed::Snapshot => format!("{token} {:08x}", codec::digest(state)),
+            IdSeed::Backup => {
+                format!("{token} {} {:08x}", state.applied_index, codec::digest(state))
+            }
+        };
+        let members = members.into_iter().map(|(name, mut peer_urls)| {
+            peer_urls.sort();
+            Member { id: member_id(&peer_urls, &token), name, peer_urls, ..Member::default() }
+        });
+        members.collect()
+    }
+}
+
+/// The member whose files a restore has written.
+#[derive(Debug)]
+pub struct RestoredMember {
+    pub cluster: ClusterId,
+    pub member: Member,
+    pub state: State,
+}
+
+/// Writes the files for a member of a new cluster that starts from `state`. The directory must not
 /// contain member data.
 ///
 /// As with etcd, the result is always a new cluster, never a member of the old one. The original
@@ -145,14 +192,19 @@ pub struct RestoredCluster {
 /// unaware of them could undo decisions made by a quorum.
 pub fn restore(
     disk: &Arc<dyn Disk>,
-    loaded: ImportedDatabase,
-    cluster: RestoredCluster,
+    mut state: State,
+    cluster: NewCluster<'_>,
     root: &Path,
     wal_dir: Option<&Path>,
-) -> Result<State, MemberInitError> {
-    let own_id = cluster.own_id;
-    let membership = Arc::new(Membership::new(cluster.members));
-    let state = State { membership, alarms: Arc::default(), ..loaded.state };
+) -> Result<RestoredMember, MemberInitError> {
+    if let Some(by) = cluster.bump_revision {
+        state.raise_revision(by)?;
+    }
+    let (own, members) = (cluster.own, cluster.identify(&state));
+    let cluster = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
+    let member = members[own].clone();
+    state.membership = Arc::new(Membership::new(members));
+    state.alarms = Arc::default();
     let data_dir = DataDir::open(&**disk, root, wal_dir)?;
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
     if Wal::exists(&**disk, data_dir.wal())? || !snapshots.list()?.is_empty() {
@@ -161,14 +213,14 @@ pub fn restore(
     // An unfinished rejoin would otherwise resume, and move the restored files aside.
     RejoinRecord::remove(&**disk, &data_dir)?;
     let meta = WalMeta {
-        cluster_id: cluster.id,
-        member_id: own_id,
+        cluster_id: cluster,
+        member_id: member.id,
         voters: state.membership().voters().collect(),
         learners: Vec::new(),
     };
     let roster = Roster::restored(&state);
     write_first_files(disk, &data_dir, meta, &state, roster, WalOptions::default())?;
-    Ok(state)
+    Ok(RestoredMember { cluster, member, state })
 }
 
 /// Returns whether the restore source has a checksum that covers all of it. A copy of etcd's own

@@ -28,7 +28,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("systemd", ""),
     ("config", "tls"),
     ("telemetry", "config"),
-    ("storage", "types command"),
+    ("storage", "types command identity"),
     ("backup_target", "types storage"),
     ("published", "types command storage wire identity"),
     ("wire", "types command storage"),

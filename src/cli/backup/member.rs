@@ -1,20 +1,17 @@
 //! Writes a restored state as the data directory of a member of a new cluster.
 
-use std::{path::PathBuf, sync::Arc};
+use std::path::PathBuf;
 
 use clap::ArgMatches;
 
 use super::error::CommandError;
 use crate::{
-    cli::restore::restore_state,
+    cli::restore,
     config::{InitialMember, Url, have_same_addresses, parse_members},
-    identity::{cluster_id, member_id},
     storage::{
         backup::Restored,
-        disk::{Disk, RealDisk},
         etcd_db::ImportedDatabase,
-        member_init::{self, RestoredCluster},
-        mvcc::{Member, codec},
+        member_init::{IdSeed, MemberInitError, RestoredMember},
     },
 };
 
@@ -54,41 +51,19 @@ pub(super) fn write_data_dir(
 ) -> Result<String, CommandError> {
     let dir = args.get_one::<PathBuf>("data-dir");
     let dir = dir.ok_or_else(|| CommandError::InvalidFlag("data-dir", "required".into()))?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let failed = |error: MemberInitError| CommandError::DataDir(error.into());
     let Restored { state, position, meta, .. } = restored;
-    let mut loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
     let Some(InitialMembers { all, own }) = members else {
-        return restore_state(args, &disk, loaded, dir)
-            .map_err(|error| CommandError::DataDir(error.into()));
+        let loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
+        return restore::restore_alone(args, loaded, dir).map_err(failed);
     };
-    if let Some(&by) = args.get_one::<u64>("bump-revision") {
-        loaded.state.raise_revision(by).map_err(|error| CommandError::DataDir(error.into()))?;
-    }
-    // Members that restore the same state compute the same IDs. Any that restores another state
-    // gets another cluster ID, so it cannot join with different data.
-    let token = args.get_one::<String>("initial-cluster-token").cloned().unwrap_or_default();
-    let (index, digest) = (loaded.state.applied_index, codec::digest(&loaded.state));
-    let token = format!("{token} {index} {digest:08x}");
-    let members = all.into_iter().map(|member| {
-        let mut peer_urls: Vec<_> =
-            member.peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
-        peer_urls.sort();
-        let id = member_id(&peer_urls, &token);
-        Member { id, name: member.name, peer_urls, client_urls: Vec::new(), learner: false }
-    });
-    let members: Vec<Member> = members.collect();
-    let id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
-    let summary = format!(
-        "restored member {} ({:x}) of the new cluster {id:x}, which has {} members\n\
+    let (count, members) = (all.len(), all.into_iter().map(InitialMember::into_texts).collect());
+    let RestoredMember { cluster, member, .. } =
+        restore::write(args, state, members, own, IdSeed::Backup, dir).map_err(failed)?;
+    Ok(format!(
+        "restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
          restore the others with --position {position} and their own --name, check that they print \
          the same cluster ID, and start them all\n",
-        members[own].name,
-        members[own].id,
-        members.len(),
-    );
-    let cluster = RestoredCluster { id, own_id: members[own].id, members };
-    let wal_dir = args.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
-    let written = member_init::restore(&disk, loaded, cluster, dir, wal_dir);
-    written.map_err(|error| CommandError::DataDir(error.into()))?;
-    Ok(summary)
+        member.name, member.id,
+    ))
 }
