@@ -11,21 +11,22 @@ mod progress;
 mod scratch;
 mod source;
 
-use std::{ffi::OsString, fs, path::PathBuf};
+use std::{ffi::OsString, fs};
 
 use callboard_common::sizes::format_size;
 use callboard_ctl::settings::Program;
 use clap::ArgMatches;
 use prost::Message as _;
 
-pub(super) use self::arguments::{after_client_options, command};
+pub(super) use self::arguments::{BackupArgs, after_client_options};
 use self::{
+    arguments::{BackupCommand, RestoreArgs, VerifyArgs},
     error::CommandError,
     point::{Warning, format_time},
     scratch::Scratch,
     source::Source,
 };
-use super::{StdStreams, cert::in_one_line, local_data::StoredData};
+use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
@@ -36,64 +37,58 @@ use crate::{
 type ClientRunner<'a> = &'a dyn Fn(Vec<OsString>) -> u8;
 
 pub(super) fn run(
-    args: impl IntoIterator<Item = OsString>,
+    args: &BackupArgs,
+    matches: &ArgMatches,
     environment: &[(OsString, OsString)],
     streams: &mut StdStreams<'_>,
-) -> u8 {
-    let parser = command().bin_name("callboard backup").no_binary_name(true);
-    let matches = match parser.try_get_matches_from(args) {
-        Ok(matches) => matches,
-        Err(error) if error.use_stderr() => {
-            let text = match error.kind() {
-                clap::error::ErrorKind::MissingSubcommand
-                | clap::error::ErrorKind::InvalidSubcommand => {
-                    "expected a subcommand: now, list, verify or restore".to_owned()
-                }
-                _ => in_one_line(&error),
-            };
-            streams.print_error(format_args!("backup: {text}"));
-            return ExitStatus::Usage.code();
-        }
-        Err(help) => {
-            streams.print(&help.to_string());
-            return 0;
-        }
+) -> ToolResult {
+    let client_options = arguments::client_options(matches);
+    let is_format = |option: &OsString| {
+        option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
     };
-    let Some((name, args)) = matches.subcommand() else { return ExitStatus::Usage.code() };
-    if let Some(error) = arguments::usage_error(name, args) {
-        streams.print_error(format_args!("backup: {error}"));
-        return ExitStatus::Usage.code();
-    }
     let run_client = |mut command: Vec<OsString>| {
-        command.extend(arguments::client_options(args));
+        command.extend_from_slice(&client_options);
         callboard_ctl::run(Program::Callboard, command, environment.to_vec(), &StoredData)
     };
-    if name == "now" {
-        return run_client(vec!["backup-now".into()]);
-    }
-    let result = Source::open(args, environment).and_then(|mut source| match name {
-        "list" => source.describe().map(|text| streams.print(&text)).map(|()| 0),
-        "verify" => verify(source, args, streams, &run_client),
-        _ => match args.get_one::<String>("only") {
-            Some(prefix) => restore_prefix(source, args, prefix, streams, &run_client),
-            None => restore_member(source, args, streams),
-        },
-    });
-    result.unwrap_or_else(|error| {
-        streams.print_error(error);
-        ExitStatus::Failure.code()
+    let open = |source, cluster| Source::open(source, cluster, environment);
+    Ok(match &args.command {
+        BackupCommand::Now => run_client(vec!["backup-now".into()]),
+        BackupCommand::Restore(args) if args.data_dir.is_none() && args.only.is_none() => {
+            streams.print_error("backup: restore requires --data-dir DIR or --only PREFIX");
+            ExitStatus::Usage.code()
+        }
+        _ if client_options.iter().any(is_format) => {
+            streams.print_error("backup: only `backup now` supports --write-out");
+            ExitStatus::Usage.code()
+        }
+        BackupCommand::List(source) => {
+            streams.print(&open(source, None)?.describe()?);
+            0
+        }
+        BackupCommand::Verify(args) => {
+            // A member that verifies its own backup may not be able to read those of other clusters.
+            let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
+            verify(open(&args.source, own)?, args, streams, &run_client)?
+        }
+        BackupCommand::Restore(args) => {
+            let source = open(&args.source, None)?;
+            match &args.only {
+                Some(prefix) => restore_prefix(source, args, prefix, streams, &run_client)?,
+                None => restore_member(source, args, streams)?,
+            }
+        }
     })
 }
 
 fn verify(
     mut source: Source,
-    args: &ArgMatches,
+    args: &VerifyArgs,
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
 ) -> Result<u8, CommandError> {
     background::lower_priority(); // members run this command in the background
-    let scratch_dir = args.get_one::<PathBuf>("scratch-dir");
-    if let Some(full) = args.get_one::<String>("copy") {
+    let scratch_dir = args.point.scratch_dir.as_ref();
+    if let Some(full) = &args.copy {
         let full = FileName::parse(full)
             .ok_or_else(|| CommandError::InvalidFlag("copy", "not a backup file name".into()))?;
         // A member cleans up its directory at startup, but only the files in it.
@@ -103,7 +98,7 @@ fn verify(
         }
         return Ok(0);
     }
-    let (point, scratch) = (arguments::restore_point(args)?, Scratch::create(scratch_dir)?);
+    let (point, scratch) = (arguments::restore_point(&args.point)?, Scratch::create(scratch_dir)?);
     let mut source = source.with_progress();
     let full = point::resolve(&source.catalog()?, point)?.0.full;
     source.verify(&full, scratch.path())?;
@@ -152,11 +147,11 @@ fn restore(
 /// Restores the selected point, and prints and returns any warning.
 fn restore_selected(
     source: Source,
-    args: &ArgMatches,
+    args: &RestoreArgs,
     streams: &mut StdStreams<'_>,
 ) -> Result<(Restored, Scratch, Option<Warning>), CommandError> {
-    let point = arguments::restore_point(args)?;
-    let scratch = Scratch::create(args.get_one("scratch-dir"))?;
+    let point = arguments::restore_point(&args.point)?;
+    let scratch = Scratch::create(args.point.scratch_dir.as_ref())?;
     let (restored, warning) = restore(source.with_progress(), point, &scratch)?;
     if let Some(warning) = &warning {
         streams.print_error(format_args!("warning: {}", warning.text));
@@ -166,7 +161,7 @@ fn restore_selected(
 
 fn restore_member(
     source: Source,
-    args: &ArgMatches,
+    args: &RestoreArgs,
     streams: &mut StdStreams<'_>,
 ) -> Result<u8, CommandError> {
     let members = member::initial_members(args)?; // before the download, which can take long
@@ -180,7 +175,7 @@ fn restore_member(
 /// Restores the keys under a prefix into the running cluster.
 fn restore_prefix(
     source: Source,
-    args: &ArgMatches,
+    args: &RestoreArgs,
     prefix: &str,
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
@@ -202,9 +197,9 @@ fn restore_prefix(
     fs::write(&path, contents.encode_to_vec()).map_err(CommandError::of(&path))?;
     drop((contents, restored));
     let mut command = vec!["backup-restore-prefix".into(), path.into()];
-    let flags = ["yes", "dry-run"].into_iter().filter(|flag| args.get_flag(flag));
-    command.extend(flags.map(|flag| format!("--{flag}").into()));
-    if let Some(warning) = warning.filter(|it| !it.has_keys && !args.get_flag("accept-earlier")) {
+    command.extend(args.yes.then(|| "--yes".into()));
+    command.extend(args.dry_run.then(|| "--dry-run".into()));
+    if let Some(warning) = warning.filter(|it| !it.has_keys && !args.accept_earlier) {
         command.push("--unconfirmed-earlier".into());
         if let Some(time) = warning.after_end {
             command.push(format!("--until={time}").into());
@@ -212,7 +207,7 @@ fn restore_prefix(
             command.push(format!("--backup-revision={revision}").into());
         }
     }
-    command.extend(args.get_many::<OsString>("client").into_iter().flatten().cloned());
+    command.extend_from_slice(&args.client);
     Ok(run_client(command))
 }
 

@@ -4,17 +4,15 @@
 //! The output is standard PEM. The server equally accepts certificates created by other tools.
 
 use std::{
-    ffi::OsString,
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{CommandFactory as _, value_parser};
 
-use super::StdStreams;
+use super::{StdStreams, ToolResult};
 use crate::clock::wall_clock;
-use crate::config::ExitStatus;
 use crate::tls::{
     KeyFileError, KeyPairFiles,
     ca::{self, CaError, CertificateAndKey, DAYS_MAX, Validity},
@@ -43,120 +41,75 @@ enum CertError {
     Write(#[from] KeyFileError),
 }
 
-pub(super) fn command() -> Command {
-    Command::new("cert")
-        .about("Create a private CA and issue member and client certificates")
-        .disable_version_flag(true)
-        .disable_help_subcommand(true)
-        .subcommand_required(true)
-        .subcommand(subcommand("ca", "3650").about("Create the CA (ca.crt and ca.key)"))
-        .subcommand(
-            subcommand("member", "365")
-                .about("Issue a member certificate signed by the CA (member-NAME.crt)")
-                .arg(name("Member name, used as the certificate's common name (CN)"))
-                .arg(
-                    Arg::new("host")
-                        .long("host")
-                        .value_name("HOSTS")
-                        .required(true)
-                        .value_delimiter(',')
-                        .action(ArgAction::Append)
-                        .help("Comma-separated IP addresses and DNS names of the member"),
-                ),
-        )
-        .subcommand(
-            subcommand("client", "365")
-                .about("Issue a client certificate signed by the CA (client-NAME.crt)")
-                .arg(name("User name, used as the certificate's common name (CN)")),
-        )
+/// Create a private CA and issue member and client certificates
+#[derive(clap::Parser)]
+#[command(disable_help_subcommand = true, arg_required_else_help = false)]
+pub(super) struct CertArgs {
+    #[command(subcommand)]
+    command: CertCommand,
 }
 
-/// Returns a subcommand with the common flags.
-fn subcommand(name: &'static str, days: &'static str) -> Command {
-    Command::new(name)
-        .disable_version_flag(true)
-        .arg(
-            Arg::new("dir")
-                .long("dir")
-                .value_name("DIR")
-                .required(true)
-                .value_parser(value_parser!(PathBuf))
-                .help("Directory for the CA files and the new certificate"),
-        )
-        .arg(
-            Arg::new("days")
-                .long("days")
-                .value_name("DAYS")
-                .default_value(days)
-                .value_parser(value_parser!(u32).range(1..=i64::from(DAYS_MAX)))
-                .help("Validity period in days"),
-        )
-        .arg(
-            Arg::new("force")
-                .long("force")
-                .action(ArgAction::SetTrue)
-                .help("Replace existing files"),
-        )
+#[derive(clap::Subcommand)]
+enum CertCommand {
+    /// Create the CA (ca.crt and ca.key)
+    #[command(mut_args = |arg| if arg.get_id() == "days" { arg.default_value("3650") } else { arg })]
+    Ca(CommonArgs),
+    /// Issue a member certificate signed by the CA (member-NAME.crt)
+    Member {
+        #[command(flatten)]
+        common: CommonArgs,
+        /// Member name, used as the certificate's common name (CN)
+        #[arg(long)]
+        name: String,
+        /// Comma-separated IP addresses and DNS names of the member
+        #[arg(long = "host", required = true, value_delimiter = ',')]
+        hosts: Vec<String>,
+    },
+    /// Issue a client certificate signed by the CA (client-NAME.crt)
+    Client {
+        #[command(flatten)]
+        common: CommonArgs,
+        /// User name, used as the certificate's common name (CN)
+        #[arg(long)]
+        name: String,
+    },
 }
 
-fn name(help: &'static str) -> Arg {
-    Arg::new("name").long("name").value_name("NAME").required(true).help(help)
+#[derive(clap::Args)]
+struct CommonArgs {
+    /// Directory for the CA files and the new certificate
+    #[arg(long)]
+    dir: PathBuf,
+    /// Validity period in days
+    #[arg(long, default_value = "365")]
+    #[arg(value_parser = value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
+    days: u32,
+    /// Replace existing files
+    #[arg(long)]
+    force: bool,
 }
 
+/// Returns the help of all subcommands.
 pub(super) fn help() -> String {
-    let mut help = command().bin_name("callboard cert");
-    let kinds = ["ca", "member", "client"].map(|kind| {
-        let kind = help.find_subcommand_mut(kind).expect("`command` has these subcommands");
+    let command = CertArgs::command();
+    let kinds = command.get_subcommands().map(|kind| {
         let kind = kind.clone().bin_name(format!("callboard cert {}", kind.get_name()));
         kind.disable_help_flag(true).render_help().to_string()
     });
-    kinds.join("\n")
+    kinds.collect::<Vec<_>>().join("\n")
 }
 
-pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStreams<'_>) -> u8 {
-    let matches = match command().no_binary_name(true).try_get_matches_from(args) {
-        Ok(matches) => matches,
-        Err(error) if error.use_stderr() => {
-            streams.print_error(format_args!("cert: {}", in_one_line(&error)));
-            return ExitStatus::Usage.code();
-        }
-        Err(_) => {
-            streams.print(&help());
-            return 0;
-        }
+pub(super) fn run(args: CertArgs, streams: &mut StdStreams<'_>) -> ToolResult {
+    let result = match args.command {
+        CertCommand::Ca(common) => create_ca(&common),
+        CertCommand::Member { common, name, hosts } => create_member(&common, &name, &hosts),
+        CertCommand::Client { common, name } => create_client(&common, &name),
     };
-    let result = match matches.subcommand() {
-        Some(("member", args)) => create_member(args),
-        Some(("client", args)) => create_client(args),
-        Some((_, args)) => create_ca(args),
-        None => return ExitStatus::Usage.code(), // unreachable: clap requires a subcommand
-    };
-    match result {
-        Ok(text) => {
-            streams.print(&text);
-            0
-        }
-        Err(error) => {
-            streams.print_error(format_args!("cert: {error}"));
-            ExitStatus::Failure.code()
-        }
-    }
+    streams.print(&result.map_err(|error| format!("cert: {error}"))?);
+    Ok(0)
 }
 
-/// Formats a clap error as a single line, without the usage text.
-pub(super) fn in_one_line(error: &clap::Error) -> String {
-    if error.kind() == clap::error::ErrorKind::MissingSubcommand
-        || error.kind() == clap::error::ErrorKind::InvalidSubcommand
-    {
-        return "expected a subcommand: ca, member or client".to_owned();
-    }
-    let text = error.to_string();
-    let text = text.strip_prefix("error: ").unwrap_or(&text);
-    let paragraph = text.split("\n\n").next().unwrap_or_default();
-    paragraph.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-fn create_ca(args: &ArgMatches) -> Result<String, CertError> {
+fn create_ca(args: &CommonArgs) -> Result<String, CertError> {
     let files = CertificateFiles::new(args, "ca")?;
     let validity = validity(args);
     let pair = ca::create(validity).map_err(CertError::CreateCa)?;
@@ -174,15 +127,14 @@ fn create_ca(args: &ArgMatches) -> Result<String, CertError> {
     ))
 }
 
-fn create_member(args: &ArgMatches) -> Result<String, CertError> {
-    let name = valid_name(args)?;
+fn create_member(args: &CommonArgs, name: &str, hosts: &[String]) -> Result<String, CertError> {
+    check_name(name)?;
     if name == "root" {
         return Err(CertError::RootName);
     }
     let files = CertificateFiles::new(args, &format!("member-{name}"))?;
-    let hosts: Vec<String> = args.get_many("host").unwrap_or_default().cloned().collect();
     let (ca, validity) = (files.read_ca()?, validity(args));
-    let pair = ca::issue_member(&ca, name, &hosts, validity);
+    let pair = ca::issue_member(&ca, name, hosts, validity);
     files.write(&pair.map_err(|error| files.attribute(error))?)?;
     let (cert, key, ca) = (files.cert.display(), files.key.display(), files.ca_path());
     Ok(format!(
@@ -197,8 +149,8 @@ fn create_member(args: &ArgMatches) -> Result<String, CertError> {
     ))
 }
 
-fn create_client(args: &ArgMatches) -> Result<String, CertError> {
-    let name = valid_name(args)?;
+fn create_client(args: &CommonArgs, name: &str) -> Result<String, CertError> {
+    check_name(name)?;
     let files = CertificateFiles::new(args, &format!("client-{name}"))?;
     let (ca, validity) = (files.read_ca()?, validity(args));
     let pair = ca::issue_client(&ca, name, validity);
@@ -211,20 +163,18 @@ fn create_client(args: &ArgMatches) -> Result<String, CertError> {
     ))
 }
 
-fn validity(args: &ArgMatches) -> Validity {
-    let days = args.get_one("days").copied().unwrap_or(1);
-    Validity { now: wall_clock().0 / 1_000_000_000, days }
+fn validity(args: &CommonArgs) -> Validity {
+    Validity { now: wall_clock().0 / 1_000_000_000, days: args.days }
 }
 
-/// Returns the value of `--name`. It becomes part of file names, so its characters are restricted.
-fn valid_name(args: &ArgMatches) -> Result<&str, CertError> {
-    let name = args.get_one::<String>("name").map_or("", String::as_str);
+/// Checks `--name`. It becomes part of file names, so its characters are restricted.
+fn check_name(name: &str) -> Result<(), CertError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
     // X.509 limits the common name to 64 characters.
     if name.is_empty() || name.len() > 64 || !name.chars().all(is_allowed) {
         return Err(CertError::InvalidName(name.to_owned()));
     }
-    Ok(name)
+    Ok(())
 }
 
 /// The paths of a new certificate and its key. The CA files are in the same directory.
@@ -237,10 +187,10 @@ struct CertificateFiles {
 
 impl CertificateFiles {
     /// Returns the paths for files named `stem`. Fails if either exists, unless `--force` is set.
-    fn new(args: &ArgMatches, stem: &str) -> Result<CertificateFiles, CertError> {
-        let dir = args.get_one::<PathBuf>("dir").cloned().unwrap_or_default();
+    fn new(args: &CommonArgs, stem: &str) -> Result<CertificateFiles, CertError> {
+        let dir = args.dir.clone();
         let path = |extension| dir.join(format!("{stem}.{extension}"));
-        let (cert, key, force) = (path("crt"), path("key"), args.get_flag("force"));
+        let (cert, key, force) = (path("crt"), path("key"), args.force);
         let existing = [&cert, &key].into_iter().find(|path| path.exists());
         match existing {
             Some(path) if !force => Err(CertError::Exists(path.clone())),
@@ -299,10 +249,7 @@ mod tests {
 
     /// Runs the command. Returns the exit status, standard output and standard error.
     fn run_with(args: &[&str]) -> (u8, String, String) {
-        let (mut out, mut err) = (Vec::new(), Vec::new());
-        let code =
-            run(args.iter().map(OsString::from), &mut StdStreams { out: &mut out, err: &mut err });
-        (code, String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())
+        crate::cli::tests::run_with(&[&["cert"], args].concat())
     }
 
     #[test]

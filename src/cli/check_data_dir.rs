@@ -1,14 +1,13 @@
 //! `callboard check-data-dir DIR`: verifies the data directory of a stopped member, or checks whether
 //! that of etcd can be adopted.
 
-use std::ffi::{OsStr, OsString};
-use std::path::{Path, PathBuf};
+use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use callboard_common::sizes::format_size;
-use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::{StdStreams, cert::in_one_line};
+use super::{StdStreams, ToolResult};
 use crate::config::{self, Config, ConfigError, ExitStatus, env::Variables, flags};
 use crate::node;
 use crate::storage::{
@@ -18,77 +17,44 @@ use crate::storage::{
     etcd_dir::EtcdMember,
 };
 
-const QUOTA: &str = "quota-backend-bytes";
-
-pub(super) fn command() -> Command {
-    Command::new("check-data-dir")
-        .about("Verify every record in a data directory without modifying it")
-        .disable_version_flag(true)
-        .arg(
-            Arg::new("DIR")
-                .required(true)
-                .value_parser(value_parser!(PathBuf))
-                .help("Data directory of a stopped member. For one of etcd, checks whether --adopt-etcd-data would accept it"),
-        )
-        .arg(super::wal_dir_arg())
-        .arg(Arg::new(QUOTA).long(QUOTA).value_name("BYTES").allow_negative_numbers(true).help(
-            "Quota with which an etcd directory will be adopted [default: as for `serve`]",
-        ))
+/// Verify every record in a data directory without modifying it
+#[derive(clap::Args)]
+pub(super) struct CheckDataDirArgs {
+    /// Data directory of a stopped member. For one of etcd, checks whether --adopt-etcd-data would
+    /// accept it
+    #[arg(id = "DIR")]
+    dir: PathBuf,
+    /// The WAL directory, if it is outside the data directory
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Quota with which an etcd directory will be adopted [default: as for `serve`]
+    #[arg(long, value_name = "BYTES", allow_negative_numbers = true)]
+    quota_backend_bytes: Option<String>,
 }
 
-pub(super) fn help() -> String {
-    command().bin_name("callboard check-data-dir").render_help().to_string()
-}
-
-pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStreams<'_>) -> u8 {
-    let matches = match command().no_binary_name(true).try_get_matches_from(args) {
-        Ok(matches) => matches,
-        Err(error) if error.use_stderr() => {
-            streams.print_error(format_args!(
-                "check-data-dir: {}; usage: callboard check-data-dir DIR [--wal-dir DIR]",
-                in_one_line(&error)
-            ));
-            return ExitStatus::Usage.code();
-        }
-        Err(_) => {
-            streams.print(&help());
-            return 0;
-        }
-    };
-    let Some(folder) = matches.get_one::<PathBuf>("DIR") else {
-        return ExitStatus::Usage.code();
-    };
+pub(super) fn run(args: &CheckDataDirArgs, streams: &mut StdStreams<'_>) -> ToolResult {
+    let (dir, wal_dir) = (&args.dir, args.wal_dir.as_deref());
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let wal_dir = matches.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
-    if let Err(DataDirError::Etcd(_)) = DataDir::check(&*disk, folder, wal_dir) {
-        return check_etcd_dir(&matches, folder, streams);
+    if let Err(DataDirError::Etcd(_)) = DataDir::check(&*disk, dir, wal_dir) {
+        return check_etcd_dir(args, streams);
     }
-    match check::check_data_dir(&disk, folder, wal_dir, streams.out) {
-        Ok(()) => 0,
-        Err(error) => {
-            streams.print_error(format_args!("{}: {error}", folder.display()));
-            ExitStatus::Failure.code()
-        }
-    }
+    check::check_data_dir(&disk, dir, wal_dir, streams.out)
+        .map_err(|error| format!("{}: {error}", dir.display()))?;
+    Ok(0)
 }
 
 /// Makes the checks that precede an adoption, and prints what would be adopted.
-fn check_etcd_dir(matches: &ArgMatches, dir: &Path, streams: &mut StdStreams<'_>) -> u8 {
-    let config = match adoption_config(matches) {
+fn check_etcd_dir(args: &CheckDataDirArgs, streams: &mut StdStreams<'_>) -> ToolResult {
+    let config = match adoption_config(args) {
         Ok(config) => config,
         Err(error) => {
             streams.print_error(format_args!("check-data-dir: {error}"));
-            return ExitStatus::Usage.code();
+            return Ok(ExitStatus::Usage.code());
         }
     };
     let EtcdMember { state, log, cluster_version, replayed, notices, .. } =
-        match node::check_adoption(&config) {
-            Ok(member) => member,
-            Err(error) => {
-                streams.print_error(format_args!("{} cannot be adopted: {error}", dir.display()));
-                return ExitStatus::Failure.code();
-            }
-        };
+        node::check_adoption(&config)
+            .map_err(|error| format!("{} cannot be adopted: {error}", args.dir.display()))?;
     for notice in notices {
         streams.print(&format!("warning   {notice}\n"));
     }
@@ -115,17 +81,19 @@ fn check_etcd_dir(matches: &ArgMatches, dir: &Path, streams: &mut StdStreams<'_>
         state.auth().users().len(),
         format_size(state.size_bytes()),
     ));
-    0
+    Ok(0)
 }
 
 /// Returns the configuration of a member with these arguments and otherwise the defaults.
-fn adoption_config(matches: &ArgMatches) -> Result<Config, ConfigError> {
-    let mut args = Vec::new();
-    for (id, option) in [("DIR", "data-dir"), ("wal-dir", "wal-dir"), (QUOTA, QUOTA)] {
-        for value in matches.get_raw(id).into_iter().flatten() {
-            args.push([format!("--{option}=").as_ref(), value].join(OsStr::new("")));
-        }
-    }
+fn adoption_config(args: &CheckDataDirArgs) -> Result<Config, ConfigError> {
+    let values = [
+        ("--data-dir", Some(args.dir.as_os_str())),
+        ("--wal-dir", args.wal_dir.as_ref().map(OsStr::new)),
+        ("--quota-backend-bytes", args.quota_backend_bytes.as_ref().map(OsStr::new)),
+    ];
+    let args = values
+        .into_iter()
+        .filter_map(|(flag, value)| Some([OsStr::new(flag), value?].join(OsStr::new("="))));
     let flags::ParsedArgs::Run(flags) = flags::parse(args)? else {
         unreachable!("the arguments request neither help nor the version")
     };

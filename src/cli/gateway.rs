@@ -6,60 +6,56 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::parser;
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
-use super::{StdStreams, cert::in_one_line};
+use super::{StdStreams, startup::with_logging, usage_error};
 use crate::config::settings::{Setting, by_name};
 use crate::config::{
-    Config, ConfigError, ExitStatus, ValueSource, parse_bool, parse_duration, unquoted,
+    Config, ConfigError, ExitStatus, LoadedConfig, ValueSource, parse_bool, parse_duration,
+    unquoted,
 };
 use crate::proxy::gateway::{self, GatewayConfig};
-use crate::telemetry::Telemetry;
 
-pub(super) fn command() -> Command {
-    Command::new("gateway")
-        .about("Forward TCP connections to endpoints")
-        .disable_version_flag(true)
-        .disable_help_subcommand(true)
-        .args_override_self(true)
-        .args(flags())
-        .subcommand(
-            Command::new("start").about("Run the gateway; optional, for etcd compatibility"),
-        )
-}
-
-fn flags() -> [Arg; 8] {
-    let flag = |name: &'static str, value, default, help| {
-        // Global, because etcd accepts flags before and after `start`.
-        Arg::new(name).long(name).value_name(value).default_value(default).help(help).global(true)
-    };
-    [
-        flag("endpoints", "HOST:PORT,...", "127.0.0.1:2379", "Endpoints to use, round-robin"),
-        flag("listen-addr", "HOST:PORT", "127.0.0.1:23790", "Address to listen on"),
-        flag("retry-delay", "DURATION", "1m0s", "How long to skip a failed endpoint"),
-        flag("discovery-srv", "DOMAIN", "", "Discover endpoints from this domain's SRV records"),
-        flag("discovery-srv-name", "NAME", "", "Suffix of the service name in those records"),
-        flag(
-            "trusted-ca-file",
-            "FILE",
-            "",
-            "Use only discovered endpoints whose certificate is signed by this CA",
-        ),
-        flag(
-            "insecure-discovery",
-            "BOOL",
-            "false",
-            "Also use discovered endpoints without TLS; the default without trusted-ca-file",
-        )
-        .num_args(0..=1)
-        .require_equals(true)
-        .default_missing_value("true"),
-        flag("log-level", "LEVEL", "info", "Minimum log level"),
-    ]
+/// Forward TCP connections to endpoints
+#[derive(clap::Parser)]
+#[command(
+    name = "gateway",
+    disable_help_subcommand = true,
+    args_override_self = true,
+    subcommands = [Command::new("start").about("Run the gateway; optional, for etcd compatibility")],
+    // etcd accepts flags before and after `start`.
+    mut_args = |flag| flag.global(true)
+)]
+pub(super) struct GatewayArgs {
+    /// Endpoints to use, round-robin
+    #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:2379")]
+    endpoints: String,
+    /// Address to listen on
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
+    listen_addr: String,
+    /// How long to skip a failed endpoint
+    #[arg(long, value_name = "DURATION", default_value = "1m0s")]
+    retry_delay: String,
+    /// Discover endpoints from this domain's SRV records
+    #[arg(long, value_name = "DOMAIN", default_value = "")]
+    discovery_srv: String,
+    /// Suffix of the service name in those records
+    #[arg(long, value_name = "NAME", default_value = "")]
+    discovery_srv_name: String,
+    /// Use only discovered endpoints whose certificate is signed by this CA
+    #[arg(long, value_name = "FILE", default_value = "")]
+    trusted_ca_file: String,
+    /// Also use discovered endpoints without TLS; the default without trusted-ca-file
+    #[arg(long, value_name = "BOOL", default_value = "false")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_discovery: String,
+    /// Minimum log level
+    #[arg(long, value_name = "LEVEL", default_value = "info")]
+    log_level: String,
 }
 
 pub(super) fn help() -> String {
-    command().bin_name("callboard gateway").render_help().to_string()
+    GatewayArgs::command().bin_name("callboard gateway").render_help().to_string()
 }
 
 pub(super) fn run(
@@ -79,22 +75,9 @@ pub(super) fn run(
         }
     };
     notices.extend(ignored_variables(environment));
-    let mut config = Config::default();
-    config.log_level = log_level;
-    if let Err(error) = Telemetry::init(&config) {
-        streams.print_error(error);
-        return ExitStatus::Failure.code();
-    }
-    for notice in &notices {
-        tracing::warn!("{notice}");
-    }
-    match gateway::run(&gateway_config) {
-        Ok(()) => 0,
-        Err(error) => {
-            tracing::error!(%error, "stopped");
-            ExitStatus::Failure.code()
-        }
-    }
+    let config = Config { log_level, ..Config::default() };
+    let loaded = LoadedConfig { config, notices, ..LoadedConfig::default() };
+    with_logging(loaded, streams, |_, _| gateway::run(&gateway_config))
 }
 
 /// The parsed arguments: the gateway's options, the log level, and warnings to log.
@@ -103,48 +86,42 @@ type Parsed = (GatewayConfig, String, Vec<String>);
 /// Parses the arguments. Returns `None` for `--help`.
 fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Parsed>, String> {
     let args = args.into_iter().map(with_two_dashes);
-    let matches = match command().no_binary_name(true).try_get_matches_from(args) {
-        Ok(matches) => matches,
+    let matches = GatewayArgs::command().no_binary_name(true).try_get_matches_from(args);
+    let (args, matches) = match matches.and_then(|it| Ok((GatewayArgs::from_arg_matches(&it)?, it)))
+    {
+        Ok(parsed) => parsed,
         Err(error) if error.use_stderr() => {
             return Err(format!("gateway: {}", describe(&error)));
         }
         Err(_) => return Ok(None),
     };
-    let matches = matches.subcommand().map_or(&matches, |(_, start)| start);
-    let text = |name: &str| {
-        let text = matches.get_one::<String>(name).map(|text| unquoted(text));
-        text.unwrap_or_default().to_owned()
-    };
-    let retry_delay = parse_flag(
-        "retry-delay",
-        &text("retry-delay"),
-        "a positive duration, such as 5s",
-        |text| parse_duration(text).filter(|delay| *delay > Duration::ZERO),
-    )?;
-    let endpoints = parse_flag("endpoints", &text("endpoints"), "host:port,host:port", |text| {
+    let expected = "a positive duration, such as 5s";
+    let retry_delay = parse_flag("retry-delay", &args.retry_delay, expected, |text| {
+        parse_duration(text).filter(|delay| *delay > Duration::ZERO)
+    })?;
+    let endpoints = parse_flag("endpoints", &args.endpoints, "host:port,host:port", |text| {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
         parts.map(endpoint).collect::<Option<Vec<_>>>().filter(|endpoints| !endpoints.is_empty())
     })?;
-    let listen_addr = parse_flag("listen-addr", &text("listen-addr"), "host:port", endpoint)?;
-    let domain = text("discovery-srv");
-    let ca_file = text("trusted-ca-file");
-    let insecure = text("insecure-discovery");
+    let listen_addr = parse_flag("listen-addr", &args.listen_addr, "host:port", endpoint)?;
+    let is_insecure =
+        parse_flag("insecure-discovery", &args.insecure_discovery, "true or false", parse_bool)?;
+    let domain = Some(unquoted(&args.discovery_srv)).filter(|domain| !domain.is_empty());
     let expected = "no value unless --discovery-srv is set and --insecure-discovery is not";
-    let is_insecure = parse_flag("insecure-discovery", &insecure, "true or false", parse_bool)?;
-    parse_flag("trusted-ca-file", &ca_file, expected, |text| {
-        (text.is_empty() || !(domain.is_empty() || is_insecure)).then_some(())
-    })?;
-    let log_level = log_level(&text("log-level"))?;
+    let trusted_ca_file =
+        parse_flag("trusted-ca-file", &args.trusted_ca_file, expected, |text| match text {
+            "" => Some(None),
+            path => (domain.is_some() && !is_insecure).then(|| Some(PathBuf::from(path))),
+        })?;
     let config = GatewayConfig {
         listen_addr,
         endpoints,
-        discovery_srv: Some(domain).filter(|domain| !domain.is_empty()),
-        discovery_srv_name: text("discovery-srv-name"),
-        trusted_ca_file: Some(ca_file).filter(|path| !path.is_empty()).map(PathBuf::from),
+        discovery_srv: domain.map(str::to_owned),
+        discovery_srv_name: unquoted(&args.discovery_srv_name).to_owned(),
+        trusted_ca_file,
         retry_delay,
     };
-    let notices = unused_flags(matches, config.discovery_srv.is_some());
-    Ok(Some((config, log_level, notices)))
+    Ok(Some((config, log_level(&args.log_level)?, unused_flags(&matches, domain.is_some()))))
 }
 
 /// Returns a notice for each flag that has no effect together with the others.
@@ -154,7 +131,9 @@ fn unused_flags(matches: &ArgMatches, has_discovery: bool) -> Vec<String> {
         ("discovery-srv-name", !has_discovery, "discovery-srv is not set"),
         ("insecure-discovery", !has_discovery, "discovery-srv is not set"),
     ];
-    let is_set = |name| matches.value_source(name) == Some(parser::ValueSource::CommandLine);
+    let is_set = |name: &str| {
+        matches.value_source(&name.replace('-', "_")) == Some(parser::ValueSource::CommandLine)
+    };
     let unused = rules.into_iter().filter(|(name, is_unused, _)| *is_unused && is_set(name));
     unused.map(|(name, _, why)| format!("option --{name} has no effect: {why}")).collect()
 }
@@ -168,7 +147,8 @@ fn ignored_variables(
     names.filter_map(|name| {
         let suffix = name.strip_prefix("CALLBOARD_").or_else(|| name.strip_prefix("ETCD_"))?;
         let flag = suffix.to_ascii_lowercase().replace('_', "-");
-        let is_flag = flags().iter().any(|arg| arg.get_id().as_str() == flag);
+        let is_flag =
+            GatewayArgs::command().get_arguments().any(|arg| arg.get_long() == Some(&flag));
         is_flag.then(|| format!("variable {name} has no effect: a gateway only reads --{flag}"))
     })
 }
@@ -197,7 +177,9 @@ fn describe(error: &clap::Error) -> String {
         Some(ContextValue::String(word)) => {
             format!("unknown gateway command {word:?}; expected start or flags")
         }
-        _ => format!("{}; `callboard gateway --help` lists the flags", in_one_line(error)),
+        _ => {
+            format!("{}; `callboard gateway --help` lists the flags", usage_error("gateway", error))
+        }
     }
 }
 
@@ -208,6 +190,7 @@ fn parse_flag<T>(
     expected: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<T, String> {
+    let value = unquoted(value);
     let error = || {
         let setting = ValueSource::Flag(name.to_owned());
         let (value, expected) = (value.to_owned(), expected.to_owned());

@@ -5,7 +5,7 @@ use std::{fmt::Write as _, fs, path::Path};
 use clap::{Command, CommandFactory as _, ValueEnum as _};
 use clap_complete::Shell;
 
-use super::server_commands;
+use super::with_server_commands;
 
 /// All commands grouped by task, with an example for each task.
 const TASKS: [(&str, &str, &[&str]); 9] = [
@@ -104,11 +104,10 @@ pub(super) fn all_commands() -> Command {
     // different options.
     let mut client = callboard_ctl::command();
     client.build();
-    Command::new("callboard")
+    let root = Command::new("callboard").subcommands(client.get_subcommands().cloned());
+    with_server_commands(root)
         .about("A linearizable key-value store for configuration and service discovery")
         .disable_help_subcommand(true)
-        .subcommands(client.get_subcommands().cloned())
-        .subcommands(server_commands())
 }
 
 /// Returns the list of all commands, grouped by task.

@@ -21,19 +21,57 @@ mod serve;
 mod snapshot_input;
 mod startup;
 
+use std::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use callboard_ctl::settings::Program;
-use clap::{Arg, Command, value_parser};
+use clap::error::ErrorKind;
+use clap::{Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 
-use crate::config::ETCD_VERSION;
-use crate::config::flags;
+use crate::config::{ETCD_VERSION, ExitStatus, flags};
 
 /// The version that `etcdctl` and `etcdutl` report. Scripts choose their flags and columns by it,
 /// so it is the release whose output they reproduce.
 const ETCDCTL_VERSION: &str = "3.5.1";
+
+/// The commands that work on files. Those that run a server have etcd's flag syntax instead.
+#[derive(clap::Parser)]
+#[command(name = "callboard")]
+enum Tool {
+    Cert(cert::CertArgs),
+    CheckDataDir(check_data_dir::CheckDataDirArgs),
+    Restore(restore::RestoreArgs),
+    RevertAdoption(revert_adoption::RevertAdoptionArgs),
+    Backup(Box<backup::BackupArgs>),
+}
+
+/// The commands that describe the program. They ignore any further arguments.
+#[derive(clap::Subcommand)]
+enum Information {
+    /// Print the completion script for a shell
+    #[command(after_help = "Example:\n  source <(callboard completion bash)")]
+    Completion {
+        /// bash, elvish, fish, powershell or zsh
+        #[arg(id = "SHELL")]
+        shell: String,
+    },
+    /// Write a man page for each command to a directory
+    #[command(after_help = "Example:\n  callboard man /usr/local/share/man/man1")]
+    Man {
+        /// The output directory, which is created if necessary
+        #[arg(id = "DIR")]
+        dir: String,
+    },
+    /// Print the version
+    Version,
+    /// List all commands, or show help for one
+    Help,
+}
+
+/// The exit status of a [`Tool`], or the error with which it fails.
+type ToolResult = Result<u8, Box<dyn Error>>;
 
 /// Standard output and standard error. Tests use buffers instead.
 pub struct StdStreams<'a> {
@@ -101,11 +139,9 @@ fn run_with(
         Some("serve") => serve::run(args, environment, &mut streams),
         Some("proxy") => proxy::run(args, environment, &mut streams),
         Some("gateway") => gateway::run(args, environment, &mut streams),
-        Some("cert") => cert::run(args, &mut streams),
-        Some("check-data-dir") => check_data_dir::run(args, &mut streams),
-        Some("restore") => restore::run(args, &mut streams),
-        Some("revert-adoption") => revert_adoption::run(args, &mut streams),
-        Some("backup") => backup::run(args, &environment, &mut streams),
+        Some(name) if Tool::has_subcommand(name) => {
+            run_tool(name, args, &environment, &mut streams)
+        }
         Some("version" | "--version" | "-version" | "-V") => {
             streams.print(&version());
             0
@@ -116,7 +152,7 @@ fn run_with(
         _ => {
             let args: Vec<OsString> = std::iter::once(first).chain(args).collect();
             if let Some(args) = backup::after_client_options(&args) {
-                return backup::run(args, &environment, &mut streams);
+                return run_tool("backup", args, &environment, &mut streams);
             }
             let name = args[callboard_ctl::command_position(&args).unwrap_or(0)].to_string_lossy();
             if let Some(error) = reject_command(&name) {
@@ -125,6 +161,58 @@ fn run_with(
             }
             run_client(Program::Callboard, args, environment)
         }
+    }
+}
+
+/// Parses the arguments of the [`Tool`] with this name, and runs it.
+fn run_tool(
+    name: &str,
+    args: impl IntoIterator<Item = OsString>,
+    environment: &[(OsString, OsString)],
+    streams: &mut StdStreams<'_>,
+) -> u8 {
+    let args = ["callboard".into(), name.into()].into_iter().chain(args);
+    let matches = Tool::command().try_get_matches_from(args);
+    let (tool, matches) = match matches.and_then(|it| Ok((Tool::from_arg_matches(&it)?, it))) {
+        Ok(parsed) => parsed,
+        Err(error) if error.use_stderr() => {
+            streams.print_error(format_args!("{name}: {}", usage_error(name, &error)));
+            return ExitStatus::Usage.code();
+        }
+        Err(help) => {
+            streams.print(&if name == "cert" { cert::help() } else { help.to_string() });
+            return 0;
+        }
+    };
+    let result = match tool {
+        Tool::Cert(args) => cert::run(args, streams),
+        Tool::CheckDataDir(args) => check_data_dir::run(&args, streams),
+        Tool::Restore(args) => restore::run(&args, streams),
+        Tool::RevertAdoption(args) => revert_adoption::run(&args, streams),
+        Tool::Backup(args) => backup::run(&args, &matches, environment, streams),
+    };
+    result.unwrap_or_else(|error| {
+        streams.print_error(error);
+        ExitStatus::Failure.code()
+    })
+}
+
+/// Describes a mistake on the command line of the command `name` in a single line.
+fn usage_error(name: &str, error: &clap::Error) -> String {
+    if let ErrorKind::MissingSubcommand | ErrorKind::InvalidSubcommand = error.kind() {
+        let tools = Tool::command();
+        let all = tools.find_subcommand(name).into_iter().flat_map(Command::get_subcommands);
+        if let [others @ .., last] = &all.map(Command::get_name).collect::<Vec<_>>()[..] {
+            return format!("expected a subcommand: {} or {last}", others.join(", "));
+        }
+    }
+    let text = error.to_string();
+    let text = text.strip_prefix("error: ").unwrap_or(&text);
+    let paragraph = text.split("\n\n").next().unwrap_or_default();
+    let line = paragraph.split_whitespace().collect::<Vec<_>>().join(" ");
+    match name {
+        "check-data-dir" => format!("{line}; usage: callboard check-data-dir DIR [--wal-dir DIR]"),
+        _ => line,
     }
 }
 
@@ -179,7 +267,7 @@ fn reject_command(name: &str) -> Option<String> {
     if !name.is_empty() && client.get_subcommands().any(is_beginning) {
         return None;
     }
-    if server_commands().iter().any(|command| command.get_name() == name) {
+    if with_server_commands(Command::new("callboard")).find_subcommand(name).is_some() {
         return Some(format!("{name} must be the first argument"));
     }
     let hint = match name {
@@ -244,41 +332,10 @@ fn write_man_pages(mut args: impl Iterator<Item = OsString>, streams: &mut StdSt
     }
 }
 
-/// Returns the definitions of the commands in this package.
-fn server_commands() -> Vec<Command> {
-    vec![
-        flags::command(),
-        proxy::command(),
-        gateway::command(),
-        cert::command(),
-        check_data_dir::command(),
-        restore::command(),
-        revert_adoption::command(),
-        backup::command(),
-        Command::new("completion")
-            .about("Print the completion script for a shell")
-            .arg(Arg::new("SHELL").required(true).help("bash, elvish, fish, powershell or zsh"))
-            .after_help("Example:\n  source <(callboard completion bash)"),
-        Command::new("man")
-            .about("Write a man page for each command to a directory")
-            .arg(
-                Arg::new("DIR")
-                    .required(true)
-                    .help("The output directory, which is created if necessary"),
-            )
-            .after_help("Example:\n  callboard man /usr/local/share/man/man1"),
-        Command::new("version").about("Print the version"),
-        Command::new("help").about("List all commands, or show help for one"),
-    ]
-}
-
-/// Returns the `--wal-dir` flag for commands that work on offline data.
-fn wal_dir_arg() -> Arg {
-    Arg::new("wal-dir")
-        .long("wal-dir")
-        .value_name("DIR")
-        .value_parser(value_parser!(PathBuf))
-        .help("The WAL directory, if it is outside the data directory")
+/// Adds the definitions of the commands in this package to `root`.
+fn with_server_commands(root: Command) -> Command {
+    let servers = [flags::command(), proxy::ProxyArgs::command(), gateway::GatewayArgs::command()];
+    Information::augment_subcommands(Tool::augment_subcommands(root.subcommands(servers)))
 }
 
 fn serve_help() -> String {
@@ -305,7 +362,7 @@ mod tests {
     use super::*;
 
     /// Runs the program. Returns the exit status, standard output and standard error.
-    fn run_with(args: &[&str]) -> (u8, String, String) {
+    pub(super) fn run_with(args: &[&str]) -> (u8, String, String) {
         run_as("callboard", args)
     }
 

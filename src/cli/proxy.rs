@@ -8,6 +8,8 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
+use clap::CommandFactory as _;
+
 use super::StdStreams;
 use super::startup::{load_config, with_logging};
 use crate::config::{
@@ -30,33 +32,28 @@ pub(super) enum ProxyError {
     Run(Box<server::RunError>),
 }
 
-pub(super) fn command() -> clap::Command {
-    use clap::{Arg, ArgAction, Command};
-    Command::new("proxy")
-        .about("Forward HTTP requests to endpoints, coalescing identical watches")
-        .disable_version_flag(true)
-        .arg(
-            Arg::new(ENDPOINTS)
-                .long(ENDPOINTS)
-                .value_name("URLS")
-                .default_value(DEFAULT_ENDPOINTS)
-                .help("Endpoints to forward to; the other members of their cluster are used too"),
-        )
-        .arg(
-            Arg::new(READONLY)
-                .long(READONLY)
-                .action(ArgAction::SetTrue)
-                .help("Forward only GET requests"),
-        )
-        .after_help(
-            "The flags of `callboard serve` also apply: --listen-client-urls, --proxy-failure-wait, \
-             --proxy-refresh-interval, --proxy-dial-timeout, --proxy-write-timeout, \
-             --proxy-read-timeout, --max-request-bytes, --http-workers, --log-level and more.",
-        )
+/// Forward HTTP requests to endpoints, coalescing identical watches
+#[derive(Debug, PartialEq, Eq, clap::Parser)]
+#[command(
+    name = "proxy",
+    after_help = "The flags of `callboard serve` also apply: --listen-client-urls, \
+        --proxy-failure-wait, --proxy-refresh-interval, --proxy-dial-timeout, \
+        --proxy-write-timeout, --proxy-read-timeout, --max-request-bytes, --http-workers, \
+        --log-level and more."
+)]
+pub(super) struct ProxyArgs {
+    /// Endpoints to forward to; the other members of their cluster are used too
+    #[arg(long, value_name = "URLS", default_value = DEFAULT_ENDPOINTS)]
+    endpoints: String,
+    /// Forward only GET requests
+    #[arg(long)]
+    readonly: bool,
+    #[arg(skip)]
+    serve_args: Vec<OsString>,
 }
 
 pub(super) fn help() -> String {
-    command().bin_name("callboard proxy").render_help().to_string()
+    ProxyArgs::command().bin_name("callboard proxy").render_help().to_string()
 }
 
 pub(super) fn run(
@@ -118,14 +115,6 @@ fn member_source(config: &Config, peer_urls: Vec<Url>) -> io::Result<MemberSourc
         tracing::info!(peer_urls = stored.join(","), "using the peer URLs in the cluster file");
     }
     Ok(MemberSource::Peers { urls, file })
-}
-
-/// The arguments of `callboard proxy`: its own flags, and those of `serve`.
-#[derive(Debug, PartialEq, Eq)]
-struct ProxyArgs {
-    endpoints: String,
-    readonly: bool,
-    serve_args: Vec<OsString>,
 }
 
 /// Separates the command's own flags from those of `serve`.

@@ -3,133 +3,132 @@
 use std::{ffi::OsString, path::PathBuf};
 
 use callboard_ctl::{keys::revision_times::RevisionOrTime, settings};
-use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parser};
+use clap::{Arg, ArgMatches, Command, parser::ValueSource, value_parser};
 
 use super::error::CommandError;
 use crate::{
-    cli::restore::cluster_args,
+    cli::restore::MemberArgs,
     storage::backup::{LogPosition, RestorePoint},
     types::{ClusterId, Revision, UnixNanos},
 };
 
-/// Returns the definition of `callboard backup`.
-pub(in crate::cli) fn command() -> Command {
-    let source = [
-        Arg::new("from")
-            .long("from")
-            .value_name("LOCATION")
-            .help("Backup directory or s3://BUCKET/PREFIX [default: $CALLBOARD_BACKUP_TO]"),
-        Arg::new("key-file")
-            .long("key-file")
-            .value_name("FILE")
-            .action(ArgAction::Append)
-            .value_parser(value_parser!(OsString))
-            .help(
-                "Key file for an encrypted backup. Can be repeated [default: \
-                 $CALLBOARD_BACKUP_KEY_FILE]",
-            ),
-        Arg::new("allow-unencrypted")
-            .long("allow-unencrypted")
-            .action(ArgAction::SetTrue)
-            .help("Also read unencrypted files when a key is given"),
-        Arg::new("cluster")
-            .long("cluster")
-            .value_name("ID")
-            .value_parser(|text: &str| u64::from_str_radix(text.trim(), 16).map(ClusterId))
-            .help("Cluster ID, if the location holds backups of several clusters"),
-    ];
-    let restoring = [
-        Arg::new("time").long("time").value_name("TIME").conflicts_with_all(["revision", "to"]).help(
-            "Time to restore, such as 14:30, 2026-01-31T14:30:00Z or 10m (ago) [default: latest]",
-        ),
-        Arg::new("revision")
-            .long("revision")
-            .value_name("N")
-            .value_parser(value_parser!(u64).range(1..))
-            .conflicts_with("to")
-            .help("Revision to restore"),
-        Arg::new("position")
-            .long("position")
-            .value_name("POSITION")
-            .value_parser(|text: &str| {
-                LogPosition::parse(text).ok_or("expected a position such as 4200 or 4200-1")
-            })
-            .conflicts_with_all(["time", "revision", "to"])
-            .help("Exact position in the log to restore, as `verify` and `restore` print it"),
-        Arg::new("to").long("to").value_name("POINT").help("Time or revision to restore"),
-        Arg::new("scratch-dir")
-            .long("scratch-dir")
-            .value_name("DIR")
-            .value_parser(value_parser!(PathBuf))
-            .help("Directory for a temporary, unencrypted copy of the data [default: $TMPDIR]"),
-    ];
-    let now = Command::new("now").about("Take a full backup now");
-    let list = Command::new("list").about("List the available restore points").args(source.clone());
-    let verify = Command::new("verify")
-        .about("Check that a restore point can be restored, and how far the latest is behind the cluster")
-        .args(source.clone())
-        .args(restoring.clone())
-        .arg(Arg::new("copy").long("copy").value_name("FILE").hide(true));
-    let prefix_flag = |name: &'static str| {
-        Arg::new(name).long(name).action(ArgAction::SetTrue).conflicts_with("data-dir")
-    };
-    let restore = Command::new("restore")
-        .about("Restore to a new data directory, or restore one prefix into a running cluster")
-        .after_help(
-            "Examples:
+/// List, verify and restore backups written with --backup-to
+#[derive(clap::Args)]
+#[command(
+    after_help = "All client options are accepted; see `callboard help status`",
+    args = client_args(),
+    args_override_self = true,
+    arg_required_else_help = false,
+    disable_help_subcommand = true
+)]
+pub(in crate::cli) struct BackupArgs {
+    #[command(subcommand)]
+    pub(super) command: BackupCommand,
+}
+
+#[derive(clap::Subcommand)]
+pub(super) enum BackupCommand {
+    /// Take a full backup now
+    Now,
+    /// List the available restore points
+    List(SourceArgs),
+    Verify(VerifyArgs),
+    Restore(Box<RestoreArgs>),
+}
+
+/// Check that a restore point can be restored, and how far the latest is behind the cluster
+#[derive(clap::Args)]
+pub(super) struct VerifyArgs {
+    #[command(flatten)]
+    pub(super) source: SourceArgs,
+    #[command(flatten)]
+    pub(super) point: PointArgs,
+    // The full backup that a member has just written.
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(super) copy: Option<String>,
+}
+
+/// Restore to a new data directory, or restore one prefix into a running cluster
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
   callboard backup restore --from /mnt/backup --time 14:30 --data-dir /var/lib/callboard
   callboard backup restore --from /mnt/backup --revision 4200 --data-dir /var/lib/callboard \\
     --name n1 --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
-  callboard backup restore --from /mnt/backup --time 10m --only /app/",
-        )
-        .args(source)
-        .args(restoring)
-        .arg(
-            Arg::new("data-dir")
-                .long("data-dir")
-                .value_name("DIR")
-                .value_parser(value_parser!(PathBuf))
-                .help("Data directory to create for a member of a new cluster"),
-        )
-        .arg(
-            Arg::new("initial-cluster")
-                .long("initial-cluster")
-                .value_name("MEMBERS")
-                .requires("name")
-                .help("All members of the new cluster, as NAME=PEER_URL,... [default: only this one]"),
-        )
-        .args(cluster_args())
-        .arg(
-            Arg::new("only")
-                .long("only")
-                .value_name("PREFIX")
-                .conflicts_with_all(["data-dir", "initial-cluster", "name", "bump-revision"])
-                .help("Restore only the keys under PREFIX/ into the running cluster, skipping those with a lease or TTL"),
-        )
-        .arg(prefix_flag("yes").short('y').help("With --only, do not prompt for confirmation"))
-        .arg(prefix_flag("dry-run").help("With --only, show the differences without applying them"))
-        .arg(prefix_flag("accept-earlier").help(
-            "With --only, accept an earlier state if the backup does not reach the restore point",
-        ))
-        // Version 0.1.0 accepts client options only after `--`.
-        .arg(
-            Arg::new("client")
-                .value_name("CLIENT OPTIONS")
-                .action(ArgAction::Append)
-                .value_parser(value_parser!(OsString))
-                .last(true)
-                .requires("only")
-                .hide(true),
-        );
-    Command::new("backup")
-        .about("List, verify and restore backups written with --backup-to")
-        .after_help("All client options are accepted; see `callboard help status`")
-        .disable_version_flag(true)
-        .disable_help_subcommand(true)
-        .subcommand_required(true)
-        .args_override_self(true)
-        .args(client_args())
-        .subcommands([now, list, verify, restore])
+  callboard backup restore --from /mnt/backup --time 10m --only /app/")]
+pub(super) struct RestoreArgs {
+    #[command(flatten)]
+    pub(super) source: SourceArgs,
+    #[command(flatten)]
+    pub(super) point: PointArgs,
+    /// Data directory to create for a member of a new cluster
+    #[arg(long, value_name = "DIR")]
+    pub(super) data_dir: Option<PathBuf>,
+    #[arg(long, value_name = "MEMBERS", requires = "name")]
+    #[arg(help = "All members of the new cluster, as NAME=PEER_URL,... [default: only this one]")]
+    pub(super) initial_cluster: Option<String>,
+    #[command(flatten)]
+    pub(super) member: MemberArgs,
+    /// Restore only the keys under PREFIX/ into the running cluster, skipping those with a lease or
+    /// TTL
+    #[arg(long, value_name = "PREFIX")]
+    #[arg(conflicts_with_all = ["data_dir", "initial_cluster", "name", "bump_revision"])]
+    pub(super) only: Option<String>,
+    /// With --only, do not prompt for confirmation
+    #[arg(long, short, conflicts_with = "data_dir")]
+    pub(super) yes: bool,
+    /// With --only, show the differences without applying them
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(super) dry_run: bool,
+    /// With --only, accept an earlier state if the backup does not reach the restore point
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(super) accept_earlier: bool,
+    // Version 0.1.0 accepts client options only after `--`.
+    #[arg(value_name = "CLIENT OPTIONS", num_args = 1, last = true, requires = "only", hide = true)]
+    pub(super) client: Vec<OsString>,
+}
+
+/// The arguments that select a backup.
+#[derive(clap::Args)]
+pub(super) struct SourceArgs {
+    #[arg(long, value_name = "LOCATION")]
+    #[arg(help = "Backup directory or s3://BUCKET/PREFIX [default: $CALLBOARD_BACKUP_TO]")]
+    pub(super) from: Option<String>,
+    #[arg(long = "key-file", value_name = "FILE")]
+    #[arg(help = "Key file for an encrypted backup. Can be repeated \
+        [default: $CALLBOARD_BACKUP_KEY_FILE]")]
+    pub(super) key_files: Vec<OsString>,
+    /// Also read unencrypted files when a key is given
+    #[arg(long)]
+    pub(super) allow_unencrypted: bool,
+    /// Cluster ID, if the location holds backups of several clusters
+    #[arg(long, value_name = "ID")]
+    #[arg(value_parser = |text: &str| u64::from_str_radix(text.trim(), 16).map(ClusterId))]
+    pub(super) cluster: Option<ClusterId>,
+}
+
+/// The arguments that select a restore point, and the space in which to restore it.
+#[derive(clap::Args)]
+pub(super) struct PointArgs {
+    /// Time to restore, such as 14:30, 2026-01-31T14:30:00Z or 10m (ago) [default: latest]
+    #[arg(long, conflicts_with_all = ["revision", "to"])]
+    time: Option<String>,
+    /// Revision to restore
+    #[arg(long, value_name = "N", conflicts_with = "to")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
+    revision: Option<u64>,
+    /// Exact position in the log to restore, as `verify` and `restore` print it
+    #[arg(long, value_parser = parse_position, conflicts_with_all = ["time", "revision", "to"])]
+    position: Option<LogPosition>,
+    /// Time or revision to restore
+    #[arg(long, value_name = "POINT")]
+    to: Option<String>,
+    /// Directory for a temporary, unencrypted copy of the data [default: $TMPDIR]
+    #[arg(long, value_name = "DIR")]
+    pub(super) scratch_dir: Option<PathBuf>,
+}
+
+fn parse_position(text: &str) -> Result<LogPosition, &'static str> {
+    LogPosition::parse(text).ok_or("expected a position such as 4200 or 4200-1")
 }
 
 /// Returns the client's global options, each of which takes a value.
@@ -157,6 +156,7 @@ pub(in crate::cli) fn after_client_options(args: &[OsString]) -> Option<Vec<OsSt
 
 /// Returns the client options on the command line, for passing them to a client command.
 pub(super) fn client_options(args: &ArgMatches) -> Vec<OsString> {
+    let args = args.subcommand_matches("backup").unwrap_or(args);
     let mut options = Vec::new();
     for arg in client_args() {
         let id = arg.get_id().as_str();
@@ -173,28 +173,15 @@ pub(super) fn client_options(args: &ArgMatches) -> Vec<OsString> {
     options
 }
 
-/// Returns what is wrong with a command line that clap has accepted.
-pub(super) fn usage_error(subcommand: &str, args: &ArgMatches) -> Option<&'static str> {
-    if subcommand == "restore" && !args.contains_id("data-dir") && !args.contains_id("only") {
-        return Some("restore requires --data-dir DIR or --only PREFIX");
-    }
-    let is_format = |option: &OsString| {
-        option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
-    };
-    let has_format = subcommand != "now" && client_options(args).iter().any(is_format);
-    has_format.then_some("only `backup now` supports --write-out")
-}
-
 /// Returns the restore point selected on the command line.
-pub(super) fn restore_point(args: &ArgMatches) -> Result<RestorePoint, CommandError> {
-    if let Some(position) = args.get_one::<LogPosition>("position") {
-        return Ok(RestorePoint::Position(*position));
-    }
-    if let Some(revision) = args.get_one::<u64>("revision") {
-        return Ok(RestorePoint::Revision(Revision(*revision)));
-    }
-    let flag = if args.contains_id("time") { "time" } else { "to" };
-    let Some(text) = args.get_one::<String>(flag) else { return Ok(RestorePoint::Latest) };
+pub(super) fn restore_point(args: &PointArgs) -> Result<RestorePoint, CommandError> {
+    let (flag, text) = match args {
+        PointArgs { position: Some(position), .. } => return Ok(RestorePoint::Position(*position)),
+        PointArgs { revision: Some(n), .. } => return Ok(RestorePoint::Revision(Revision(*n))),
+        PointArgs { time: Some(text), .. } => ("time", text),
+        PointArgs { to: Some(text), .. } => ("to", text),
+        _ => return Ok(RestorePoint::Latest),
+    };
     let invalid = |reason| CommandError::InvalidFlag(flag, reason);
     match RevisionOrTime::parse(text).map_err(|error| invalid(error.to_string()))? {
         RevisionOrTime::Revision(_) if flag == "time" => {

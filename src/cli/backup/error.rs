@@ -2,7 +2,11 @@
 
 use std::{io, path::Path};
 
-use crate::{backup_target::UnsupportedScheme, storage::backup::BackupError, types::ClusterId};
+use crate::{
+    backup_target::UnsupportedScheme,
+    storage::{backup::BackupError, member_init::MemberInitError},
+    types::ClusterId,
+};
 
 /// The reason that a `backup` command failed.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +34,7 @@ pub(super) enum CommandError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error(transparent)]
-    DataDir(Box<dyn std::error::Error>),
+    DataDir(#[from] MemberInitError),
 }
 
 impl CommandError {

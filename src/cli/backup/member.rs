@@ -1,17 +1,12 @@
 //! Writes a restored state as the data directory of a member of a new cluster.
 
-use std::path::PathBuf;
-
-use clap::ArgMatches;
-
-use super::error::CommandError;
+use super::{arguments::RestoreArgs, error::CommandError};
 use crate::{
-    cli::restore,
     config::{InitialMember, Url, have_same_addresses, parse_members},
     storage::{
         backup::Restored,
         etcd_db::ImportedDatabase,
-        member_init::{IdSeed, MemberInitError, RestoredMember},
+        member_init::{IdSeed, RestoredMember},
     },
 };
 
@@ -23,18 +18,18 @@ pub(super) struct InitialMembers {
 }
 
 /// Reads `--initial-cluster`, if it is given, and checks it against the member's own options.
-pub(super) fn initial_members(args: &ArgMatches) -> Result<Option<InitialMembers>, CommandError> {
-    let Some(text) = args.get_one::<String>("initial-cluster") else { return Ok(None) };
+pub(super) fn initial_members(args: &RestoreArgs) -> Result<Option<InitialMembers>, CommandError> {
+    let Some(text) = &args.initial_cluster else { return Ok(None) };
     let invalid = |reason: String| CommandError::InvalidFlag("initial-cluster", reason);
     let all = parse_members(text).map_err(|error| invalid(error.to_string()))?;
     let urls: Vec<&Url> = all.iter().flat_map(|member| &member.peer_urls).collect();
     if let Some((_, url)) = urls.iter().enumerate().find(|(at, url)| urls[..*at].contains(url)) {
         return Err(invalid(format!("{} is listed for several members", url.as_str())));
     }
-    let name = args.get_one::<String>("name").cloned().unwrap_or_default();
+    let name = args.member.name.as_deref().unwrap_or_default();
     let own = all.iter().position(|member| member.name == name);
     let own = own.ok_or_else(|| invalid(format!("no member is named {name:?}")))?;
-    let advertised = args.get_one::<Vec<Url>>("initial-advertise-peer-urls");
+    let advertised = args.member.initial_advertise_peer_urls.as_ref();
     if advertised.is_some_and(|urls| !have_same_addresses(urls, &all[own].peer_urls)) {
         return Err(invalid(format!(
             "the URLs of {name} differ from --initial-advertise-peer-urls"
@@ -45,21 +40,20 @@ pub(super) fn initial_members(args: &ArgMatches) -> Result<Option<InitialMembers
 
 /// Writes the data directory. Returns a summary for the user.
 pub(super) fn write_data_dir(
-    args: &ArgMatches,
+    args: &RestoreArgs,
     members: Option<InitialMembers>,
     restored: Restored,
 ) -> Result<String, CommandError> {
-    let dir = args.get_one::<PathBuf>("data-dir");
+    let dir = args.data_dir.as_ref();
     let dir = dir.ok_or_else(|| CommandError::InvalidFlag("data-dir", "required".into()))?;
-    let failed = |error: MemberInitError| CommandError::DataDir(error.into());
     let Restored { state, position, meta, .. } = restored;
     let Some(InitialMembers { all, own }) = members else {
         let loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
-        return restore::restore_alone(args, loaded, dir).map_err(failed);
+        return Ok(args.member.restore_alone(loaded, dir)?);
     };
     let (count, members) = (all.len(), all.into_iter().map(InitialMember::into_texts).collect());
     let RestoredMember { cluster, member, .. } =
-        restore::write(args, state, members, own, IdSeed::Backup, dir).map_err(failed)?;
+        args.member.restore(state, members, own, IdSeed::Backup, dir)?;
     Ok(format!(
         "restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
          restore the others with --position {position} and their own --name, check that they print \

@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, path::Path, sync::Arc};
 
-use clap::ArgMatches;
-
 use super::{
+    arguments::SourceArgs,
     error::CommandError,
     point::{self, format_time},
     progress::ProgressTarget,
@@ -34,8 +33,10 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Opens the backup. `cluster` takes precedence over `--cluster`.
     pub(super) fn open(
-        args: &ArgMatches,
+        args: &SourceArgs,
+        cluster: Option<ClusterId>,
         environment: &[(OsString, OsString)],
     ) -> Result<Source, CommandError> {
         let variable = |option: &str| {
@@ -46,29 +47,26 @@ impl Source {
                 found.map(|(_, value)| value.clone())
             })
         };
-        let location = args.get_one::<String>("from").cloned();
+        let location = args.from.clone();
         let location =
             location.or_else(|| Some(variable("BACKUP_TO")?.to_string_lossy().into_owned()));
         let location = location.filter(|location| !location.is_empty());
         let location = location.ok_or(CommandError::NoLocation)?;
-        let key_files: Vec<OsString> = match args.get_many::<OsString>("key-file") {
-            Some(files) => files.filter(|file| !file.is_empty()).cloned().collect(),
-            None => variable("BACKUP_KEY_FILE").into_iter().collect(),
+        let key_files: Vec<OsString> = match &args.key_files[..] {
+            [] => variable("BACKUP_KEY_FILE").into_iter().collect(),
+            files => files.iter().filter(|file| !file.is_empty()).cloned().collect(),
         };
         let keys = key_files.iter().map(Path::new);
         let keys = keys.map(|path| BackupKey::read(path).map_err(CommandError::of(path)));
         let keyring = Keyring {
             keys: keys.collect::<Result<_, _>>()?,
-            allows_unencrypted: args.get_flag("allow-unencrypted"),
+            allows_unencrypted: args.allow_unencrypted,
         };
 
         let destination = Destination::parse(&location)?;
         let failed = |error| CommandError::Io(location.clone(), error);
         let mut stored = destination.open_reader().map_err(failed)?;
-        // A member that verifies its own backup may not be able to read those of other clusters.
-        let own = args.try_get_one::<String>("copy").ok().flatten();
-        let own = own.and_then(|name| FileName::parse(name)).map(|name| name.cluster);
-        let cluster = own.or(args.get_one::<ClusterId>("cluster").copied());
+        let cluster = cluster.or(args.cluster);
         let prefix = cluster.map(|cluster| format!("{:016x}/", cluster.0)).unwrap_or_default();
         let catalogs = Listing::by_cluster(stored.list(&prefix, "").map_err(failed)?);
         if catalogs.is_empty() {
