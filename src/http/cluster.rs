@@ -31,6 +31,7 @@ use super::{
     v3::error::RpcError,
 };
 use crate::{
+    metrics::Page,
     service::{ApiContext, v2_access::Credentials},
     storage::mvcc::Member,
     tls::PeerAddress,
@@ -145,7 +146,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
         described.read = Some(read.map(|()| started.elapsed()));
         described.version = Some(program(env!("CARGO_PKG_VERSION")));
         described.metrics_time = Some(now());
-        described.add_metrics(Metrics::parse(&scrape::text(api)));
+        described.add_metrics(Page::samples(|page| scrape::write(page, api)));
         return described;
     }
     match fetch_metrics(client, &member.peer_urls).await {

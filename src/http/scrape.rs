@@ -1,18 +1,18 @@
 //! `/metrics`: counters, and current values from the published state, statistics and mailboxes.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use actix_http::StatusCode;
-use prometheus::core::Collector;
+use prometheus::core::Metric as _;
 
 mod always_zero;
 mod peers;
 mod services;
 mod store;
-mod text;
 
-pub(super) use self::peers::history_conflicts;
-use self::text::PrometheusText;
 use super::{
     cors::Cors,
     probes::ETCD_VERSION,
@@ -20,10 +20,15 @@ use super::{
 };
 use crate::{
     actors::mailbox::WAIT_BOUNDS_MICROS,
-    metrics::MailboxMetrics,
+    metrics::{
+        Kind::{Counter, Gauge, Histogram},
+        MailboxMetrics, Metrics, Page, REJOIN_STEPS,
+    },
     published::Unavailable,
     service::{ApiContext, limits::RequestClass},
+    storage::roster::StoreSummary,
     tls::CertificateMetrics,
+    types::MemberId,
 };
 
 /// `GET /metrics`, in the Prometheus text format.
@@ -36,33 +41,55 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Renders all metrics in the Prometheus text format.
 pub fn text(api: &ApiContext) -> String {
-    let mut page = PrometheusText(api.monitoring.metrics.text());
-    server(&mut page, api);
-    peers::write(&mut page, &api.published);
-    peers::write_port(&mut page, &api.published.peer_port);
-    page.0.push_str(&history_conflicts(&api.published.history_conflicts()));
-    store::write(&mut page, api);
-    services::write(&mut page, api);
-    mailboxes(&mut page, &api.monitoring.metrics.mailboxes());
-    certificates(&mut page, api);
-    limits(&mut page, api);
-    audit_log(&mut page, api);
-    process(&mut page);
-    scrapes(&mut page, api);
-    always_zero::write(&mut page);
-    api.monitoring.grpc.write(&mut page.0);
-    page.0
+    Page::text(|page| write(page, api))
 }
 
-fn server(page: &mut PrometheusText, api: &ApiContext) {
+/// Renders the metrics that are meaningful for a member without data. Others, such as a backup lag
+/// of 0, would be misleading.
+pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]) -> String {
+    Page::text(|page| {
+        for family in metrics.families().iter().filter(|family| family.name() == REJOIN_STEPS) {
+            page.registered(family);
+        }
+        has_leader(page, false);
+        peers::write_conflicts(page, conflicts);
+    })
+}
+
+/// Adds all metrics to `page`.
+pub(super) fn write(page: &mut Page, api: &ApiContext) {
+    for family in api.monitoring.metrics.families() {
+        page.registered(&family);
+    }
+    server(page, api);
+    peers::write(page, &api.published);
+    peers::write_port(page, &api.published.peer_port);
+    peers::write_conflicts(page, &api.published.history_conflicts());
+    store::write(page, api);
+    services::write(page, api);
+    mailboxes(page, &api.monitoring.metrics.mailboxes());
+    certificates(page, api);
+    limits(page, api);
+    audit_log(page, api);
+    process(page);
+    scrapes(page, api);
+    always_zero::write(page);
+    api.monitoring.grpc.write(page);
+}
+
+fn load(cell: &AtomicU64) -> u64 {
+    cell.load(Ordering::Relaxed)
+}
+
+fn has_leader(page: &mut Page, has_leader: bool) {
+    let help = "Whether or not a leader exists. 1 is existence, 0 is not.";
+    page.gauge("etcd_server_has_leader", help, has_leader.into());
+}
+
+fn server(page: &mut Page, api: &ApiContext) {
     let published = &api.published;
     let raft = &published.raft;
-    let load = |cell: &std::sync::atomic::AtomicU64| cell.load(Ordering::Relaxed);
-    page.gauge(
-        "etcd_server_has_leader",
-        "Whether or not a leader exists. 1 is existence, 0 is not.",
-        u64::from(raft.leader().is_some()),
-    );
+    has_leader(page, raft.leader().is_some());
     page.gauge(
         "etcd_server_is_leader",
         "Whether or not this member is a leader. 1 if is, 0 otherwise.",
@@ -121,10 +148,8 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         load(&raft.disk_transfers),
     );
     let help = "1 while this member cannot serve, with the reason.";
-    page.head(Unavailable::METRIC, help, "gauge");
-    if let Some(reason) = published.availability().reason() {
-        page.labelled(Unavailable::METRIC, "reason", reason.name(), 1_u64);
-    }
+    let reason = published.availability().reason().map(|reason| (reason.name(), 1));
+    page.family(Gauge, Unavailable::METRIC, help).by("reason", reason);
     page.gauge(
         "callboard_disk_unwritable",
         "1 while this member sends clients elsewhere because its disk is full or stalled.",
@@ -141,58 +166,30 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         u64::from(Cors::new(&api.settings.cors).allows_any()),
     );
     apply_durations(page, api);
+    let help =
+        "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.";
     let id = format!("{:x}", published.identity.member_id);
-    let about = [
-        (
-            "etcd_server_id",
-            "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
-            "server_id",
-            id.as_str(),
-        ),
-        (
-            "etcd_server_version",
-            "Which version is running. 1 for 'server_version' label with current version.",
-            "server_version",
-            ETCD_VERSION,
-        ),
-        (
-            "etcd_cluster_version",
-            "Which version is running. 1 for 'cluster_version' label with current cluster version",
-            "cluster_version",
-            cluster_version(),
-        ),
-        (
-            "callboard_build_info",
-            "Always 1, with the Callboard version in the version label.",
-            "version",
-            env!("CARGO_PKG_VERSION"),
-        ),
-    ];
-    for (name, help, label, value) in about {
-        page.head(name, help, "gauge");
-        page.labelled(name, label, value, 1);
-    }
+    page.family(Gauge, "etcd_server_id", help).sample(&[("server_id", &id)], 1);
+    let help = "Which version is running. 1 for 'server_version' label with current version.";
+    page.family(Gauge, "etcd_server_version", help).by("server_version", [(ETCD_VERSION, 1)]);
+    let help =
+        "Which version is running. 1 for 'cluster_version' label with current cluster version";
+    page.family(Gauge, "etcd_cluster_version", help)
+        .by("cluster_version", [(cluster_version(), 1)]);
+    let help = "Always 1, with the Callboard version in the version label.";
+    page.family(Gauge, "callboard_build_info", help)
+        .by("version", [(env!("CARGO_PKG_VERSION"), 1)]);
 }
 
 /// Writes etcd's apply duration histogram. etcd has one per operation type; here, entries of all
 /// types are applied and timed in batches.
-fn apply_durations(page: &mut PrometheusText, api: &ApiContext) {
-    let name = "etcd_server_apply_duration_seconds";
-    let labels = "version=\"all\",op=\"batch\",success=\"all\"";
-    page.head(name, "Time to apply one batch of committed entries of any kind.", "histogram");
-    for family in api.monitoring.metrics.apply_seconds.collect() {
-        for metric in family.get_metric() {
-            let times = metric.get_histogram();
-            let (sum, count) = (times.get_sample_sum(), times.get_sample_count());
-            for bucket in times.get_bucket() {
-                let (bound, below) = (bucket.upper_bound(), bucket.cumulative_count());
-                page.line(format_args!("{name}_bucket{{{labels},le=\"{bound}\"}} {below}"));
-            }
-            page.line(format_args!("{name}_bucket{{{labels},le=\"+Inf\"}} {count}"));
-            page.line(format_args!("{name}_sum{{{labels}}} {sum}"));
-            page.line(format_args!("{name}_count{{{labels}}} {count}"));
-        }
-    }
+fn apply_durations(page: &mut Page, api: &ApiContext) {
+    let help = "Time to apply one batch of committed entries of any kind.";
+    let labels = [("version", "all"), ("op", "batch"), ("success", "all")];
+    page.family(Histogram, "etcd_server_apply_duration_seconds", help).registered_histogram(
+        &labels,
+        api.monitoring.metrics.apply_seconds.metric().get_histogram(),
+    );
 }
 
 /// The major and minor version of [`ETCD_VERSION`].
@@ -200,106 +197,63 @@ fn cluster_version() -> &'static str {
     ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(version, _)| version)
 }
 
-fn certificates(page: &mut PrometheusText, api: &ApiContext) {
-    type Read = fn(&CertificateMetrics) -> u64;
-    let is_used =
-        |(_, metrics): &&(_, Arc<CertificateMetrics>)| metrics.is_used.load(Ordering::Relaxed);
-    if !api.monitoring.certificates.iter().any(|one| is_used(&one)) {
+fn certificates(page: &mut Page, api: &ApiContext) {
+    let all = api.monitoring.certificates.iter();
+    let used = all.filter(|(_, metrics)| metrics.is_used.load(Ordering::Relaxed));
+    if used.clone().next().is_none() {
         return;
     }
-    let families: [(&str, &str, &str, Read); 3] = [
-        (
-            "callboard_tls_certificate_not_after_seconds",
-            "The time at which the certificate expires, in Unix seconds.",
-            "gauge",
-            |metrics| metrics.not_after.load(Ordering::Relaxed).max(0).unsigned_abs(),
-        ),
-        ("callboard_tls_reloads_total", "Successful certificate reloads.", "counter", |metrics| {
-            metrics.reloads.load(Ordering::Relaxed)
-        }),
-        (
-            "callboard_tls_reload_failures_total",
-            "Failed certificate reloads. The previous certificates remain in use.",
-            "counter",
-            |metrics| metrics.reload_failures.load(Ordering::Relaxed),
-        ),
-    ];
-    for (name, help, kind, read) in families {
-        page.head(name, help, kind);
-        for (port, metrics) in api.monitoring.certificates.iter().filter(is_used) {
-            page.labelled(name, "of", port, read(metrics));
-        }
+    let of = |read: fn(&CertificateMetrics) -> u64| used.clone().map(move |it| (it.0, read(&it.1)));
+    let help = "The time at which the certificate expires, in Unix seconds.";
+    page.family(Gauge, "callboard_tls_certificate_not_after_seconds", help)
+        .by("of", of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs()));
+    page.family(Counter, "callboard_tls_reloads_total", "Successful certificate reloads.")
+        .by("of", of(|it| load(&it.reloads)));
+    let help = "Failed certificate reloads. The previous certificates remain in use.";
+    page.family(Counter, "callboard_tls_reload_failures_total", help)
+        .by("of", of(|it| load(&it.reload_failures)));
+}
+
+fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
+    let all = || mailboxes.iter();
+    page.family(Gauge, "callboard_mailbox_depth", "Messages queued in the mailbox.")
+        .by("mailbox", all().map(|it| (it.name(), it.depth() as u64)));
+    page.family(Gauge, "callboard_mailbox_capacity", "Capacity of the mailbox, in messages.")
+        .by("mailbox", all().map(|it| (it.name(), it.capacity() as u64)));
+    let help = "Bytes queued in the mailbox, for mailboxes with a byte limit.";
+    page.family(Gauge, "callboard_mailbox_bytes", help)
+        .by("mailbox", all().filter_map(|it| Some((it.name(), it.bytes()? as u64))));
+    let help = "Requests rejected because the mailbox was full.";
+    page.family(Counter, "callboard_mailbox_rejected_total", help)
+        .by("mailbox", all().map(|it| (it.name(), it.rejected())));
+    let help = "Time that messages spent in the mailbox.";
+    let mut family = page.family(Histogram, "callboard_mailbox_queue_seconds", help);
+    for mailbox in mailboxes {
+        let (counts, sum, count) = mailbox.queue_time();
+        let buckets = WAIT_BOUNDS_MICROS.iter().map(|&bound| bound as f64 / 1e6).zip(counts);
+        family.histogram(&[("mailbox", mailbox.name())], buckets, sum.as_secs_f64(), count);
     }
 }
 
-fn mailboxes(page: &mut PrometheusText, mailboxes: &[Arc<dyn MailboxMetrics>]) {
-    page.head("callboard_mailbox_depth", "Messages queued in the mailbox.", "gauge");
-    for mailbox in mailboxes {
-        page.labelled("callboard_mailbox_depth", "mailbox", mailbox.name(), mailbox.depth() as u64);
-    }
-    page.head("callboard_mailbox_capacity", "Capacity of the mailbox, in messages.", "gauge");
-    for mailbox in mailboxes {
-        let capacity = mailbox.capacity() as u64;
-        page.labelled("callboard_mailbox_capacity", "mailbox", mailbox.name(), capacity);
-    }
-    let name = "callboard_mailbox_bytes";
-    page.head(name, "Bytes queued in the mailbox, for mailboxes with a byte limit.", "gauge");
-    for mailbox in mailboxes {
-        if let Some(bytes) = mailbox.bytes() {
-            page.labelled(name, "mailbox", mailbox.name(), bytes as u64);
-        }
-    }
-    let name = "callboard_mailbox_rejected_total";
-    page.head(name, "Requests rejected because the mailbox was full.", "counter");
-    for mailbox in mailboxes {
-        page.labelled(name, "mailbox", mailbox.name(), mailbox.rejected());
-    }
-    let name = "callboard_mailbox_queue_seconds";
-    page.head(name, "Time that messages spent in the mailbox.", "histogram");
-    for mailbox in mailboxes {
-        let (buckets, sum, count) = mailbox.queue_time();
-        let mut below = 0;
-        for (bound, count_here) in WAIT_BOUNDS_MICROS.iter().zip(&buckets) {
-            below += count_here;
-            let bound = *bound as f64 / 1e6;
-            let label = mailbox.name();
-            page.line(format_args!("{name}_bucket{{mailbox=\"{label}\",le=\"{bound}\"}} {below}"));
-        }
-        let (label, sum) = (mailbox.name(), sum.as_secs_f64());
-        page.line(format_args!("{name}_bucket{{mailbox=\"{label}\",le=\"+Inf\"}} {count}"));
-        page.line(format_args!("{name}_sum{{mailbox=\"{label}\"}} {sum}"));
-        page.line(format_args!("{name}_count{{mailbox=\"{label}\"}} {count}"));
-    }
-}
-
-fn limits(page: &mut PrometheusText, api: &ApiContext) {
+fn limits(page: &mut Page, api: &ApiContext) {
     let limits = &api.limits;
     let connections = &limits.connections;
     let open = connections.open.load(Ordering::Relaxed) as u64;
     page.gauge("callboard_connections", "Open client connections.", open);
-    let name = "callboard_connections_refused_total";
-    page.head(name, "Client connections rejected because of a limit.", "counter");
-    for (label, value) in [
-        ("listener", &connections.rejected_by_listener),
-        ("address", &connections.rejected_by_address),
-    ] {
-        page.labelled(name, "beyond", label, value.load(Ordering::Relaxed));
-    }
-    let classes = || RequestClass::ALL.into_iter().map(|class| (class.name(), limits.class(class)));
-    let name = "callboard_requests_under_way";
-    page.head(name, "Requests in flight, by class.", "gauge");
-    for (class, limiter) in classes() {
-        page.labelled(name, "class", class, limiter.used() as u64);
-    }
-    page.labelled(name, "class", "large", limits.large_reads.running() as u64);
-    let name = "callboard_requests_refused_total";
-    page.head(name, "Requests rejected because of the limit of their class.", "counter");
-    for (class, limiter) in classes() {
-        page.labelled(name, "class", class, limiter.rejected());
-    }
-    let large_writes = limits.large_writes_rejected.load(Ordering::Relaxed);
-    page.labelled(name, "class", "large-writes", large_writes);
-    page.labelled(name, "class", "large", 0); // counted by the `large-reads` mailbox
+    let help = "Client connections rejected because of a limit.";
+    let mut family = page.family(Counter, "callboard_connections_refused_total", help);
+    family.sample(&[("beyond", "listener")], load(&connections.rejected_by_listener));
+    family.sample(&[("beyond", "address")], load(&connections.rejected_by_address));
+    let classes = RequestClass::ALL.map(|class| (class.name(), limits.class(class)));
+    let help = "Requests in flight, by class.";
+    let mut family = page.family(Gauge, "callboard_requests_under_way", help);
+    family.by("class", classes.map(|(class, limiter)| (class, limiter.used() as u64)));
+    family.sample(&[("class", "large")], limits.large_reads.running() as u64);
+    let help = "Requests rejected because of the limit of their class.";
+    let mut family = page.family(Counter, "callboard_requests_refused_total", help);
+    family.by("class", classes.map(|(class, limiter)| (class, limiter.rejected())));
+    family.sample(&[("class", "large-writes")], load(&limits.large_writes_rejected));
+    family.sample(&[("class", "large")], 0); // counted by the `large-reads` mailbox
     let waiting = (limits.responses().used() + limits.large_reads.bytes()) as u64;
     page.gauge(
         "callboard_response_bytes",
@@ -313,7 +267,7 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     );
 }
 
-fn audit_log(page: &mut PrometheusText, api: &ApiContext) {
+fn audit_log(page: &mut Page, api: &ApiContext) {
     let Some(log) = &api.monitoring.audit else { return };
     let metrics = log.metrics();
     for (name, help, value) in [
@@ -321,11 +275,11 @@ fn audit_log(page: &mut PrometheusText, api: &ApiContext) {
         ("callboard_audit_dropped_total", "Audit log lines that were dropped.", &metrics.dropped),
         ("callboard_audit_errors_total", "Failed writes to the audit log.", &metrics.errors),
     ] {
-        page.counter(name, help, value.load(Ordering::Relaxed));
+        page.counter(name, help, load(value));
     }
 }
 
-fn process(page: &mut PrometheusText) {
+fn process(page: &mut Page) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
         let used = open.count().saturating_sub(1) as u64; // excludes this listing's own descriptor
         page.gauge("os_fd_used", "The number of used file descriptors.", used);
@@ -340,14 +294,14 @@ fn process(page: &mut PrometheusText) {
     );
 }
 
-fn scrapes(page: &mut PrometheusText, api: &ApiContext) {
+fn scrapes(page: &mut Page, api: &ApiContext) {
     page.gauge(
         "promhttp_metric_handler_requests_in_flight",
         "Current number of scrapes being served. Always 1, because scrapes are served sequentially.",
         1,
     );
-    let name = "promhttp_metric_handler_requests_total";
-    page.head(name, "Total number of scrapes by HTTP status code.", "counter");
-    page.labelled(name, "code", "200", api.monitoring.metrics.scrapes.get());
-    api.monitoring.metrics.scrapes.inc();
+    let help = "Total number of scrapes by HTTP status code.";
+    let earlier = api.monitoring.metrics.scrapes.fetch_add(1, Ordering::Relaxed);
+    page.family(Counter, "promhttp_metric_handler_requests_total", help)
+        .by("code", [("200", earlier)]);
 }

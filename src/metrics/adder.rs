@@ -1,9 +1,35 @@
-//! Helpers that create and register metrics.
+//! Declares sets of metrics, and creates and registers them.
 
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     core::Collector,
 };
+
+/// Defines structs whose fields are declared together with their initial values, as in
+/// `pub puts: IntCounter = add.counter(name, help),`. The help text documents the field.
+///
+/// `|add|` names the [`Adder`]. Each struct gets the constructor `register(add)`.
+macro_rules! define_metrics {
+    (|$add:ident| $(
+        $(#[$meta:meta])*
+        $visibility:vis struct $name:ident {
+            $($(#[$doc:meta])* $field_visibility:vis $field:ident: $type:ty = $value:expr,)*
+        }
+    )*) => {$(
+        $(#[$meta])*
+        #[derive(Debug)]
+        $visibility struct $name {
+            $($(#[$doc])* $field_visibility $field: $type,)*
+        }
+
+        impl $name {
+            pub(crate) fn register($add: &$crate::metrics::Adder) -> $name {
+                $name { $($field: $value,)* }
+            }
+        }
+    )*};
+}
+pub(crate) use define_metrics;
 
 /// Returns etcd's buckets for disk operations: 1 ms to 8 s.
 pub(super) fn disk_buckets() -> Vec<f64> {
@@ -15,48 +41,36 @@ pub(super) fn powers_of_two(from: f64, count: usize) -> Vec<f64> {
 }
 
 /// Creates metrics and registers them.
-pub(super) struct Adder<'a>(pub(super) &'a Registry);
+#[derive(Default)]
+pub(crate) struct Adder(pub(crate) Registry);
 
-impl Adder<'_> {
-    pub(super) fn collector(&self, collector: Box<dyn Collector>) {
-        self.0.register(collector).expect("each name and label is used once");
+impl Adder {
+    pub(crate) fn metric<T: Collector + Clone + 'static>(
+        &self,
+        metric: prometheus::Result<T>,
+    ) -> T {
+        let metric = metric.expect("valid names and ascending buckets");
+        self.0.register(Box::new(metric.clone())).expect("each name and label is used once");
+        metric
     }
 
-    pub(super) fn counter(&self, opts: Opts) -> IntCounter {
-        let counter = IntCounter::with_opts(opts).expect("a valid name");
-        self.collector(Box::new(counter.clone()));
-        counter
+    pub(crate) fn counter(&self, name: &str, help: &str) -> IntCounter {
+        self.metric(IntCounter::new(name, help))
     }
 
-    pub(super) fn counters(&self, opts: Opts, label: &str) -> IntCounterVec {
-        let counters = IntCounterVec::new(opts, &[label]).expect("a valid name and label");
-        self.collector(Box::new(counters.clone()));
-        counters
+    pub(crate) fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+        self.metric(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
-    pub(super) fn gauge(&self, name: &str, help: &str) -> IntGauge {
-        let gauge = IntGauge::new(name, help).expect("a valid name");
-        self.collector(Box::new(gauge.clone()));
-        gauge
+    pub(crate) fn gauge(&self, name: &str, help: &str) -> IntGauge {
+        self.metric(IntGauge::new(name, help))
     }
 
-    pub(super) fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-        let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect("valid names");
-        self.collector(Box::new(gauges.clone()));
-        gauges
+    pub(crate) fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+        self.metric(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    pub(super) fn histogram(&self, name: &str, help: &str, buckets: Vec<f64>) -> Histogram {
-        self.histogram_with(HistogramOpts::new(name, help).buckets(buckets))
-    }
-
-    pub(super) fn histogram_with(&self, opts: HistogramOpts) -> Histogram {
-        let histogram = Histogram::with_opts(opts).expect("a valid name and ascending buckets");
-        self.collector(Box::new(histogram.clone()));
-        histogram
-    }
-
-    pub(super) fn disk_histogram(&self, name: &str, help: &str) -> Histogram {
-        self.histogram(name, help, disk_buckets())
+    pub(crate) fn histogram(&self, name: &str, help: &str, buckets: Vec<f64>) -> Histogram {
+        self.metric(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)))
     }
 }

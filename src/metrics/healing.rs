@@ -1,6 +1,8 @@
 //! The metrics of automatic rejoin and scrubbing.
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
+
+use super::adder::{Adder, define_metrics};
 
 /// The name of the counter of rejoin steps.
 pub const REJOIN_STEPS: &str = "callboard_rejoin_steps_total";
@@ -58,10 +60,9 @@ impl RejoinEvent {
 pub struct RejoinMetrics(IntCounterVec);
 
 impl RejoinMetrics {
-    pub(super) fn new(registry: &Registry) -> RejoinMetrics {
+    pub(super) fn register(add: &Adder) -> RejoinMetrics {
         let help = "Steps of automatic rejoins that this member took, for itself or as the leader.";
-        let steps =
-            register(registry, IntCounterVec::new(Opts::new(REJOIN_STEPS, help), &["step"]));
+        let steps = add.counters(REJOIN_STEPS, help, &["step"]);
         // A series that first appears with the value 1 would show no increase.
         for event in RejoinEvent::ALL {
             steps.with_label_values(&[event.name()]).inc_by(0);
@@ -75,55 +76,25 @@ impl RejoinMetrics {
     }
 }
 
-/// The progress and the findings of scrubbing.
-#[derive(Clone, Debug)]
-pub struct ScrubMetrics {
-    /// Bytes verified.
-    pub bytes: IntCounter,
-    /// Passes that found all files intact.
-    pub clean_passes: IntCounter,
-    /// Corrupt snapshots found.
-    pub corrupt_snapshots: IntCounter,
-    /// Corrupt WAL segments found.
-    pub corrupt_segments: IntCounter,
-    /// 1 while a corrupt file has not been rewritten.
-    pub repair_pending: IntGauge,
-}
+define_metrics! {
+    |add|
 
-impl ScrubMetrics {
-    pub(super) fn new(registry: &Registry) -> ScrubMetrics {
-        let counter = |opts| register(registry, IntCounter::with_opts(opts));
-        let corrupt = |file: &str| {
-            let help = "Corrupt files found by scrubbing.";
-            counter(
-                Opts::new("callboard_scrub_corrupt_files_total", help).const_label("file", file),
-            )
-        };
-        let pending = "1 while a corrupt file has not been rewritten, so that a restart may fail.";
-        ScrubMetrics {
-            bytes: counter(Opts::new(
-                "callboard_scrub_bytes_total",
-                "Bytes verified by scrubbing.",
-            )),
-            clean_passes: counter(Opts::new(
-                "callboard_scrub_clean_passes_total",
-                "Scrubbing passes that found the snapshot and the WAL intact.",
-            )),
-            corrupt_snapshots: corrupt("snapshot"),
-            corrupt_segments: corrupt("wal"),
-            repair_pending: register(
-                registry,
-                IntGauge::new("callboard_scrub_repair_pending", pending),
-            ),
-        }
+    /// The progress and the findings of scrubbing.
+    #[derive(Clone)]
+    pub struct ScrubMetrics {
+        pub bytes: IntCounter = add.counter("callboard_scrub_bytes_total",
+            "Bytes verified by scrubbing."),
+        pub clean_passes: IntCounter = add.counter("callboard_scrub_clean_passes_total",
+            "Scrubbing passes that found the snapshot and the WAL intact."),
+        pub corrupt_snapshots: IntCounter = corrupt_files(add, "snapshot"),
+        pub corrupt_segments: IntCounter = corrupt_files(add, "wal"),
+        pub repair_pending: IntGauge = add.gauge("callboard_scrub_repair_pending",
+            "1 while a corrupt file has not been rewritten, so that a restart may fail."),
     }
 }
 
-fn register<T: Collector + Clone + 'static>(
-    registry: &Registry,
-    metric: prometheus::Result<T>,
-) -> T {
-    let metric = metric.expect("a valid name");
-    registry.register(Box::new(metric.clone())).expect("each name and label is used once");
-    metric
+fn corrupt_files(add: &Adder, file: &str) -> IntCounter {
+    let opts =
+        Opts::new("callboard_scrub_corrupt_files_total", "Corrupt files found by scrubbing.");
+    add.metric(IntCounter::with_opts(opts.const_label("file", file)))
 }

@@ -16,33 +16,6 @@ pub enum V2RequestKind {
     Rejected,
 }
 
-/// The request counters of both APIs.
-#[derive(Debug)]
-pub(super) struct HttpRequestCounters {
-    /// `callboard_http_v2_requests_total`. Despite its name it includes `/kv`, and alerting rules
-    /// rely on that.
-    pub(super) all: RequestCounters,
-    /// `callboard_http_kv_requests_total`.
-    pub(super) kv: RequestCounters,
-}
-
-impl HttpRequestCounters {
-    pub(super) fn new(add: &Adder<'_>) -> HttpRequestCounters {
-        HttpRequestCounters {
-            all: RequestCounters::new(
-                add,
-                "callboard_http_v2_requests_total",
-                "Responses of /v2/keys and /kv, by request kind and status class.",
-            ),
-            kv: RequestCounters::new(
-                add,
-                "callboard_http_kv_requests_total",
-                "Responses of /kv, by request kind and status class.",
-            ),
-        }
-    }
-}
-
 /// One metric, with a counter for each pair of labels.
 #[derive(Debug)]
 pub(super) struct RequestCounters {
@@ -55,9 +28,10 @@ pub(super) struct RequestCounters {
 }
 
 impl RequestCounters {
-    fn new(add: &Adder<'_>, name: &str, help: &str) -> RequestCounters {
+    pub(super) fn register(add: &Adder, name: &str, help: &str) -> RequestCounters {
         let counter = |kind: &str, code: &str| {
-            add.counter(Opts::new(name, help).const_label("kind", kind).const_label("code", code))
+            let opts = Opts::new(name, help).const_label("kind", kind).const_label("code", code);
+            add.metric(IntCounter::with_opts(opts))
         };
         RequestCounters {
             reads: counter("read", "2xx"),

@@ -4,41 +4,24 @@ use std::{fs, path::Path};
 
 use prometheus::{Histogram, IntGauge};
 
-use super::adder::{Adder, powers_of_two};
+use super::adder::{define_metrics, powers_of_two};
 
-/// The metrics of defragmentation and of automatic compaction.
-#[derive(Debug)]
-pub struct MemoryMetrics {
-    /// 1 while the member defragments.
-    pub defragmenting: IntGauge,
-    /// The duration of defragmentations.
-    pub defragment_seconds: Histogram,
-    /// 1 if the member compacts its history by itself.
-    pub compacts_automatically: IntGauge,
-    /// 1 if a size limit has recently cut the history shorter than its retention.
-    pub history_shortened: IntGauge,
-}
+define_metrics! {
+    |add|
 
-impl MemoryMetrics {
-    pub(super) fn new(add: &Adder<'_>) -> MemoryMetrics {
-        let help = "Memory of the machine or the container, whichever is less; 0 if unknown.";
-        add.gauge("callboard_memory_limit_bytes", help).set(memory_limit().unwrap_or(0) as i64);
-        MemoryMetrics {
-            defragmenting: add.gauge("etcd_disk_defrag_inflight", "1 while the member defragments."),
-            defragment_seconds: add.histogram(
-                "etcd_disk_backend_defrag_duration_seconds",
-                "Duration of defragmentations. Requests are served meanwhile.",
-                powers_of_two(0.1, 13),
-            ),
-            compacts_automatically: add.gauge(
-                "callboard_mvcc_auto_compaction",
-                "1 if history is compacted automatically.",
-            ),
-            history_shortened: add.gauge(
-                "callboard_mvcc_history_shortened",
-                "1 if a size limit has cut history shorter than its retention in the last 10 minutes.",
-            ),
-        }
+    /// The metrics of defragmentation and of automatic compaction.
+    pub struct MemoryMetrics {
+        pub defragmenting: IntGauge = add.gauge("etcd_disk_defrag_inflight",
+            "1 while the member defragments."),
+        pub defragment_seconds: Histogram = add.histogram(
+            "etcd_disk_backend_defrag_duration_seconds",
+            "Duration of defragmentations. Requests are served meanwhile.", powers_of_two(0.1, 13)),
+        pub compacts_automatically: IntGauge = add.gauge("callboard_mvcc_auto_compaction",
+            "1 if history is compacted automatically."),
+        pub history_shortened: IntGauge = add.gauge("callboard_mvcc_history_shortened",
+            "1 if a size limit has cut history shorter than its retention in the last 10 minutes."),
+        pub(super) limit: IntGauge = add.gauge("callboard_memory_limit_bytes",
+            "Memory of the machine or the container, whichever is less; 0 if unknown."),
     }
 }
 

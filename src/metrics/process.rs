@@ -13,7 +13,7 @@ use rustix::{
 };
 
 /// Reads the process metrics on each scrape. A metric missing from `/proc` keeps its last value.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ProcessCollector {
     cpu_seconds: Counter,
     open_files: IntGauge,

@@ -1,87 +1,35 @@
 //! Proxy metrics. Those that also exist in etcd's proxy have the same names.
 
 use actix_http::{Method, StatusCode};
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry, TextEncoder};
 
-use crate::metrics::ProcessCollector;
+use crate::metrics::{Adder, ProcessCollector, define_metrics};
 
-#[derive(Debug)]
-pub struct ProxyMetrics {
-    /// Number of requests to which an endpoint did not respond.
-    pub failures: IntCounter,
-    /// Number of open shared watches.
-    pub shared_watches: IntGauge,
-    /// Number of clients that have joined shared watches.
-    pub shared_clients: IntCounter,
-    endpoints: IntGauge,
-    endpoints_up: IntGauge,
-    requests: IntCounterVec,
-    handled: IntCounterVec,
-    dropped: IntCounterVec,
-    registry: Registry,
+define_metrics! {
+    |add|
+
+    pub struct ProxyMetrics {
+        pub failures: IntCounter = add.counter("callboard_proxy_endpoint_failures_total",
+            "Requests to which an endpoint did not respond."),
+        pub shared_watches: IntGauge = add.gauge("callboard_proxy_shared_watches",
+            "Upstream watches that clients can share."),
+        pub shared_clients: IntCounter = add.counter("callboard_proxy_shared_watch_clients_total",
+            "Clients that joined a shared watch."),
+        endpoints: IntGauge = add.gauge("callboard_proxy_endpoints", "Known endpoints."),
+        endpoints_up: IntGauge = add.gauge("callboard_proxy_endpoints_up",
+            "Endpoints that have not failed recently."),
+        requests: IntCounterVec = add.counters("etcd_proxy_requests_total",
+            "Counter requests incoming by method.", &["method"]),
+        handled: IntCounterVec = add.counters("etcd_proxy_handled_total",
+            "Counter of requests fully handled (by an endpoint).", &["method", "code"]),
+        dropped: IntCounterVec = add.counters("etcd_proxy_dropped_total",
+            "Counter of requests dropped on the proxy.", &["method", "proxying_error"]),
+        _process: ProcessCollector = add.metric(ProcessCollector::new()),
+        registry: Registry = add.0.clone(),
+    }
 }
 
 impl ProxyMetrics {
-    /// Creates all metrics, initialized to 0.
-    pub fn new() -> ProxyMetrics {
-        let registry = Registry::new();
-        let counter = |name, help| valid(IntCounter::new(name, help));
-        let gauge = |name, help| valid(IntGauge::new(name, help));
-        let labelled = |name: &str, help: &str, labels: &[&str]| {
-            valid(IntCounterVec::new(Opts::new(name, help), labels))
-        };
-        let metrics = ProxyMetrics {
-            failures: counter(
-                "callboard_proxy_endpoint_failures_total",
-                "Requests to which an endpoint did not respond.",
-            ),
-            shared_watches: gauge(
-                "callboard_proxy_shared_watches",
-                "Upstream watches that clients can share.",
-            ),
-            shared_clients: counter(
-                "callboard_proxy_shared_watch_clients_total",
-                "Clients that joined a shared watch.",
-            ),
-            endpoints: gauge("callboard_proxy_endpoints", "Known endpoints."),
-            endpoints_up: gauge(
-                "callboard_proxy_endpoints_up",
-                "Endpoints that have not failed recently.",
-            ),
-            requests: labelled(
-                "etcd_proxy_requests_total",
-                "Counter requests incoming by method.",
-                &["method"],
-            ),
-            handled: labelled(
-                "etcd_proxy_handled_total",
-                "Counter of requests fully handled (by an endpoint).",
-                &["method", "code"],
-            ),
-            dropped: labelled(
-                "etcd_proxy_dropped_total",
-                "Counter of requests dropped on the proxy.",
-                &["method", "proxying_error"],
-            ),
-            registry,
-        };
-        let all: [Box<dyn prometheus::core::Collector>; 9] = [
-            Box::new(metrics.failures.clone()),
-            Box::new(metrics.shared_watches.clone()),
-            Box::new(metrics.shared_clients.clone()),
-            Box::new(metrics.endpoints.clone()),
-            Box::new(metrics.endpoints_up.clone()),
-            Box::new(metrics.requests.clone()),
-            Box::new(metrics.handled.clone()),
-            Box::new(metrics.dropped.clone()),
-            Box::new(valid(ProcessCollector::new())),
-        ];
-        for collector in all {
-            valid(metrics.registry.register(collector));
-        }
-        metrics
-    }
-
     /// Counts an incoming request.
     pub fn request(&self, method: &Method) {
         self.requests.with_label_values(&[method_label(method)]).inc();
@@ -109,7 +57,7 @@ impl ProxyMetrics {
 
 impl Default for ProxyMetrics {
     fn default() -> ProxyMetrics {
-        ProxyMetrics::new()
+        ProxyMetrics::register(&Adder::default())
     }
 }
 
@@ -124,10 +72,4 @@ fn method_label(method: &Method) -> &str {
         | Method::OPTIONS => method.as_str(),
         _ => "other",
     }
-}
-
-/// Unwraps a result that can fail only on invalid or duplicate names. All names are constants in
-/// this file.
-fn valid<T>(result: prometheus::Result<T>) -> T {
-    result.expect("the metrics' names are valid and unique")
 }

@@ -76,7 +76,7 @@ impl Proxy {
             },
             peers_tls,
             shared_watches: share::SharedWatches::default(),
-            metrics: metrics::ProxyMetrics::new(),
+            metrics: metrics::ProxyMetrics::default(),
             drain: DrainSignal::default(),
             body_permits: Arc::new(Semaphore::new(BODY_BYTES_TOTAL_MAX >> 10)),
         }))

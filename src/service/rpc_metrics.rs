@@ -3,7 +3,6 @@
 //! text.
 
 use std::{
-    fmt::Write as _,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -12,6 +11,8 @@ use std::{
 };
 
 use tokio::time::Instant;
+
+use crate::metrics::{Kind, Page};
 
 /// The names of the gRPC status codes, indexed by code.
 const CODES: [&str; 17] = [
@@ -64,12 +65,9 @@ pub struct GrpcMetrics {
     pub timed: bool,
 }
 
-/// A metric's name, help text and per-method counter.
-type Family = (&'static str, &'static str, fn(&MethodMetrics) -> &AtomicU64);
-
 #[derive(Debug)]
 struct MethodMetrics {
-    labels: String,
+    labels: [(&'static str, &'static str); 3],
     started: AtomicU64,
     received: AtomicU64,
     sent: AtomicU64,
@@ -159,10 +157,8 @@ fn load(cell: &AtomicU64) -> u64 {
 impl GrpcMetrics {
     /// Creates counters for these methods. If `timed` is set, call durations are measured too.
     pub fn new(methods: &[MethodLabels], timed: bool) -> GrpcMetrics {
-        let methods = methods.iter().map(|MethodLabels { service, name, kind }| MethodMetrics {
-            labels: format!(
-                "grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\""
-            ),
+        let methods = methods.iter().map(|&MethodLabels { service, name, kind }| MethodMetrics {
+            labels: [("grpc_method", name), ("grpc_service", service), ("grpc_type", kind)],
             started: AtomicU64::new(0),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
@@ -214,97 +210,68 @@ impl GrpcMetrics {
         client
     }
 
-    /// Writes all metrics in the Prometheus text format.
-    pub fn write(&self, out: &mut String) {
-        let count = |out: &mut String, name: &str, help: &str, value: u64| {
-            _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
-        };
-        count(
-            out,
+    /// Adds all metrics to `page`.
+    pub fn write(&self, page: &mut Page) {
+        page.counter(
             "etcd_network_client_grpc_received_bytes_total",
             "The total number of bytes received from grpc clients.",
             load(&self.received_bytes),
         );
-        count(
-            out,
+        page.counter(
             "etcd_network_client_grpc_sent_bytes_total",
             "The total number of bytes sent to grpc clients.",
             load(&self.sent_bytes),
         );
-        self.write_clients(out);
-        let families: [Family; 3] = [
-            (
-                "grpc_server_started_total",
-                "Total number of RPCs started on the server.",
-                |method| &method.started,
-            ),
-            (
-                "grpc_server_msg_received_total",
-                "Total number of RPC stream messages received on the server.",
-                |method| &method.received,
-            ),
-            (
-                "grpc_server_msg_sent_total",
-                "Total number of gRPC stream messages sent by the server.",
-                |method| &method.sent,
-            ),
-        ];
-        for (name, help, cell) in families {
-            _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter");
+        self.write_clients(page);
+        let mut by_method = |name, help, cell: fn(&MethodMetrics) -> &AtomicU64| {
+            let mut family = page.family(Kind::Counter, name, help);
             for method in &self.methods {
-                _ = writeln!(out, "{name}{{{}}} {}", method.labels, load(cell(method)));
+                family.sample(&method.labels, load(cell(method)));
             }
-        }
-        let name = "grpc_server_handled_total";
+        };
+        let help = "Total number of RPCs started on the server.";
+        by_method("grpc_server_started_total", help, |method| &method.started);
+        let help = "Total number of RPC stream messages received on the server.";
+        by_method("grpc_server_msg_received_total", help, |method| &method.received);
+        let help = "Total number of gRPC stream messages sent by the server.";
+        by_method("grpc_server_msg_sent_total", help, |method| &method.sent);
         let help =
             "Total number of RPCs completed on the server, regardless of success or failure.";
-        _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter");
+        let mut family = page.family(Kind::Counter, "grpc_server_handled_total", help);
         for method in &self.methods {
-            for (code, cell) in CODES.iter().zip(&method.handled) {
-                let labels = &method.labels;
-                _ = writeln!(out, "{name}{{grpc_code=\"{code}\",{labels}}} {}", load(cell));
+            let [name, service, kind] = method.labels;
+            for (code, cell) in CODES.into_iter().zip(&method.handled) {
+                family.sample(&[("grpc_code", code), name, service, kind], load(cell));
             }
         }
         if self.timed {
-            self.write_times(out);
+            self.write_times(page);
         }
     }
 
-    fn write_clients(&self, out: &mut String) {
+    fn write_clients(&self, page: &mut Page) {
         let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         if clients.is_empty() {
             return;
         }
-        let name = "etcd_server_client_requests_total";
         let help = "The total number of client requests per client version.";
-        _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter");
+        let mut family = page.family(Kind::Counter, "etcd_server_client_requests_total", help);
         for client in clients.iter() {
-            for (kind, cell) in [("stream", &client.stream), ("unary", &client.unary)] {
-                let (version, count) = (&client.version, load(cell));
-                let labels = format!("client_api_version=\"{version}\",type=\"{kind}\"");
-                _ = writeln!(out, "{name}{{{labels}}} {count}");
-            }
+            let version = ("client_api_version", client.version.as_str());
+            family.sample(&[version, ("type", "stream")], load(&client.stream));
+            family.sample(&[version, ("type", "unary")], load(&client.unary));
         }
     }
 
-    fn write_times(&self, out: &mut String) {
-        let name = "grpc_server_handling_seconds";
+    fn write_times(&self, page: &mut Page) {
         let help = "Histogram of response latency (seconds) of gRPC that had been application-level \
                     handled by the server.";
-        _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} histogram");
+        let mut family = page.family(Kind::Histogram, "grpc_server_handling_seconds", help);
+        let bounds = BOUNDS_MILLIS.map(|bound| f64::from(bound) / 1000.0);
         for method in &self.methods {
-            let labels = &method.labels;
-            let mut below = 0;
-            for (bound, cell) in BOUNDS_MILLIS.iter().zip(&method.took) {
-                below += load(cell);
-                let bound = f64::from(*bound) / 1000.0;
-                _ = writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {below}");
-            }
-            let count: u64 = method.took.iter().map(load).sum();
-            let seconds = load(&method.took_micros) as f64 / 1e6;
-            _ = writeln!(out, "{name}_bucket{{{labels},le=\"+Inf\"}} {count}");
-            _ = writeln!(out, "{name}_sum{{{labels}}} {seconds}");
-            _ = writeln!(out, "{name}_count{{{labels}}} {count}");
+            let counts = method.took.each_ref().map(load);
+            let (seconds, count) = (load(&method.took_micros) as f64 / 1e6, counts.iter().sum());
+            family.histogram(&method.labels, bounds.into_iter().zip(counts), seconds, count);
         }
     }
 }
@@ -321,9 +288,7 @@ mod tests {
     const UNAVAILABLE: usize = 14;
 
     fn text(metrics: &GrpcMetrics) -> String {
-        let mut out = String::new();
-        metrics.write(&mut out);
-        out
+        Page::text(|page| metrics.write(page))
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! The metrics of the service catalog and the DNS server.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
-use super::text::PrometheusText;
-use crate::{actors::dns::RESPONSE_CODES, service::ApiContext};
+use super::load;
+use crate::{
+    actors::dns::RESPONSE_CODES,
+    metrics::{Kind::Counter, Page},
+    service::ApiContext,
+};
 
-pub fn write(page: &mut PrometheusText, api: &ApiContext) {
+pub fn write(page: &mut Page, api: &ApiContext) {
     let state = api.published.state.load_full();
     let catalog = api.catalog.recent(Arc::clone(&state));
     let keys = catalog.span(None);
@@ -35,19 +39,17 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "0 if DNS refuses all queries because dns-user may not read any service, 1 otherwise.",
         u64::from(!dns.user.readable_part(state.auth(), &keys).is_empty()),
     );
-    let name = "callboard_dns_responses_total";
-    page.head(name, "DNS responses by response code.", "counter");
-    for ((_, code), count) in RESPONSE_CODES.iter().zip(&dns.responses) {
-        page.labelled(name, "code", code, count.load(Ordering::Relaxed));
-    }
+    let codes = RESPONSE_CODES.iter().map(|&(_, code)| code);
+    page.family(Counter, "callboard_dns_responses_total", "DNS responses by response code.")
+        .by("code", codes.zip(dns.responses.iter().map(load)));
     page.counter(
         "callboard_dns_truncated_total",
         "DNS responses that did not have room for all answers.",
-        dns.truncated.load(Ordering::Relaxed),
+        load(&dns.truncated),
     );
     page.counter(
         "callboard_dns_connections_rejected_total",
         "DNS connections that were closed because of a connection limit.",
-        dns.rejected_connections.load(Ordering::Relaxed),
+        load(&dns.rejected_connections),
     );
 }

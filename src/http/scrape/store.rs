@@ -1,12 +1,17 @@
 //! Metrics for the keyspace and v2 operations.
 
-use std::sync::atomic::Ordering;
-
-use super::text::PrometheusText;
-use crate::{service::ApiContext, storage::mvcc::auth::GUEST};
+use super::load;
+use crate::{
+    metrics::{
+        Kind::{Counter, Gauge},
+        Page,
+    },
+    service::ApiContext,
+    storage::mvcc::auth::GUEST,
+};
 
 /// Writes the metrics from the published state and the v2 statistics.
-pub fn write(page: &mut PrometheusText, api: &ApiContext) {
+pub fn write(page: &mut Page, api: &ApiContext) {
     let state = api.published.state.load();
     let bytes = state.size_bytes();
     // There is no fragmentation: all allocated bytes are in use.
@@ -20,11 +25,11 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "Total size of the underlying database logically in use in bytes.",
         bytes,
     );
-    let name = "etcd_server_quota_backend_bytes";
-    page.head(name, "Current backend storage quota size in bytes.", "gauge");
+    let help = "Current backend storage quota size in bytes.";
+    let mut family = page.family(Gauge, "etcd_server_quota_backend_bytes", help);
     match api.settings.quota_backend_bytes {
-        Some(quota) => page.line(format_args!("{name} {quota}")),
-        None => page.line(format_args!("{name} -1")),
+        Some(quota) => family.sample(&[], quota),
+        None => family.float(&[], -1.0),
     }
     page.gauge(
         "callboard_mvcc_history_bytes",
@@ -45,10 +50,10 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
     let is_open = state.auth().enabled() && api.settings.enable_v2;
     let guest = state.auth().roles().get(GUEST).filter(|_| is_open);
     let granted = || guest.iter().flat_map(|role| &role.permissions);
-    let name = "callboard_auth_anonymous_ranges";
-    page.head(name, "Key ranges that v2 clients can access without credentials.", "gauge");
-    page.labelled(name, "access", "read", granted().filter(|it| it.read).count() as u64);
-    page.labelled(name, "access", "write", granted().filter(|it| it.write).count() as u64);
+    let help = "Key ranges that v2 clients can access without credentials.";
+    let mut family = page.family(Gauge, "callboard_auth_anonymous_ranges", help);
+    family.sample(&[("access", "read")], granted().filter(|it| it.read).count() as u64);
+    family.sample(&[("access", "write")], granted().filter(|it| it.write).count() as u64);
     page.counter(
         "etcd_debugging_mvcc_range_total",
         "Total number of ranges seen by this member.",
@@ -66,7 +71,6 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         state.compacted.0,
     );
     let stats = &api.monitoring.v2_stats;
-    let load = |cell: &std::sync::atomic::AtomicU64| cell.load(Ordering::Relaxed);
     let watchers = load(&stats.watchers);
     let of_v3 = u64::try_from(api.monitoring.metrics.watchers.get()).unwrap_or(0);
     page.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", watchers + of_v3);
@@ -81,16 +85,12 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "Total number of expired keys.",
         load(&stats.expires),
     );
-    let name = "etcd_debugging_store_reads_total";
-    page.head(
-        name,
-        "Total number of reads action by (get/getRecursive), local to this member.",
-        "counter",
-    );
-    page.labelled(name, "action", "get", load(&stats.gets.success));
-    let name = "etcd_debugging_store_reads_failed_total";
-    page.head(name, "Failed read actions by (get/getRecursive), local to this member.", "counter");
-    page.labelled(name, "action", "get", load(&stats.gets.fail));
+    let help = "Total number of reads action by (get/getRecursive), local to this member.";
+    page.family(Counter, "etcd_debugging_store_reads_total", help)
+        .by("action", [("get", load(&stats.gets.success))]);
+    let help = "Failed read actions by (get/getRecursive), local to this member.";
+    page.family(Counter, "etcd_debugging_store_reads_failed_total", help)
+        .by("action", [("get", load(&stats.gets.fail))]);
     let writes = [
         ("set", &stats.sets),
         ("create", &stats.creates),
@@ -99,22 +99,10 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         ("compareAndSwap", &stats.compare_and_swaps),
         ("compareAndDelete", &stats.compare_and_deletes),
     ];
-    let name = "etcd_debugging_store_writes_total";
-    page.head(
-        name,
-        "Total number of writes (e.g. set/compareAndDelete) seen by this member.",
-        "counter",
-    );
-    for (action, tally) in writes {
-        page.labelled(name, "action", action, load(&tally.success));
-    }
-    let name = "etcd_debugging_store_writes_failed_total";
-    page.head(
-        name,
-        "Failed write actions (e.g. set/compareAndDelete), seen by this member.",
-        "counter",
-    );
-    for (action, tally) in writes {
-        page.labelled(name, "action", action, load(&tally.fail));
-    }
+    let help = "Total number of writes (e.g. set/compareAndDelete) seen by this member.";
+    page.family(Counter, "etcd_debugging_store_writes_total", help)
+        .by("action", writes.map(|(action, tally)| (action, load(&tally.success))));
+    let help = "Failed write actions (e.g. set/compareAndDelete), seen by this member.";
+    page.family(Counter, "etcd_debugging_store_writes_failed_total", help)
+        .by("action", writes.map(|(action, tally)| (action, load(&tally.fail))));
 }

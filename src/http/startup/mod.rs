@@ -37,7 +37,7 @@ use super::{
     },
 };
 use crate::{
-    metrics::{Metrics, REJOIN_STEPS},
+    metrics::Metrics,
     storage::{
         mvcc::{State, codec},
         roster::Caller,
@@ -248,7 +248,10 @@ impl Responder {
                 text(unavailable, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n")
             }
             ("/metrics", Some(metrics)) => {
-                whole(StatusCode::OK, scrape::CONTENT_TYPE, metrics_page(metrics, &status))
+                let conflict =
+                    status.conflict.as_ref().map(|it| (it.caller.member, it.caller.store));
+                let page = scrape::text_at_startup(metrics, conflict.as_slice());
+                whole(StatusCode::OK, scrape::CONTENT_TYPE, page)
             }
             _ => {
                 let reason = status.reason();
@@ -285,18 +288,4 @@ fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
             text(StatusCode::SERVICE_UNAVAILABLE, busy.to_string())
         }
     }
-}
-
-/// Returns the metrics that are meaningful without data. Others, such as a backup lag of 0, would
-/// be misleading.
-fn metrics_page(metrics: &Metrics, status: &StartupStatus) -> String {
-    const NO_LEADER: &str = "\
-        # HELP etcd_server_has_leader Whether or not a leader exists. 1 is existence, 0 is not.\n\
-        # TYPE etcd_server_has_leader gauge\n\
-        etcd_server_has_leader 0\n";
-    let conflict = status.conflict.as_ref().map(|it| (it.caller.member, it.caller.store));
-    let conflicts = scrape::history_conflicts(conflict.as_slice());
-    let all = metrics.text();
-    let rejoin = all.split_inclusive('\n').filter(|line| line.contains(REJOIN_STEPS));
-    rejoin.chain([NO_LEADER, &conflicts]).collect()
 }

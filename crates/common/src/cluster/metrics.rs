@@ -24,14 +24,20 @@ impl Metrics {
     pub fn parse(text: &str) -> Metrics {
         let mut metrics = Metrics::default();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
-            if let Some((name, sample)) = parse_line(line.trim()) {
-                match metrics.0.get_mut(name) {
-                    Some(samples) => samples.push(sample),
-                    None => _ = metrics.0.insert(name.to_owned(), vec![sample]),
-                }
+            if let Some((name, Sample { labels, value })) = parse_line(line.trim()) {
+                metrics.add(name, labels, value);
             }
         }
         metrics
+    }
+
+    /// Adds a sample.
+    pub fn add(&mut self, name: &str, labels: Vec<(String, String)>, value: f64) {
+        let sample = Sample { labels, value };
+        match self.0.get_mut(name) {
+            Some(samples) => samples.push(sample),
+            None => _ = self.0.insert(name.to_owned(), vec![sample]),
+        }
     }
 
     /// Whether there are no metrics.
