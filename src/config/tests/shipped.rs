@@ -1,10 +1,12 @@
-//! Tests of the files in `config/`: `callboard.toml` has every option, and all files load.
+//! Tests of the files in `config/`, which must all load, and of the two that are generated from the
+//! option table: `config/callboard.toml` and `docs/ignored-options.md`.
 
 use super::super::settings::{Kind, SETTINGS, Section, Setting, SettingSupport};
 use super::*;
 
 const HEAD: &str = "\
-# Every Callboard option, with its default.
+# Every Callboard option, with its default. The etcd options that are accepted but have no effect
+# are in the manual, under \"Ignored options\".
 #
 #   callboard serve --config-file /etc/callboard/callboard.toml
 #
@@ -14,12 +16,61 @@ const HEAD: &str = "\
 # marked \"Not in etcd\". etcd's YAML files work too. Durations are strings, such as \"100ms\" or
 # \"1h30m\".";
 
+const IGNORED_HEAD: &str = "\
+# Ignored options
+
+These etcd options are accepted as flags, variables and keys, so that an etcd configuration starts
+unchanged. They have no effect, and the log has a notice for each one that is set.
+[config/callboard.toml](../config/callboard.toml) lists all other options.
+
+| Options | Why they have no effect |
+|---|---|";
+
+const UNSUPPORTED_HEAD: &str = "
+## Unsupported options
+
+Any value but the default prevents startup, because you would be relying on a missing feature.
+
+| Options | Missing feature |
+|---|---|";
+
+fn with_effect() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS.iter().filter(|setting| setting.support == SettingSupport::Used)
+}
+
+/// Generates `docs/ignored-options.md` from the option table, with one row for each reason.
+fn ignored_options_page() -> String {
+    let (mut ignored, mut unsupported) = (vec![IGNORED_HEAD.into()], vec![UNSUPPORTED_HEAD.into()]);
+    for setting in SETTINGS {
+        let (rows, reason): (&mut Vec<String>, _) = match setting.support {
+            SettingSupport::Used => continue,
+            SettingSupport::Ignored(reason) => (&mut ignored, reason),
+            SettingSupport::NotYet(feature) => (&mut unsupported, feature),
+        };
+        let alike = SETTINGS.iter().filter(|other| other.support == setting.support);
+        let names: Vec<_> = alike.flat_map(Setting::names).map(|it| format!("`{it}`")).collect();
+        let row = format!("| {} | {reason} |", names.join(", "));
+        if !rows.contains(&row) {
+            rows.push(row);
+        }
+    }
+    [ignored, unsupported].concat().join("\n") + "\n"
+}
+
+/// Checks that the file at `path` has this text. `UPDATE_GOLDEN=1` rewrites the file.
+fn assert_generated(path: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(&path, text).unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), text, "UPDATE_GOLDEN=1 rewrites it");
+}
+
 /// Generates `config/callboard.toml` from the option table.
 fn commented_toml() -> String {
     let mut lines = vec![HEAD.to_owned()];
     let mut section = None;
-    let listed = || SETTINGS.iter().filter(|s| s.kind != Kind::Obsolete);
-    for setting in listed().filter(|s| s.section != Section::Mailbox) {
+    for setting in with_effect().filter(|s| s.section != Section::Mailbox) {
         if section.replace(setting.section) != Some(setting.section) {
             lines.push(format!("\n\n# ---- {} ----", setting.section.title()));
         }
@@ -30,15 +81,10 @@ fn commented_toml() -> String {
             name => format!("#{name} = {}", literal(setting)),
         });
     }
-    let obsolete: Vec<&str> =
-        SETTINGS.iter().filter(|s| s.kind == Kind::Obsolete).map(|s| s.name).collect();
-    lines
-        .push("\n# These keys, which etcd has ignored since 2.0, are accepted and ignored:".into());
-    lines.push(wrap(&format!("{}.", obsolete.join(", "))));
     lines.push(format!("\n\n# ---- {} ----", Section::Mailbox.title()));
     lines.push("# The flags are --mailbox-raft-node and so on. This table must come last.".into());
     lines.push("[mailbox]".into());
-    for setting in listed().filter(|s| s.section == Section::Mailbox) {
+    for setting in with_effect().filter(|s| s.section == Section::Mailbox) {
         lines.push(describe(setting));
         lines.push(format!("#{} = {}", key(setting), literal(setting)));
     }
@@ -64,13 +110,6 @@ fn describe(setting: &Setting) -> String {
     if setting.is_cluster_wide {
         sentences.push("Use the same value on all members.".to_owned());
     }
-    sentences.extend(match setting.support {
-        SettingSupport::Used => None,
-        SettingSupport::Ignored(why) => Some(format!("No effect: {why}.")),
-        SettingSupport::NotYet(_) => {
-            Some("Not supported: any other value prevents startup.".to_owned())
-        }
-    });
     format!("\n{}", wrap(&sentences.join(" ")))
 }
 
@@ -95,18 +134,17 @@ fn literal(setting: &Setting) -> String {
     }
 }
 
-/// `UPDATE_GOLDEN=1` rewrites the file from the table.
 #[test]
-fn callboard_toml_has_every_setting_with_its_default() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/callboard.toml");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&path, commented_toml()).unwrap();
-    }
-    let text = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(text, commented_toml(), "UPDATE_GOLDEN=1 rewrites it from the table");
+fn the_manual_lists_every_option_without_effect() {
+    assert_generated("docs/ignored-options.md", &ignored_options_page());
+}
+
+#[test]
+fn callboard_toml_has_every_other_option_with_its_default() {
+    let text = commented_toml();
+    assert_generated("config/callboard.toml", &text);
     let unchanged = from_file("callboard.toml", &text).unwrap();
-    let mut expected = Config::default();
-    expected.cors = vec!["none".to_owned()];
+    let expected = Config { cors: vec!["none".to_owned()], ..Config::default() };
     assert_eq!((&unchanged.config, unchanged.notices.len()), (&expected, 0));
 
     // Uncommenting every option must not change the configuration.
@@ -116,7 +154,7 @@ fn callboard_toml_has_every_setting_with_its_default() {
         .collect();
     let all = from_file("callboard.toml", &uncommented.join("\n")).unwrap();
     assert_eq!(all.config, expected);
-    for setting in SETTINGS.iter().filter(|s| s.kind != Kind::Obsolete) {
+    for setting in with_effect() {
         let start = format!("{} = ", key(setting));
         assert!(uncommented.iter().any(|line| line.starts_with(&start)), "{start}");
     }
