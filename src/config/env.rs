@@ -73,14 +73,13 @@ impl Variables {
         notices: &mut Vec<String>,
     ) -> Result<RawSettings, ConfigError> {
         let mut raw = RawSettings::default();
-        let set_by_flags = flags.setting_names();
         for prefix in PREFIXES {
             let mut from_prefix = RawSettings::default();
             for setting in SETTINGS {
                 for name in setting.names() {
                     let variable = format!("{prefix}{}", variable_suffix(name));
                     let Some(text) = self.0.get(&variable) else { continue };
-                    if set_by_flags.contains(setting.name) {
+                    if flags.raw.get(setting.name).is_some() {
                         let flag = setting.name.to_owned();
                         return Err(ConfigError::Conflict { variable, flag });
                     }

@@ -4,7 +4,6 @@
 //! clap checks the names, suggests similar ones and renders the help. It does not know Go's syntax,
 //! so `canonical` first converts each flag to `--name=value`.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -231,10 +230,5 @@ impl Flags {
     /// Returns the value of each flag.
     pub(super) fn values(&self) -> impl Iterator<Item = (&'static Setting, RawSetting)> {
         SETTINGS.iter().filter_map(|setting| Some((setting, self.raw.get(setting.name)?.clone())))
-    }
-
-    /// Returns the current names of the options that the flags set.
-    pub(super) fn setting_names(&self) -> BTreeSet<&'static str> {
-        SETTINGS.iter().map(|s| s.name).filter(|name| self.raw.get(name).is_some()).collect()
     }
 }

@@ -12,7 +12,7 @@
 //! | | |
 //! |---|---|
 //! | `clone`, `len` | O(1) |
-//! | `get`, `last_before`, `last_at_or_before`, `first`, `last` | O(log n), no allocation |
+//! | `get`, `first`, `last` | O(log n), no allocation |
 //! | `range`, `iter`, `from` | O(log n), then O(1) for each item, no allocation |
 //! | `count` of a range | O(B log n), no allocation |
 //! | `insert`, `remove` | O(log n) to find, O(B log n) to copy what is shared |
@@ -138,16 +138,6 @@ impl<T: Item> Tree<T> {
     /// Returns the item with the highest key.
     pub fn last(&self) -> Option<&T> {
         self.root.last()
-    }
-
-    /// Returns the item with the greatest key less than `key`.
-    pub fn last_before(&self, key: &T::Key) -> Option<&T> {
-        self.root.last_within(Bound::Excluded(key))
-    }
-
-    /// Returns the item with the greatest key less than or equal to `key`.
-    pub fn last_at_or_before(&self, key: &T::Key) -> Option<&T> {
-        self.root.last_within(Bound::Included(key))
     }
 
     /// Returns all items in ascending order.

@@ -123,29 +123,6 @@ impl<T: Item> Node<T> {
         }
     }
 
-    /// Returns the last item that is not after `end`.
-    pub(super) fn last_within(&self, end: Bound<&T::Key>) -> Option<&T> {
-        let mut node = self;
-        let mut nearest_left: Option<&Self> = None; // contains the result if the leaf does not
-        loop {
-            match node {
-                Node::Leaf(items) => {
-                    return match end_in(items, end) {
-                        0 => nearest_left?.last(),
-                        end => items.get(end - 1),
-                    };
-                }
-                Node::Inner(inner) => {
-                    let at = inner.end_for(end);
-                    if at > 0 {
-                        nearest_left = Some(&inner.children[at - 1]);
-                    }
-                    node = &inner.children[at];
-                }
-            }
-        }
-    }
-
     /// Returns the number of items before the start of a range.
     pub(super) fn items_before(&self, start: Bound<&T::Key>) -> usize {
         let (mut node, mut before) = (self, 0);

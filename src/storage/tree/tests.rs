@@ -239,9 +239,6 @@ proptest! {
         for key in 0..KEYS {
             prop_assert_eq!(tree.get(&key), model.get(&key));
             prop_assert_eq!(tree.contains(&key), model.contains_key(&key));
-            prop_assert_eq!(tree.last_before(&key), model.range(..key).next_back().map(|(_, e)| e));
-            let at_or_before = model.range(..=key).next_back().map(|(_, e)| e);
-            prop_assert_eq!(tree.last_at_or_before(&key), at_or_before);
             prop_assert_eq!(tree.from(&key).next(), model.range(key..).next().map(|(_, e)| e));
         }
         for (start, end, turns) in ranges {
@@ -457,5 +454,4 @@ fn keys_may_be_byte_strings() {
     is_shared_between_threads(&tree);
     let range = tree.range(Bound::Included(b"/key/12"), Bound::Excluded(b"/key/13"));
     assert_eq!(range.count(), 10);
-    assert_eq!(tree.last_before(b"/key/500").map(Item::key), Some(&b"/key/499"[..]));
 }
