@@ -18,7 +18,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     ops::Range,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -28,6 +28,10 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use test_support::{
+    process::{Process, free_addr},
+    programs::locate,
+};
 use tokio::time::{Instant, sleep_until};
 
 mod support;
@@ -35,7 +39,7 @@ mod support;
 use support::{
     http::Connection,
     is_wanted, now, pause, process,
-    server::{Program, Server, free_addresses},
+    server::{Program, Server},
     setting,
     stats::{median, print_heading, print_values},
 };
@@ -120,7 +124,7 @@ async fn compare_dns(parent: &Path, instances: usize, time: Duration) {
     for _ in 0..setting("BENCH_ROUNDS", 3) {
         ours.push(query_dns(address, services, time, || server.cpu()));
         if let Some(coredns) = &coredns {
-            let cpu = || coredns.etcd.cpu() + process::cpu(coredns.child.id());
+            let cpu = || coredns.etcd.cpu() + process::cpu(coredns.process.pid());
             theirs.push(query_dns(coredns.address, services, time, cpu));
         }
     }
@@ -278,7 +282,7 @@ fn query_dns(
 
 /// CoreDNS without a cache, and the etcd that it reads from. Both are killed when dropped.
 struct CoreDns {
-    child: Child,
+    process: Process,
     address: SocketAddr,
     etcd: Server,
     _directory: tempfile::TempDir,
@@ -289,36 +293,22 @@ impl CoreDns {
         let etcd = Server::start(&Program::etcd()?, parent, &[]);
         fill(&etcd, "/skydns/callboard/service", 0..instances).await;
         let (address, directory) =
-            (free_addresses(1)[0], tempfile::tempdir_in(parent).expect("a directory"));
+            (free_addr(), tempfile::tempdir_in(parent).expect("a directory"));
         let (port, endpoint) = (address.port(), etcd.address());
         let corefile = format!(
             "callboard:{port} {{\nbind 127.0.0.1\netcd {{\nendpoint http://{endpoint}\n}}\n}}\n"
         );
         std::fs::write(directory.path().join("Corefile"), corefile).expect("a Corefile");
         let binary = std::env::var_os("COREDNS").unwrap_or_else(|| "coredns".into());
-        let child = Command::new(binary)
-            .current_dir(directory.path())
-            .stdout(Stdio::null())
-            .spawn()
-            .ok()?;
-        let mut coredns = CoreDns { child, address, etcd, _directory: directory };
-        while std::net::TcpStream::connect(address).is_err() {
-            assert_eq!(coredns.child.try_wait().expect("a status"), None, "CoreDNS exited");
-            pause(Duration::from_millis(20));
-        }
-        Some(coredns)
-    }
-}
-
-impl Drop for CoreDns {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
+        let mut command = Command::new(locate(Path::new(&binary))?);
+        let mut process = Process::spawn(command.current_dir(&directory).stdout(Stdio::null()));
+        process.wait_listening(address);
+        Some(CoreDns { process, address, etcd, _directory: directory })
     }
 }
 
 fn start_with_dns(parent: &Path) -> (Server, SocketAddr) {
-    let address = free_addresses(1)[0];
+    let address = free_addr();
     (Server::start(&Program::callboard(), parent, &[format!("--listen-dns={address}")]), address)
 }
 

@@ -2,16 +2,19 @@
 //! an empty directory. Both get the same flags.
 
 use std::{
-    fs::OpenOptions,
     io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
+    process::{Command, Stdio},
     time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::{
+    cluster::Cluster,
+    process::free_addr,
+    server::{Server as Member, initial_cluster},
+};
 
 use super::{now, pause, process};
 
@@ -44,20 +47,27 @@ impl Program {
     pub fn is_etcd(&self) -> bool {
         self.is_etcd
     }
+
+    /// The arguments that precede the common flags.
+    fn args(&self) -> &'static [&'static str] {
+        if !self.is_etcd {
+            // All clients have the same address.
+            &["serve", "--max-connections-per-address=0"]
+        } else if self.name.as_str() < "etcd 3.6" {
+            &["--logger=zap", "--log-level=error", "--enable-v2=true"]
+        } else {
+            &["--logger=zap", "--log-level=error"]
+        }
+    }
 }
 
 /// A running server. Dropping it kills the process and removes its directory.
 pub struct Server {
     program: Program,
-    dir: tempfile::TempDir,
-    client: SocketAddr,
-    tls: Option<SocketAddr>,
-    peer: SocketAddr,
+    member: Member,
     flags: Vec<String>,
-    child: Option<Child>,
+    /// The process that does the work, which may be below a wrapper script.
     pid: u32,
-    /// The peer addresses of all members.
-    cluster: Vec<SocketAddr>,
     /// The other members of its cluster.
     followers: Vec<Server>,
 }
@@ -79,9 +89,9 @@ impl Server {
         tls: SocketAddr,
         flags: &[String],
     ) -> Server {
-        let peers = free_addresses(1);
-        let mut server = Server::new(program, parent, peers[0], peers, flags);
-        server.tls = Some(tls);
+        let member = prepare_member(parent, free_addr()).alone();
+        let urls = format!("--listen-client-urls=http://{},https://{tls}", member.client_addr());
+        let mut server = Server::new(program, member.with([urls]), flags);
         server.restart();
         server
     }
@@ -94,9 +104,9 @@ impl Server {
         size: usize,
         flags: &[String],
     ) -> Server {
-        let peers = free_addresses(size);
-        let new = |&peer| Server::new(program, parent, peer, peers.clone(), flags);
-        let mut members: Vec<_> = peers.iter().map(new).collect();
+        let cluster = Cluster::founded_by((0..size).map(|_| prepare_member(parent, free_addr())));
+        let new = |member| Server::new(program, member, flags);
+        let mut members: Vec<_> = cluster.into_members().into_iter().map(new).collect();
         members.iter_mut().for_each(Server::spawn);
         members.iter_mut().for_each(Server::wait_until_serving);
         let leader = members.iter().position(|member| member.metric("etcd_server_is_leader") > 0.0);
@@ -107,32 +117,18 @@ impl Server {
 
     /// Starts a member that has been added to this server's cluster, without waiting for it.
     pub fn spawn_joiner(&self, parent: &Path, peer: SocketAddr) -> Server {
-        let cluster = self.cluster.iter().copied().chain([peer]).collect();
-        let mut joiner = Server::new(&self.program, parent, peer, cluster, &self.flags);
-        joiner.flags.push("--initial-cluster-state=existing".to_owned());
+        let member = prepare_member(parent, peer);
+        let followers = self.followers.iter().map(|follower| &follower.member);
+        let cluster = initial_cluster(followers.chain([&self.member, &member]));
+        let flags = [&format!("--initial-cluster={cluster}"), "--initial-cluster-state=existing"];
+        let mut joiner = Server::new(&self.program, member.with(flags), &self.flags);
         joiner.spawn();
         joiner
     }
 
-    fn new(
-        program: &Program,
-        parent: &Path,
-        peer: SocketAddr,
-        cluster: Vec<SocketAddr>,
-        flags: &[String],
-    ) -> Server {
-        Server {
-            program: program.clone(),
-            dir: tempfile::tempdir_in(parent).expect("a temporary directory"),
-            client: free_addresses(1)[0],
-            tls: None,
-            peer,
-            flags: flags.to_vec(),
-            child: None,
-            pid: 0,
-            cluster,
-            followers: Vec::new(),
-        }
+    fn new(program: &Program, member: Member, flags: &[String]) -> Server {
+        let (program, flags) = (program.clone(), flags.to_vec());
+        Server { program, member, flags, pid: 0, followers: Vec::new() }
     }
 
     /// Starts the server again after [`Server::kill`]. Returns the time until it served a
@@ -145,41 +141,9 @@ impl Server {
     }
 
     fn spawn(&mut self) {
-        let tls = self.tls.map(|address| format!(",https://{address}")).unwrap_or_default();
-        let (client, peer) = (self.client, self.peer);
-        let cluster = self.cluster.iter().map(|peer| format!("n{}=http://{peer}", peer.port()));
-        let log_path = self.dir.path().join("log");
-        let log = OpenOptions::new().create(true).append(true).open(&log_path).expect("a log");
-        let mut command = Command::new(&self.program.path);
-        if self.program.is_etcd {
-            command.args(["--logger=zap", "--log-level=error"]);
-            if self.program.name.as_str() < "etcd 3.6" {
-                command.arg("--enable-v2=true");
-            }
-        } else {
-            // All clients have the same address.
-            command.args(["serve", "--max-connections-per-address=0"]);
-        }
-        command
-            .arg(format!("--name=n{}", peer.port()))
-            .arg(format!("--data-dir={}", self.dir.path().join("data").display()))
-            .arg(format!("--listen-client-urls=http://{client}{tls}"))
-            .arg(format!("--advertise-client-urls=http://{client}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-            .arg(format!("--initial-cluster={}", cluster.collect::<Vec<_>>().join(",")))
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log);
-        for (name, _) in std::env::vars_os() {
-            if ["ETCD", "CALLBOARD"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
-            {
-                command.env_remove(name);
-            }
-        }
-        let child = self.child.insert(command.spawn().expect("the program starts"));
-        self.pid = child.id();
+        self.member.set_command(&self.program.path, self.program.args());
+        self.member.spawn_with(&self.flags.iter().map(String::as_str).collect::<Vec<_>>());
+        self.pid = self.member.pid();
     }
 
     /// Kills etcd if it is running, and starts Callboard on its data.
@@ -192,8 +156,8 @@ impl Server {
 
     /// Waits until the log contains `text`.
     pub fn wait_for_log(&self, text: &str) {
-        let (started, path) = (now(), self.dir.path().join("log"));
-        while !std::fs::read_to_string(&path).is_ok_and(|log| log.contains(text)) {
+        let started = now();
+        while !self.member.log().contains(text) {
             assert!(started.elapsed() < START_TIMEOUT, "{text:?} is not logged");
             pause(Duration::from_millis(20));
         }
@@ -201,18 +165,10 @@ impl Server {
 
     /// Waits until the server responds to a linearizable read.
     pub fn wait_until_serving(&mut self) {
-        let (started, log_path) = (now(), self.dir.path().join("log"));
-        let child = self.child.as_mut().expect("it was started");
-        while !is_serving(self.client) {
-            if let Some(status) = child.try_wait().expect("the status of our child") {
-                let log = std::fs::read_to_string(&log_path).unwrap_or_default();
-                panic!("{} exited before serving requests: {status}\n{log}", self.program.name);
-            }
-            assert!(
-                started.elapsed() < START_TIMEOUT,
-                "{} is not serving requests",
-                self.program.name
-            );
+        let (started, name) = (now(), &self.program.name);
+        while !is_serving(self.address()) {
+            assert_eq!(self.member.exited(), None, "{name} exited before serving requests");
+            assert!(started.elapsed() < START_TIMEOUT, "{name} is not serving requests");
             pause(Duration::from_millis(2));
         }
         self.pid = process::innermost(self.pid);
@@ -220,7 +176,7 @@ impl Server {
 
     /// The address for clients.
     pub fn address(&self) -> SocketAddr {
-        self.client
+        self.member.client_addr()
     }
 
     /// CPU seconds so far.
@@ -247,7 +203,7 @@ impl Server {
                 Err(_) => path.metadata().map_or(0, |file| file.len()),
             }
         }
-        size(&self.dir.path().join("data"))
+        size(&self.member.data_dir())
     }
 
     /// Has Callboard take a snapshot, and returns the seconds that it took.
@@ -284,7 +240,7 @@ impl Server {
 
     /// The sum of all samples of a metric, or 0 if it does not exist.
     pub fn metric(&self, name: &str) -> f64 {
-        let page = get(self.client, "/metrics").unwrap_or_default();
+        let page = get(self.address(), "/metrics").unwrap_or_default();
         page.lines()
             .filter_map(|line| line.strip_prefix(name))
             .filter_map(|rest| rest.rsplit_once(' '))
@@ -295,10 +251,9 @@ impl Server {
 
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
+        if self.member.is_running() {
             self.signal(Signal::KILL);
-            _ = child.kill(); // fails if the script ended together with the server
-            child.wait().expect("the status of our child");
+            self.member.kill();
         }
     }
 
@@ -312,14 +267,16 @@ impl Drop for Server {
     fn drop(&mut self) {
         // An instrumented binary built by `packaging/train` writes its profile only on a clean
         // exit.
-        if std::env::var_os("LLVM_PROFILE_FILE").is_some()
-            && let Some(mut child) = self.child.take()
-        {
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && self.member.is_running() {
             self.signal(Signal::TERM);
-            child.wait().expect("the status of our child");
+            self.member.wait_exit();
         }
         self.kill();
     }
+}
+
+fn prepare_member(parent: &Path, peer: SocketAddr) -> Member {
+    Member::in_dir(parent, [free_addr(), peer]).with([format!("--name=n{}", peer.port())])
 }
 
 fn is_serving(address: SocketAddr) -> bool {
@@ -341,13 +298,4 @@ fn exchange(address: SocketAddr, request: &str) -> Option<String> {
     let mut response = Vec::new();
     stream.read_to_end(&mut response).ok()?;
     Some(String::from_utf8_lossy(&response).into_owned())
-}
-
-/// Returns loopback addresses whose ports are not in use and have not been returned recently. They
-/// are below the ephemeral range, so no client connection can take them.
-pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let port = || 20_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10_000;
-    let addresses = std::iter::repeat_with(|| SocketAddr::from((Ipv4Addr::LOCALHOST, port())));
-    addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
 }

@@ -6,6 +6,7 @@ use callboard::http::v3::pb::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest,
     StatusResponse,
 };
+use test_support::process::free_addr;
 use tokio::time::sleep;
 
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
     results::number,
     support::{
         now,
-        server::{Program, Server, free_addresses},
+        server::{Program, Server},
     },
     v3::{self, Op, Target},
 };
@@ -51,7 +52,7 @@ pub async fn run(bench: &mut Bench, keys: usize) {
 async fn join_under_load(bench: &mut Bench, target: Target<'_>) {
     let (program, leader) = (Program::callboard(), Channel::open(target.server.address()).await);
     let gigabytes = status(&leader).await.db_size as f64 / 1e9;
-    let peer = free_addresses(1)[0];
+    let peer = free_addr();
     let add = MemberAddRequest { peer_ur_ls: vec![format!("http://{peer}")], is_learner: true };
     let added = leader.call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).await;
     let id = added.expect("a learner").member.expect("its ID").id;

@@ -8,6 +8,7 @@ use rcgen::{
 };
 use rustls::{ClientConfig, RootCertStore, client::Resumption, pki_types::PrivatePkcs8KeyDer};
 use tempfile::TempDir;
+use test_support::process::free_addr;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -17,7 +18,7 @@ use crate::{
     load::Load,
     support::{
         now,
-        server::{Program, Server, free_addresses},
+        server::{Program, Server},
     },
     v3,
 };
@@ -64,7 +65,7 @@ pub fn start_server(program: &Program, parent: &Path) -> (Server, TlsEndpoint) {
         std::fs::write(&path, pem).expect("a file");
         flags.push(format!("--{flag}={}", path.display()));
     }
-    let address = free_addresses(1)[0];
+    let address = free_addr();
     let server = Server::start_with_tls(program, parent, address, &flags);
 
     let mut roots = RootCertStore::empty();

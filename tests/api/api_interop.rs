@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use crate::support::{
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard::http::v3::pb::etcdserverpb as pb;
+use test_support::{
     grpc::{Call, Grpc},
     http::{Client, Request, StreamingResponse},
     server::Server,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::http::v3::pb::etcdserverpb as pb;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

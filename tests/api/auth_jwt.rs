@@ -2,11 +2,13 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use crate::support::grpc::{Grpc, Status};
-use crate::support::server::Server;
 use callboard::{http::v3::pb::etcdserverpb as pb, service::auth::jwt::Jwt};
 use prost::Message;
 use rcgen::{KeyPair, PKCS_ECDSA_P521_SHA512, PKCS_RSA_SHA256, SignatureAlgorithm};
+use test_support::{
+    grpc::{Grpc, Status},
+    server::Server,
+};
 
 const BAD_TOKEN: &str = "etcdserver: invalid auth token";
 

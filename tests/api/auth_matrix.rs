@@ -6,22 +6,23 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{
-    grpc::{Grpc, frame},
-    http::{Client, Request, StreamingResponse},
-    permissions::{
-        Access, SampleRequest, forbidden_request, forbidden_streaming_request, sample_request,
-        sample_streaming_request,
-    },
-    server::Server,
-    tunnel::{make_certificates, tunnel},
-};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{authpb, etcdserverpb as pb},
 };
 use prost::Message;
+use test_support::{
+    grpc::{Grpc, frame},
+    http::{Client, Request, StreamingResponse},
+    server::Server,
+    tunnel::{make_certificates, tunnel},
+};
+
+use crate::permissions::{
+    Access, SampleRequest, forbidden_request, forbidden_streaming_request, sample_request,
+    sample_streaming_request,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

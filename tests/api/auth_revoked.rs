@@ -8,17 +8,17 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
+use crate::permissions::put;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3electionpb, v3lockpb};
+use prost::Message;
+use test_support::{
     clock::poll,
     cluster::Cluster,
     grpc::{Call, Grpc, Status, frame},
     http::{Client, Request, StreamingResponse},
-    permissions::put,
     server::Server,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3electionpb, v3lockpb};
-use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const DENIED: &str = "etcdserver: permission denied";

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use crate::support::{
-    clock::poll,
-    grpc::{Grpc, Status, frame},
-    http::{Client, Request},
-    permissions::put,
-    server::Server,
-};
+use crate::permissions::put;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::pb::{authpb, etcdserverpb as pb};
 use prost::Message;
 use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    grpc::{Grpc, Status, frame},
+    http::{Client, Request},
+    server::Server,
+};
 
 fn basic(name: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{name}:pw-{name}")))

@@ -1,16 +1,18 @@
 //! Users, roles and tokens of the v3 API on real members: access to every RPC, restarts, and the
 //! same users in v2.
 
-use crate::support::cluster::Cluster;
-use crate::support::grpc::{Grpc, Status, frame};
-use crate::support::http::{Client, Request};
-use crate::support::permissions::{Access, SampleRequest, put, sample_request};
-use crate::support::server::Server;
+use crate::permissions::{Access, SampleRequest, put, sample_request};
 use callboard::http::v3::{
     methods::Unary,
     pb::{authpb, etcdserverpb as pb, v3electionpb},
 };
 use prost::Message;
+use test_support::{
+    cluster::Cluster,
+    grpc::{Grpc, Status, frame},
+    http::{Client, Request},
+    server::Server,
+};
 
 const NOBODY: &str = "etcdserver: user name is empty";
 const BAD_TOKEN: &str = "etcdserver: invalid auth token";

@@ -6,8 +6,7 @@ use std::{
 };
 
 use callboard::http::v3::pb::etcdserverpb as pb;
-
-use crate::support::{
+use test_support::{
     grpc::Grpc,
     http::{Client, Request, TIMEOUT},
     server::Server,

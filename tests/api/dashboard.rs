@@ -4,8 +4,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
-
-use crate::support::{
+use test_support::{
     clock::poll,
     http::{Client, Request, Response},
     server::{Server, free_addrs},

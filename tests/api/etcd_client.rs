@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use crate::support::{programs::require_built, server::Server};
+use test_support::{programs::require_built, server::Server};
 
 #[test]
 fn the_etcd_client_crate_works() {

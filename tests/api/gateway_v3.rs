@@ -3,11 +3,13 @@
 
 use std::fmt::Write as _;
 
-use crate::support::grpc::Grpc;
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::server::Server;
 use callboard::http::v3::pb::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use prost::Message as _;
+use test_support::{
+    grpc::Grpc,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    server::Server,
+};
 
 /// A server with its gateway, and the constant parts of the response header.
 struct Gateway {
@@ -33,7 +35,7 @@ impl Gateway {
         gateway
     }
 
-    fn send(&self, request: &Request) -> crate::support::http::Response {
+    fn send(&self, request: &Request) -> test_support::http::Response {
         Client::new(self.server.client_addr()).send(request).expect("a response")
     }
 

@@ -9,9 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
+use test_support::{
     grpc::Grpc,
-    http::{Client, Request},
+    http::{Client, Request, exchange_raw},
     server::{Server, free_addrs},
 };
 
@@ -67,8 +67,9 @@ fn a_request_hidden_in_a_body_is_never_processed_on_the_peer_port() {
             assert!(!text.contains("HTTP/1.1 200"), "{name}, {path}: {text}");
         }
     }
-    let (response, _) = exchange(server.peer_addr(), hidden.as_bytes(), Duration::from_millis(300));
-    assert!(response.starts_with(b"HTTP/1.1 200"), "the hidden request is valid by itself");
+    let response =
+        exchange_raw(server.peer_addr(), hidden.as_bytes(), false, Duration::ZERO).unwrap();
+    assert!(response.bytes.starts_with(b"HTTP/1.1 200"), "the hidden request is valid by itself");
 }
 
 /// A connection that stalls at any step is closed: TLS handshakes and request heads from peers
@@ -76,20 +77,8 @@ fn a_request_hidden_in_a_body_is_never_processed_on_the_peer_port() {
 #[test]
 fn connections_that_stall_are_closed() {
     let [client, peer, tls] = free_addrs();
-    let mut server = Server::of_flags(client, peer, |data_dir| {
-        vec![
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{client},https://{tls}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster=default=http://{peer}"),
-            "--auto-tls".to_owned(),
-        ]
-    });
-    server.spawn();
-    server.wait_ready();
+    let urls = format!("--listen-client-urls=http://{client},https://{tls}");
+    let _server = Server::at([client, peer]).alone().with([&urls, "--auto-tls"]).started();
     let head = &b"GET /version HTTP/1.1\r\nHost: x\r\nX-Long: "[..];
     // The first bytes of a ClientHello; the rest is never sent.
     let hello = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..];

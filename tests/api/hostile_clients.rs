@@ -9,14 +9,14 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
+use callboard::http::v3::pb::etcdserverpb as pb;
+use rustix::net::{AddressFamily, SocketType};
+use test_support::{
     clock::{now, poll},
     grpc::{ClientOptions, Grpc, framed},
     http::{Client, Request, TIMEOUT},
     server::{Server, free_addrs},
 };
-use callboard::http::v3::pb::etcdserverpb as pb;
-use rustix::net::{AddressFamily, SocketType};
 
 mod floods;
 

@@ -2,11 +2,6 @@
 
 use std::time::Duration;
 
-use crate::support::clock::{now, pause, poll};
-use crate::support::cluster::{Cluster, FAST};
-use crate::support::grpc::{Call, Grpc, Status};
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::server::Server;
 use callboard::http::v3::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -19,6 +14,13 @@ use callboard::http::v3::pb::v3electionpb::{
 };
 use callboard::http::v3::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use prost::Message;
+use test_support::{
+    clock::{now, pause, poll},
+    cluster::{Cluster, FAST},
+    grpc::{Call, Grpc, Status},
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    server::Server,
+};
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";

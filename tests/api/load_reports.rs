@@ -6,17 +6,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::pb::etcdserverpb::{PutRequest, PutResponse};
 use callboard_common::activity::{ClientLoad, ClientsReport, UsageReport};
 use serde_json::{Value, json};
-
-use crate::{
-    rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send},
-    support::{
-        clock::poll,
-        cluster::SETTLE,
-        grpc::Grpc,
-        http::{Client, Request, StreamingResponse, TIMEOUT},
-        server::Server,
-    },
+use test_support::{
+    clock::poll,
+    cluster::SETTLE,
+    grpc::Grpc,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    server::Server,
 };
+
+use crate::rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send};
 
 fn clients(addr: SocketAddr, query: &str) -> ClientsReport {
     let request = as_user(Request::new("GET", &format!("/clients?{query}")), "root");

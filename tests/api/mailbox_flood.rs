@@ -7,10 +7,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::clock::Deadline;
-use crate::support::http::{Client, Request, Response, StreamingResponse, TIMEOUT};
-use crate::support::json::Json;
-use crate::support::server::Server;
+use test_support::{
+    clock::Deadline,
+    http::{Client, Request, Response, StreamingResponse, TIMEOUT},
+    json::Json,
+    server::Server,
+};
 
 const WRITERS: usize = 24;
 const WATCHERS: usize = 6;

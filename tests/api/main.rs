@@ -19,14 +19,13 @@ mod load_reports;
 mod mailbox_flood;
 mod maintenance_v3;
 mod openapi;
+mod permissions;
 mod poll_loops;
 mod request_limits;
 mod rest_api;
 mod rest_poll;
 mod rest_ttl;
 mod routes;
-#[path = "../support/mod.rs"]
-mod support;
 mod v2_bad_input;
 mod v2_golden;
 mod v3_golden;

@@ -5,10 +5,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::clock::poll;
-use crate::support::grpc::{Grpc, Status};
-use crate::support::http::{self, Client};
-use crate::support::server::Server;
 use bytes::Bytes;
 use callboard::http::v3::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse,
@@ -19,6 +15,12 @@ use callboard::http::v3::pb::etcdserverpb::{
     TxnResponse, request_op::Request,
 };
 use sha2::{Digest as _, Sha256};
+use test_support::{
+    clock::poll,
+    grpc::{Grpc, Status},
+    http::{self, Client},
+    server::Server,
+};
 
 const SETTLE: Duration = Duration::from_secs(30);
 

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use callboard::http::rest::params::PARAMETER_NAMES;
 use serde_json::Value;
-
-use crate::support::{
+use test_support::{
     http::{Client, Head, Request, StreamingResponse, TIMEOUT},
     server::Server,
 };

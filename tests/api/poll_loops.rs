@@ -1,30 +1,22 @@
 //! Poll loops miss no change: over several keys of one revision, many pages, and a failover.
 
 use std::{
-    collections::BTreeSet,
-    io::{BufRead as _, BufReader},
-    net::SocketAddr,
-    os::unix::process::CommandExt as _,
-    process::{Command, Stdio},
-    sync::mpsc,
-    thread,
+    collections::BTreeSet, net::SocketAddr, os::unix::process::CommandExt as _, process::Command,
     time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
-
-use crate::{
-    rest_ttl::{enable_auth, get, json_of, put, rpc, send},
-    support::{
-        clock::{now, poll},
-        cluster::{Cluster, SETTLE},
-        http::{Request, StreamingResponse, TIMEOUT},
-        recipes::documented,
-        server::Server,
-    },
+use test_support::{
+    clock::{now, poll},
+    cluster::{Cluster, SETTLE},
+    http::{Request, StreamingResponse, TIMEOUT},
+    process::Process,
+    recipes::documented,
+    server::Server,
 };
+
+use crate::rest_ttl::{enable_auth, get, json_of, put, rpc, send};
 
 /// Writes keys in one revision.
 fn put_together<K: AsRef<[u8]>>(addr: SocketAddr, keys: impl IntoIterator<Item = K>) {
@@ -89,13 +81,11 @@ fn the_documented_loop_prints_every_key_and_every_change_once() {
     put_together(addr, (0..2500).map(|number| format!("/app/{number}")));
     let script = documented("page=$keys").replace("127.0.0.1:2379", &addr.to_string());
     let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).current_dir(&dir).stdout(Stdio::piped()).process_group(0);
-    let mut shell = shell.spawn().unwrap();
-    let (output, (sender, lines)) = (BufReader::new(shell.stdout.take().unwrap()), mpsc::channel());
-    thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|it| sender.send(it)));
+    shell.args(["-c", &script]).current_dir(&dir).process_group(0);
+    let shell = Process::spawn_piped(&mut shell);
     let mut printed = Vec::new();
     while printed.len() < 2502
-        && let Ok(line) = lines.recv_timeout(TIMEOUT)
+        && let Some(line) = shell.next_line(TIMEOUT)
     {
         if printed.is_empty() {
             // These changes happen between the pages.
@@ -106,8 +96,6 @@ fn the_documented_loop_prints_every_key_and_every_change_once() {
         let keys = ["keys", "events"].into_iter().filter_map(|name| body[name].as_array());
         printed.extend(keys.flatten().map(|it| format!("{} {}", it["key"], it["mod_revision"])));
     }
-    kill_process_group(Pid::from_child(&shell), Signal::KILL).unwrap();
-    shell.wait().unwrap();
     assert_eq!((printed.len(), printed.iter().collect::<BTreeSet<_>>().len()), (2502, 2502));
 }
 

@@ -4,12 +4,6 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{
-    clock::poll,
-    grpc::{Call, ClientOptions, Grpc},
-    http::{Client, Request, StreamingResponse, TIMEOUT},
-    server::Server,
-};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::pb::{
     etcdserverpb as pb,
@@ -17,6 +11,12 @@ use callboard::http::v3::pb::{
     v3lockpb::LockRequest,
 };
 use prost::Message;
+use test_support::{
+    clock::poll,
+    grpc::{Call, ClientOptions, Grpc},
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    server::Server,
+};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";

@@ -1,7 +1,9 @@
 //! The `/kv` API of a real server, where each key is a resource.
 
-use crate::support::http::{Client, Request, Response, StreamingResponse, TIMEOUT};
-use crate::support::server::Server;
+use test_support::{
+    http::{Client, Request, Response, StreamingResponse, TIMEOUT},
+    server::Server,
+};
 
 /// Sends requests on one connection and checks the complete responses.
 struct RestClient {

@@ -3,16 +3,14 @@
 use std::{net::SocketAddr, thread};
 
 use serde_json::json;
-
-use crate::{
-    rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send},
-    support::{
-        clock::poll,
-        cluster::{Cluster, FAST, SETTLE},
-        http::{Request, Response},
-        server::Server,
-    },
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    http::{Request, Response},
+    server::Server,
 };
+
+use crate::rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send};
 
 fn revision_of(response: &Response) -> u64 {
     response.header("Callboard-Revision").expect("a revision").parse().unwrap()

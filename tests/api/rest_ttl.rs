@@ -4,8 +4,7 @@ use std::{net::SocketAddr, thread};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-
-use crate::support::{
+use test_support::{
     clock::poll,
     cluster::{Cluster, FAST, SETTLE},
     http::{Client, Request, Response},

@@ -10,10 +10,12 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 use std::{env, io::Write};
 
-use crate::support::http::{
-    Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_raw,
+use test_support::{
+    http::{
+        Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_raw, exchange_until,
+    },
+    server::Server,
 };
-use crate::support::server::Server;
 
 /// How long a connection must be silent before a test assumes that no further response comes.
 const QUIET: Duration = Duration::from_millis(300);
@@ -70,7 +72,8 @@ impl Target {
                 continue;
             }
             let before = self.index();
-            let response = exchange_raw(self.addr, bytes, false, QUIET).unwrap();
+            let is_expected = |response: &RawResponse| check(response, *outcome).is_ok();
+            let response = exchange_until(self.addr, bytes, QUIET, is_expected).unwrap();
             if let Err(reason) = check(&response, *outcome) {
                 failures.push(format!(
                     "{name}: {reason}; expected {outcome:?}, got {}",
@@ -493,7 +496,7 @@ fn abandoned_watches_are_removed() {
         let stats = Client::new(target.addr).get("/v2/stats/store").unwrap().text();
         stats.contains("\"watchers\":0").then_some(())
     };
-    assert!(crate::support::clock::poll(TIMEOUT, watchers).is_some(), "watchers are still counted");
+    assert!(test_support::clock::poll(TIMEOUT, watchers).is_some(), "watchers are still counted");
 }
 
 /// A key has at most 256 components, which bounds recursion. etcd has no such limit.
@@ -527,10 +530,11 @@ fn pipelined_requests_are_processed_in_order() {
     let target = Target::start(&[]);
     let before = target.index();
     let bytes = [get("/v2/keys/none"), get("/v2/keys/k?ttl=x"), get("/v2/keys/none")].concat();
-    let response = exchange_raw(target.addr, &bytes, false, QUIET).unwrap();
+    let response =
+        exchange_until(target.addr, &bytes, QUIET, |it| it.statuses().len() >= 3).unwrap();
     assert_eq!(response.statuses(), [404, 400, 404], "{}", describe(&response));
     let bytes = [get("/v2/keys/none"), b"GARBAGE\r\n\r\n".to_vec(), put_form("value=x")].concat();
-    let response = exchange_raw(target.addr, &bytes, false, QUIET).unwrap();
+    let response = exchange_raw(target.addr, &bytes, false, TIMEOUT).unwrap();
     assert_eq!(response.statuses().first(), Some(&404), "{}", describe(&response));
     assert!(response.closed && response.statuses().len() <= 2, "{}", describe(&response));
     assert_eq!(target.index(), before, "a request after the garbage was executed");

@@ -14,13 +14,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
-use crate::support::clock::{now, poll};
-use crate::support::golden::conversations;
-use crate::support::http::{Client, Request, Response, StreamingResponse, TIMEOUT, escape};
-use crate::support::json::Json;
-use crate::support::normal::{self, Base, Compared, RequestInfo, ServerNames};
-use crate::support::script::{Case, Step, Template, replay};
-use crate::support::server::Server;
+use test_support::{
+    clock::{now, poll},
+    golden::conversations,
+    http::{Client, Request, Response, StreamingResponse, TIMEOUT, escape},
+    json::Json,
+    normal::{self, Base, Compared, RequestInfo, ServerNames},
+    script::{Case, Step, Template, replay},
+    server::Server,
+};
 
 /// How many servers run in parallel: most of the time is spent waiting for keys to expire.
 const SERVERS: usize = 4;

@@ -9,19 +9,18 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 use std::{env, fs};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value};
-
-use crate::support::clock::poll;
-use crate::support::golden::conversations;
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::script::replay;
-use crate::support::server::{Server, free_addrs};
+use test_support::{
+    etcd,
+    golden::conversations,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    script::replay,
+    server::Server,
+};
 
 #[test]
 fn v3_responses_match_the_golden_files() {
@@ -30,8 +29,8 @@ fn v3_responses_match_the_golden_files() {
     for path in conversations("v3") {
         let expected = fs::read_to_string(&path).unwrap();
         let (actual, difference) = if let Some(etcd) = &etcd {
-            let etcd = Etcd::start(Path::new(etcd));
-            replay_file(etcd.client, &expected, true)
+            let etcd = etcd::start_binary(Path::new(etcd), &[]);
+            replay_file(etcd.client_addr(), &expected, true)
         } else {
             let server = Server::start(&[]);
             replay_file(server.client_addr(), &expected, false)
@@ -46,45 +45,6 @@ fn v3_responses_match_the_golden_files() {
     assert!(file_count > 0, "no golden files");
     let (count, text) = (failures.len(), failures.join("\n"));
     assert!(count == 0, "{count} of {file_count} files differ (- golden, + actual):\n\n{text}");
-}
-
-/// The etcd whose responses are recorded, with an empty data directory.
-struct Etcd {
-    child: Child,
-    client: SocketAddr,
-    _dir: tempfile::TempDir,
-}
-
-impl Etcd {
-    fn start(program: &Path) -> Etcd {
-        let dir = tempfile::tempdir().unwrap();
-        let [client, peer] = free_addrs();
-        let child = Command::new(program)
-            .arg(format!("--data-dir={}", dir.path().display()))
-            .arg(format!("--listen-client-urls=http://{client}"))
-            .arg(format!("--advertise-client-urls=http://{client}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-            .arg(format!("--initial-cluster=default=http://{peer}"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd { child, client, _dir: dir };
-        let ready = poll(Duration::from_secs(30), || {
-            let response = Client::new(client).get("/health").ok()?;
-            (response.status() == 200).then_some(())
-        });
-        ready.expect("etcd becomes healthy");
-        etcd
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-    }
 }
 
 /// Replays every case of a file. Returns the file with the actual responses, and the differences.

@@ -4,12 +4,6 @@
 
 use std::{env, time::Duration};
 
-use crate::support::{
-    grpc::{Grpc, frame},
-    http::{Client, Request, StreamingResponse},
-    random::Random,
-    server::Server,
-};
 use bytes::Bytes;
 use callboard::http::v3::{
     methods::{Streaming, Unary},
@@ -17,6 +11,12 @@ use callboard::http::v3::{
 };
 use http::Method;
 use prost::Message as _;
+use test_support::{
+    grpc::{Grpc, frame},
+    http::{Client, Request, StreamingResponse},
+    random::Random,
+    server::Server,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::thread;
 
-use crate::support::clock::poll;
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::json::Json;
-use crate::support::server::Server;
+use test_support::{
+    clock::poll,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    json::Json,
+    server::Server,
+};
 
 const MANY: usize = 500;
 

@@ -8,17 +8,15 @@ use callboard::http::v3::pb::etcdserverpb::{
 };
 use callboard_common::activity::{WatcherState, WatchersReport};
 use serde_json::json;
-
-use crate::{
-    rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send},
-    support::{
-        clock::poll,
-        cluster::{Cluster, FAST, SETTLE},
-        grpc::{Call, ClientOptions, Grpc},
-        http::{Request, StreamingResponse, TIMEOUT},
-        server::Server,
-    },
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    grpc::{Call, ClientOptions, Grpc},
+    http::{Request, StreamingResponse, TIMEOUT},
+    server::Server,
 };
+
+use crate::rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send};
 
 /// The value of the filter that omits puts.
 const NO_PUT: i32 = 0;

@@ -1,14 +1,15 @@
 //! Tests what the dashboard shows when something is wrong: who causes the load, who has missed a
 //! change, and what remains without a quorum.
 
+use test_support::{
+    cluster::{Cluster, FAST},
+    http::{Client, Request},
+};
+
 use super::{
     browser::Browser,
     dashboard::Dashboard,
     locator::{button, link, role, text},
-    support::{
-        cluster::{Cluster, FAST},
-        http::{Client, Request},
-    },
 };
 
 const AGENT: &str = "<img src=x onerror=alert(1)>";

@@ -8,7 +8,7 @@ use std::{
     io::{self, BufRead, BufReader, Write},
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    process::{ChildStdin, ChildStdout, Command, Stdio},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -18,14 +18,11 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use rustix::process::{Pid, geteuid};
 use serde_json::{Value, json};
+use test_support::{clock::poll, process::Process, programs::require_from};
 
-use super::{
-    page::Page,
-    problems::Problems,
-    support::{clock::poll, programs::require_from},
-};
+use super::{page::Page, problems::Problems};
 
 /// The timeout for one browser command, generous enough for a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,7 +68,7 @@ const FLAGS: [&str; 17] = [
 /// A running browser process, which is terminated on drop.
 #[derive(Debug)]
 pub struct Browser {
-    process: Child,
+    process: Process,
     /// `None` once the pipe is closed.
     commands: Mutex<Option<ChildStdin>>,
     next_id: AtomicU64,
@@ -107,10 +104,10 @@ impl Browser {
             command.arg("--no-sandbox"); // required when running as root
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        let mut process = command.spawn().expect("sh starts");
-        let commands = Mutex::new(process.stdin.take());
-        let shared = Arc::<Shared>::default();
-        let (output, received) = (process.stdout.take().expect("a pipe"), shared.clone());
+        let mut process = Process::spawn(&mut command);
+        let (input, output) = process.take_pipes();
+        let (commands, shared) = (Mutex::new(Some(input)), Arc::<Shared>::default());
+        let received = shared.clone();
         thread::spawn(move || received.read(output));
         let browser = Browser { process, commands, next_id: AtomicU64::new(1), shared };
         browser.send("", "Browser.getVersion", json!({})).expect("the browser starts");
@@ -163,17 +160,14 @@ impl Browser {
 
     /// Returns the process group ID.
     pub fn process_group(&self) -> Pid {
-        Pid::from_child(&self.process)
+        Pid::from_raw(self.process.pid() as i32).unwrap()
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         *self.commands.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = None;
-        if poll(EXIT_TIMEOUT, || self.process.try_wait().ok().flatten()).is_none() {
-            _ = kill_process_group(self.process_group(), Signal::KILL);
-            _ = self.process.wait();
-        }
+        poll(EXIT_TIMEOUT, || self.process.exited());
     }
 }
 

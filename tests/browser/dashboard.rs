@@ -2,8 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-
-use super::support::{
+use test_support::{
     http::{Client, Request},
     server::Server,
 };

@@ -3,11 +3,11 @@
 use std::{env, fs, net::SocketAddr, panic::catch_unwind, process::Command};
 
 use rustix::process::test_kill_process_group;
+use test_support::{clock::poll, fake::FakeEndpoint};
 
 use super::{
     browser::{Browser, find_binary},
     locator::{button, field, link, role, text},
-    support::{clock::poll, fake::FakeEndpoint},
 };
 
 const PAGE: &str = r##"<!doctype html><title>Small page</title>

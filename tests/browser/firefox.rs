@@ -5,6 +5,7 @@ use std::{
     env, fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
+    os::unix::process::CommandExt as _,
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -12,19 +13,15 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-
-use super::{
-    dashboard::Dashboard,
-    programs::Background,
-    reverse_proxy::Nginx,
-    support::{
-        certs::{CertificateSpec, TestCa, VALID, write_file},
-        clock::poll,
-        process::free_addr,
-        programs::{require, require_any},
-        server::Server,
-    },
+use test_support::{
+    certs::{CertificateSpec, TestCa, VALID, write_file},
+    clock::poll,
+    process::{Process, free_addr},
+    programs::{require, require_any},
+    server::Server,
 };
+
+use super::{dashboard::Dashboard, reverse_proxy::Nginx};
 
 /// The timeout for any step, generous enough for Firefox's first start on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -48,7 +45,7 @@ user_pref("toolkit.telemetry.enabled", false);
 /// A headless Firefox with one window.
 struct Firefox {
     connection: BufReader<TcpStream>,
-    _process: Background,
+    _process: Process,
 }
 
 impl Firefox {
@@ -59,12 +56,14 @@ impl Firefox {
         let mut command = Command::new(binary);
         command.args(["--headless", "--marionette", "--no-remote", "--profile"]).arg(profile);
         command.env("HOME", profile).env("MOZ_CRASHREPORTER_DISABLE", "1");
-        let mut process = Background::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-        let connection = poll(TIMEOUT, || {
-            process.assert_running();
-            TcpStream::connect(addr).ok()
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut process = Process::spawn(command.process_group(0));
+        let mut connection = None;
+        process.wait_until("listening", TIMEOUT, || {
+            connection = TcpStream::connect(addr).ok();
+            connection.is_some()
         });
-        let connection = connection.expect("Firefox listens");
+        let connection = connection.unwrap();
         connection.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut firefox = Firefox { connection: BufReader::new(connection), _process: process };
         firefox.receive(); // the greeting

@@ -14,10 +14,7 @@ mod load;
 mod locator;
 mod page;
 mod problems;
-mod programs;
 mod reverse_proxy;
 mod services_view;
 mod sign_in;
-#[path = "../support/mod.rs"]
-mod support;
 mod views;

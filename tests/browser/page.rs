@@ -8,13 +8,13 @@ use std::{env, fs, path::Path, sync::Arc, thread, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
+use test_support::clock::poll;
 
 use super::{
     browser::{Browser, CommandError},
     keyboard::key_events,
     locator::Locator,
     problems::Problems,
-    support::clock::poll,
 };
 
 /// The timeout for anything to appear on a page, generous enough for a busy machine.

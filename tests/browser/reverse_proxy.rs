@@ -1,21 +1,20 @@
 //! Tests the dashboard behind nginx, under a sub-path and with cookie-based sign-in.
 
-use std::{
-    net::{SocketAddr, TcpStream},
-    process::Command,
-};
+use std::{net::SocketAddr, os::unix::process::CommandExt as _, process::Command};
 
 use tempfile::TempDir;
+use test_support::{
+    certs::write_file,
+    process::{Process, free_addr},
+    programs::require,
+    recipes::documented,
+};
 
 use super::{
     browser::Browser,
     dashboard::Dashboard,
     locator::{button, field, link, role, text},
-    page::{Page, WAIT},
-    programs::Background,
-    support::{
-        certs::write_file, clock::poll, process::free_addr, programs::require, recipes::documented,
-    },
+    page::Page,
 };
 
 /// `/login` sets the session cookie. The cookie `fail` makes the proxy respond by itself.
@@ -48,7 +47,7 @@ http {
 
 /// A running nginx.
 pub struct Nginx {
-    _process: Background,
+    _process: Process,
     addr: SocketAddr,
     _directory: TempDir,
 }
@@ -64,12 +63,9 @@ impl Nginx {
         write_file(directory.path(), "nginx.conf", &configuration);
         let mut command = Command::new(binary);
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(directory.path());
-        let mut process = Background::spawn(&mut command);
-        let is_listening = || {
-            process.assert_running();
-            TcpStream::connect(addr).ok()
-        };
-        poll(WAIT, is_listening).expect("nginx listens");
+        let log = directory.path().join("log");
+        let mut process = Process::spawn_logged(command.process_group(0), log);
+        process.wait_listening(addr);
         Some(Nginx { _process: process, addr, _directory: directory })
     }
 

@@ -8,16 +8,16 @@ use std::{
     thread,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::{
-    harness::{Background, Output, Server, command, eventually, prepared, run},
-    support::{
-        etcd,
-        http::{Client, Request},
-    },
+use test_support::{
+    etcd,
+    http::{Client, Request},
+    process::Process,
+    server::Server,
 };
+
+use crate::harness::{Output, command, eventually, prepared, run, start_cluster};
 
 fn run_line(server: &Server, line: &str) -> Output {
     run(server, &line.split(' ').collect::<Vec<_>>())
@@ -33,8 +33,8 @@ fn check(server: &Server, line: &str, status: i32, texts: &[&str]) -> String {
     printed
 }
 
-fn spawn(mut command: Command) -> Background {
-    Background(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+fn spawn(mut command: Command) -> Process {
+    Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()))
 }
 
 /// Waits until `watchers` lists this number.
@@ -53,8 +53,7 @@ fn client(server: &Server) -> Client {
 #[test]
 fn the_noisy_client_and_a_frozen_watcher_are_found_among_real_programs() {
     let Some(etcdctl) = etcd::etcdctl() else { return };
-    let servers @ [first, second, third] =
-        &Server::start_cluster(&["--stalled-client-timeout=10m"]);
+    let servers @ [first, second, third] = &start_cluster(&["--stalled-client-timeout=10m"]);
     let frozen = spawn(prepared(etcdctl, first, &["watch", "--prefix", "/app/"]));
     let poll = r#"since=1; while [ "$since" ]; do
         since=$(curl -si "http://$ETCDCTL_ENDPOINTS/kv/app/?prefix&wait&since=$since&timeout=5" |
@@ -87,7 +86,7 @@ fn the_noisy_client_and_a_frozen_watcher_are_found_among_real_programs() {
     assert!(usage.status == 0 && first_row(&usage).starts_with("/jobs/state/ "), "{usage:?}");
     assert!(usage.stdout.contains("\n/jobs/state/progress "), "{usage:?}");
 
-    kill_process(Pid::from_child(&frozen.0), Signal::STOP).unwrap();
+    frozen.signal(Signal::STOP);
     let large = Request::new("PUT", "/kv/app/large").body(vec![b'x'; 1_000_000]);
     let responses = [(); 20].map(|()| client(third).send(&large).unwrap());
     let revision = responses[19].header("Callboard-Revision").unwrap();
@@ -97,13 +96,13 @@ fn the_noisy_client_and_a_frozen_watcher_are_found_among_real_programs() {
         output => Err(output),
     });
     assert!(named.status == 1 && named.stderr.contains("(grpc-go/"), "{named:?}");
-    kill_process(Pid::from_child(&frozen.0), Signal::CONT).unwrap();
+    frozen.signal(Signal::CONT);
     check(third, &wait, 0, &["sent to 2 watchers", "not necessarily applied"]);
 }
 
 #[test]
 fn a_wait_fails_unless_delivery_is_certain() {
-    let [server, other, mut lost] = Server::start_cluster(&[]);
+    let [server, other, mut lost] = start_cluster(&[]);
     let put = "put /app/a 1 --wait-for-watchers --timeout=300ms";
     check(&server, put, 1, &["no watchers", "the store has the change"]);
     check(&server, "get /app/a --print-value-only", 0, &["1\n"]);
@@ -137,7 +136,7 @@ fn register_is_not_a_consumer_of_its_service() {
 fn apply_waits_for_the_watchers_of_the_changed_keys() {
     let server = Server::start(&[]);
     let apply = "apply app.yaml /app/ --wait-for-watchers";
-    let write = |text: &str| fs::write(server.folder().join("app.yaml"), text).unwrap();
+    let write = |text: &str| fs::write(server.dir().join("app.yaml"), text).unwrap();
     let _watches = ["/app/a", "/app/b"].map(|key| spawn(command(&server, &["watch", key])));
     wait_for_watchers(&server, "/app/", 2);
     write("a: 1\nc: 1\n");

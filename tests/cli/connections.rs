@@ -10,13 +10,13 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    harness::{Background, Server, command, eventually, run, run_as_etcdctl},
-    support::{
-        certs::{CertificateSpec, TestCa, VALID},
-        process::free_addr,
-    },
+use test_support::{
+    certs::{CertificateSpec, TestCa, VALID},
+    process::{Process, free_addr},
+    server::Server,
 };
+
+use crate::harness::{command, eventually, run, run_as_etcdctl};
 
 /// HTTP/2 frame types.
 const DATA: u8 = 0;
@@ -144,10 +144,10 @@ fn an_idle_watch_resumes_after_a_compaction() {
         _ = released.lock().unwrap().recv();
         Action::ForwardAndDisconnect
     });
-    let path = server.folder().join("events");
+    let path = server.dir().join("events");
     let mut watch = command(&server, &["--endpoints", &endpoint, "watch", "k", "--rev=1"]);
     watch.stdout(File::create(&path).unwrap()).stderr(Stdio::inherit());
-    let _watch = Background(watch.spawn().unwrap());
+    let _watch = Process::spawn(&mut watch);
     arrivals.recv_timeout(Duration::from_secs(60)).unwrap();
     assert_eq!(run(&server, &["compaction", "5"]).status, 0);
     drop(release);
@@ -186,15 +186,16 @@ fn connection_failures_are_reported_without_waiting() {
     other_ca.write_ca_pair(certificates.path(), "other");
     ca.sign(certificates.path(), "member", CertificateSpec { hosts: &["127.0.0.1"], ..VALID });
     let (plain, secure) = (free_addr(), free_addr());
-    let server = Server::start_with_listeners(
-        &[format!("http://{plain}"), format!("https://{secure}")],
-        &[
-            &format!("--cert-file={}", path("member.crt")),
-            &format!("--key-file={}", path("member.key")),
-            &format!("--trusted-ca-file={}", path("ca.crt")),
-            "--client-cert-auth",
-        ],
-    );
+    let mut server = Server::start(&[]);
+    let urls = format!("http://{},http://{plain},https://{secure}", server.endpoint());
+    server = server.with([
+        &format!("--listen-client-urls={urls}"),
+        &format!("--cert-file={}", path("member.crt")),
+        &format!("--key-file={}", path("member.key")),
+        &format!("--trusted-ca-file={}", path("ca.crt")),
+        "--client-cert-auth",
+    ]);
+    server.restart();
     let trusted = format!("--cacert={}", path("ca.crt"));
     let pair = |name: &str| {
         let [cert, key] = ["crt", "key"].map(|suffix| path(&format!("{name}.{suffix}")));

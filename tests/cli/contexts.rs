@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use crate::harness::{Server, command, command_as_etcdctl, output_of};
+use test_support::server::Server;
+
+use crate::harness::{command, command_as_etcdctl, output_of};
 
 #[test]
 fn flags_override_variables_which_override_contexts() {
@@ -61,7 +63,7 @@ fn flags_override_variables_which_override_contexts() {
 #[test]
 fn passwords_are_saved_only_on_demand() {
     let server = Server::start(&[]);
-    let folder = server.folder().join("xdg");
+    let folder = server.dir().join("xdg");
     let run = |args: &[&str]| {
         let mut command = command(&server, &[&["context"], args].concat());
         output_of(command.env("XDG_CONFIG_HOME", &folder), b"from input\r\n")
@@ -72,7 +74,7 @@ fn passwords_are_saved_only_on_demand() {
     assert_eq!(saved(), "");
     let contexts = fs::read_to_string(folder.join("callboard/contexts.toml")).unwrap();
     assert!(!contexts.contains("secret") && contexts.contains("user = \"root\""), "{contexts}");
-    assert!(contexts.contains(&format!("cacert = \"{}/ca.pem\"", server.folder().display())));
+    assert!(contexts.contains(&format!("cacert = \"{}/ca.pem\"", server.dir().display())));
 
     assert_eq!(run(&["save", "prod", "--save-password"]).status, 0);
     assert_eq!(saved(), "prod = \"from input\"\n");

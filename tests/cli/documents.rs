@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::{Output, Server, run, run_with_input};
+use test_support::server::Server;
+
+use crate::harness::{Output, run, run_with_input};
 
 /// Runs a command that must succeed without a message, and returns what it prints.
 #[track_caller]
@@ -47,7 +49,7 @@ fn a_folder_survives_every_format() {
 
     for (index, target) in ["a.yaml", "b.json", "c/", "out.d/new", "e.toml"].into_iter().enumerate()
     {
-        fs::create_dir_all(server.folder().join("out.d")).unwrap();
+        fs::create_dir_all(server.dir().join("out.d")).unwrap();
         let format: &[&str] = if index == 3 { &["--format=files"] } else { &[] };
         assert_eq!(printed(&server, &[&["export", "/app/", target], format].concat()), "");
         let copy = format!("/copy{index}/");
@@ -56,13 +58,13 @@ fn a_folder_survives_every_format() {
         assert_eq!(printed(&server, &["export", &copy]), printed(&server, &["export", "/app/"]));
     }
     // Nothing was written outside the targets, and no temporary files remain.
-    let mut names: Vec<_> = fs::read_dir(server.folder())
+    let mut names: Vec<_> = fs::read_dir(server.dir())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     names.sort();
     assert_eq!(names, ["a.yaml", "b.json", "c", "data", "e.toml", "log", "out.d"]);
-    assert_eq!(fs::read_to_string(server.folder().join("c/%2E./%2E./escape")).unwrap(), "x");
+    assert_eq!(fs::read_to_string(server.dir().join("c/%2E./%2E./escape")).unwrap(), "x");
 
     for (args, message) in [
         (&["export", "/ap"][..], "there is no folder /ap/\n  did you mean /app/?"),
@@ -79,7 +81,7 @@ fn a_folder_survives_every_format() {
 #[test]
 fn apply_syncs_a_folder_to_a_file() {
     let server = Server::start(&[]);
-    let file = server.folder().join("app.yaml");
+    let file = server.dir().join("app.yaml");
     let apply = |text: &str, options: &[&str]| {
         fs::write(&file, text).unwrap();
         run(&server, &[&["apply", "app.yaml"], options].concat())
@@ -133,7 +135,7 @@ fn flat_files_survive_a_round_trip() {
         (".env.production", "GREETING='Note: closed'\nport=80\n"),
         ("app.properties", "mail.host=caf\\u00E9\n"),
     ] {
-        let (path, folder) = (server.folder().join(name), format!("/{name}/"));
+        let (path, folder) = (server.dir().join(name), format!("/{name}/"));
         fs::write(&path, text).unwrap();
         assert_eq!(run(&server, &["import", &folder, name]).status, 0);
         fs::remove_file(&path).unwrap();
@@ -147,11 +149,11 @@ fn flat_files_survive_a_round_trip() {
 #[test]
 fn file_and_folder_are_accepted_in_either_order() {
     let server = Server::start(&[]);
-    fs::write(server.folder().join("app.yaml"), "a: 1").unwrap();
-    fs::create_dir(server.folder().join("files")).unwrap();
-    fs::write(server.folder().join("files/a"), "1").unwrap();
+    fs::write(server.dir().join("app.yaml"), "a: 1").unwrap();
+    fs::create_dir(server.dir().join("files")).unwrap();
+    fs::write(server.dir().join("files/a"), "1").unwrap();
     // Like `/app` in a container, this folder is also a local directory.
-    let local = format!("{}/files", server.folder().display());
+    let local = format!("{}/files", server.dir().display());
     for command in ["import", "apply"] {
         for (source, folder) in
             [("app.yaml", "/app"), ("app.yaml", &local), ("-", "app"), ("./files", "/app/")]

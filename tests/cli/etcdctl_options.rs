@@ -1,6 +1,8 @@
 //! etcdctl's global options, environment variables and exit statuses.
 
-use crate::harness::{Server, check_session, run_as_etcdctl};
+use test_support::server::Server;
+
+use crate::harness::{check_session, run_as_etcdctl, start_cluster};
 
 #[test]
 fn errors_and_variables_match_etcdctl() {
@@ -9,7 +11,7 @@ fn errors_and_variables_match_etcdctl() {
 
 #[test]
 fn the_flags_of_etcdctl_3_6_work() {
-    let [server, mut other] = Server::start_cluster::<2>(&[]);
+    let [server, mut other] = start_cluster::<2>(&[]);
     let etcdctl = |line: &str| run_as_etcdctl(&server, &line.split(' ').collect::<Vec<_>>());
     assert_eq!(etcdctl("put k 0123456789 --max-request-bytes=100").stdout, "OK\n");
     assert_eq!(

@@ -1,16 +1,14 @@
 //! `put --ttl`, and lease IDs in decimal.
 
 use serde_json::Value;
+use test_support::{
+    etcd,
+    http::{Client, Request},
+    server::Server,
+};
 
-use crate::{
-    harness::{
-        Server, command, eventually, output_of, run, run_as_etcdctl, run_with_input,
-        wait_for_output,
-    },
-    support::{
-        etcd::Etcd,
-        http::{Client, Request},
-    },
+use crate::harness::{
+    command, eventually, output_of, run, run_as_etcdctl, run_with_input, wait_for_output,
 };
 
 /// Checks the heartbeat semantics. `server` only provides a directory to run commands in.
@@ -68,7 +66,7 @@ fn a_repeated_put_with_a_ttl_is_a_heartbeat() {
 
 #[test]
 fn heartbeats_work_with_etcd() {
-    let Some(etcd) = Etcd::start(&[]) else { return };
+    let Some(etcd) = etcd::start(&[]) else { return };
     check_heartbeats(&Server::start(&[]), &etcd.endpoint());
 }
 

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::harness::{Server, check_session, run, run_with_input};
+use test_support::server::Server;
+
+use crate::harness::{check_session, run, run_with_input};
 
 #[test]
 fn messages_state_the_cause_and_what_is_left_out() {

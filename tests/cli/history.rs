@@ -1,6 +1,8 @@
 //! `history`, `diff`, `revert` and `edit`.
 
-use crate::harness::{Server, check_session};
+use test_support::server::Server;
+
+use crate::harness::{check_session, command, output_of, run};
 
 #[test]
 fn earlier_values_are_shown_and_restored() {
@@ -14,7 +16,6 @@ fn values_are_edited_without_loss() {
 
 #[test]
 fn times_are_shown_in_both_zones_and_the_future_is_not_reverted_to() {
-    use crate::harness::{Server, command, output_of, run};
     let server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/a", "1"]).status, 0);
     let mut revert = command(&server, &["revert", "/a", "--to=2200-01-01T23:00:00Z"]);

@@ -3,14 +3,17 @@
 
 use std::{
     fs::{self, File},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     process::{Command, Stdio},
 };
 
-use crate::{
-    harness::{Background, Server, command, eventually, run, wait_for_output},
-    support::{process::free_addr, programs::require},
+use test_support::{
+    process::{Process, free_addr},
+    programs::require,
+    server::Server,
 };
+
+use crate::harness::{command, eventually, run, wait_for_output};
 
 #[test]
 fn commands_survive_the_idle_timeout_of_nginx() {
@@ -29,7 +32,7 @@ fn commands_survive_the_idle_timeout_of_nginx() {
          }}",
         server.endpoint()
     );
-    let prefix = server.folder().to_str().unwrap();
+    let prefix = server.dir().to_str().unwrap();
     let args = ["-e", "stderr", "-p", prefix, "-c", "proxy.conf"];
     if let Some(_proxy) = start_proxy(&server, "nginx", &args, &config, address) {
         check_commands(&server, address);
@@ -68,32 +71,32 @@ fn start_proxy(
     args: &[&str],
     config: &str,
     address: SocketAddr,
-) -> Option<Background> {
-    fs::write(server.folder().join("proxy.conf"), config).unwrap();
-    let log = File::create(server.folder().join("proxy.log")).unwrap();
+) -> Option<Process> {
+    fs::write(server.dir().join("proxy.conf"), config).unwrap();
+    let log = File::create(server.dir().join("proxy.log")).unwrap();
     let mut command = Command::new(require(binary)?);
-    command.args(args).current_dir(server.folder()).stdout(log);
-    let proxy = Background(command.spawn().unwrap());
-    eventually(|| TcpStream::connect(address));
+    command.args(args).current_dir(server.dir()).stdout(log);
+    let mut proxy = Process::spawn(&mut command);
+    proxy.wait_listening(address);
     Some(proxy)
 }
 
 fn check_commands(server: &Server, proxy: SocketAddr) {
-    let read = |name: &str| fs::read_to_string(server.folder().join(name)).unwrap_or_default();
+    let read = |name: &str| fs::read_to_string(server.dir().join(name)).unwrap_or_default();
     let wait_for = |name: &str, ending: &str| {
         eventually(|| if read(name).ends_with(ending) { Ok(()) } else { Err(read(name)) });
     };
     let start = |output: &str, args: &[&str]| {
         let mut command = command(server, args);
         command.env("ETCDCTL_ENDPOINTS", proxy.to_string()).stdin(Stdio::null());
-        let output = File::create(server.folder().join(output)).unwrap();
-        Background(command.stdout(output).spawn().unwrap())
+        let output = File::create(server.dir().join(output)).unwrap();
+        Process::spawn(command.stdout(output))
     };
     // Both queues have a holder that the test can remove.
     for key in ["k", "job/holder", "vote/holder"] {
         run(server, &["put", key, "1"]);
     }
-    fs::write(server.folder().join("template"), "value {{ key('k') }}").unwrap();
+    fs::write(server.dir().join("template"), "value {{ key('k') }}").unwrap();
     let commands = [
         start("watched", &["watch", "k", "--rev=1"]),
         start("locked", &["lock", "--ttl=600", "job", "echo", "running"]),

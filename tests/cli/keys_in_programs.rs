@@ -3,10 +3,11 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use rustix::process::Signal;
+use test_support::server::Server;
 
 use crate::{
-    harness::{Output, Server, run, run_with_input},
-    running::Running,
+    harness::{Output, run, run_with_input},
+    running,
 };
 
 #[test]
@@ -15,7 +16,7 @@ fn render_updates_the_file_when_keys_change() {
     let put = |key: &str, value: &str| assert_eq!(run(&server, &["put", key, value]).status, 0);
     put("/app/host", "a");
     put("/app/ports/1", "{\"port\": 80}");
-    let path = |name: &str| server.folder().join(name);
+    let path = |name: &str| server.dir().join(name);
     let template = "host {{ key('/app/host') }} {{ key('/app/none', 'default') }}\n\
                     {% for port in keys('/app/ports') %}\n\
                     {{ port.name }} {{ (port.value|from_json).port }}\n\
@@ -26,16 +27,16 @@ fn render_updates_the_file_when_keys_change() {
 
     let check = ["--check", "grep -q host", "--reload", "head -1 app.conf"];
     let mut render =
-        Running::start(&server, &[&["render", "app.j2", "app.conf"], &check[..]].concat());
-    render.wait_for("host a default");
+        running::start(&server, &[&["render", "app.j2", "app.conf"], &check[..]].concat());
+    render.wait_for_line("host a default");
     assert_eq!(fs::read_to_string(path("app.conf")).unwrap(), "host a default\n1 80\n");
     assert_eq!(fs::metadata(path("app.conf")).unwrap().permissions().mode() & 0o777, 0o640);
     // The old file stays while a key is missing.
     assert_eq!(run(&server, &["del", "/app/host"]).status, 0);
     put("/app/host", "b");
-    render.wait_for("host b default");
-    render.send(Signal::TERM);
-    assert!(render.wait().success());
+    render.wait_for_line("host b default");
+    render.signal(Signal::TERM);
+    assert!(render.wait_exit().success());
 
     let rejected = run(&server, &["render", "app.j2", "new.conf", "--once", "--check", "exit 3 #"]);
     assert_eq!(rejected.status, 1);
@@ -66,16 +67,16 @@ fn run_passes_keys_as_variables() {
 
     let script = "trap 'echo stopping; exit 9' TERM; trap 'echo usr1' USR1; echo host $DB_HOST; \
                   while :; do sleep 0.02; done";
-    let mut program = Running::start(&server, &["run", "/app", "--restart", "sh", "-c", script]);
-    program.wait_for("host a");
-    program.send(Signal::USR1);
-    program.wait_for("usr1");
+    let mut program = running::start(&server, &["run", "/app", "--restart", "sh", "-c", script]);
+    program.wait_for_line("host a");
+    program.signal(Signal::USR1);
+    program.wait_for_line("usr1");
     put("/app/db-host", "b");
-    program.wait_for("stopping");
-    program.wait_for("host b");
-    program.send(Signal::TERM);
-    program.wait_for("stopping");
-    assert_eq!(program.wait().code(), Some(9));
+    program.wait_for_line("stopping");
+    program.wait_for_line("host b");
+    program.signal(Signal::TERM);
+    program.wait_for_line("stopping");
+    assert_eq!(program.wait_exit().code(), Some(9));
 
     put("/app/db/host", "c");
     let clash = run(&server, &["run", "/app", "env"]);

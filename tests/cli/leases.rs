@@ -1,8 +1,9 @@
 //! `lease`, `lock` and `elect`.
 
-use std::process::Command;
+use rustix::process::Signal;
+use test_support::{process::Process, server::Server};
 
-use crate::harness::{Server, check_session, command, run, wait_for_output, write_script};
+use crate::harness::{check_session, command, run, wait_for_output, write_script};
 
 #[test]
 fn output_is_that_of_etcdctl() {
@@ -17,19 +18,17 @@ fn a_signal_releases_a_lock_with_its_lease() {
     let server = Server::start(&[]);
     let count_keys = ["get", "--prefix", "job/", "--count-only"];
     let wait_for_keys = |count: &str| wait_for_output(&server, &count_keys, &format!("{count}\n"));
-    let mut first = command(&server, &["lock", "job"]).spawn().unwrap();
+    let mut first = Process::spawn(&mut command(&server, &["lock", "job"]));
     wait_for_keys("1");
     let mut second =
-        command(&server, &["lock", "job", "--", "sh", "-c", "exit 7"]).spawn().unwrap();
+        Process::spawn(&mut command(&server, &["lock", "job", "--", "sh", "-c", "exit 7"]));
     wait_for_keys("2");
-    let mut third = command(&server, &["elect", "job", "value"]).spawn().unwrap();
+    let mut third = Process::spawn(&mut command(&server, &["elect", "job", "value"]));
     wait_for_keys("3");
 
-    for (child, signal, status) in [(&mut third, "-INT", 1), (&mut first, "-TERM", 0)] {
-        let pid = child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
-        assert_eq!(child.wait().unwrap().code(), Some(status));
-    }
-    assert_eq!(second.wait().unwrap().code(), Some(7));
+    third.signal(Signal::INT);
+    assert_eq!(third.wait_exit().code(), Some(1));
+    assert_eq!(first.terminate().code(), Some(0));
+    assert_eq!(second.wait_exit().code(), Some(7));
     assert_eq!(run(&server, &["lease", "list"]).stdout, "found 0 leases\n");
 }

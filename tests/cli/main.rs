@@ -24,8 +24,6 @@ mod register;
 mod running;
 mod screens;
 mod snapshots;
-#[path = "../support/mod.rs"]
-mod support;
 mod templates;
 mod users;
 mod v2;

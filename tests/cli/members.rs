@@ -1,12 +1,16 @@
 //! `member`, `endpoint`, `alarm`, `defrag`, `move-leader` and `check`.
 
 use std::{
-    fs::File,
-    io::{BufRead as _, BufReader},
     process::{Command, Stdio},
+    time::Duration,
 };
 
-use crate::harness::{Server, check_session, command, eventually, run, run_as_etcdctl};
+use test_support::{clock::poll, process::Process, server::Server};
+
+use crate::harness::{check_session, command, eventually, run, run_as_etcdctl, start_cluster};
+
+/// Membership changes are rejected until all members have been connected for several seconds.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 fn output_matches_etcdctl() {
@@ -14,9 +18,8 @@ fn output_matches_etcdctl() {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
 fn a_lost_member_is_replaced_in_steps() {
-    let [server, other, mut lost] = Server::start_cluster(&[]);
+    let [server, other, mut lost] = start_cluster(&[]);
     let replace = ["member", "replace", "n3"];
     let output = run(&server, &replace);
     assert_eq!(output.status, 1);
@@ -29,15 +32,12 @@ fn a_lost_member_is_replaced_in_steps() {
 
     // The first attempt is killed while it waits for the replacement to start.
     let start = |server| {
-        let mut child =
-            command(server, &replace).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let child = Process::spawn_piped(command(server, &replace).stderr(Stdio::null()));
+        let line = child.next_line(REPLACE_TIMEOUT).expect("the command for the replacement");
         (child, line)
     };
     let (mut child, line) = start(&server);
-    child.kill().unwrap();
-    child.wait().unwrap();
+    child.kill();
     let members = run_as_etcdctl(&server, &["member", "list"]).stdout;
     assert_eq!((members.lines().count(), members.matches("unstarted").count()), (3, 1));
 
@@ -46,18 +46,11 @@ fn a_lost_member_is_replaced_in_steps() {
     let mut words = line.split_whitespace();
     let program = command(&server, &[]).get_program().to_owned();
     assert_eq!(words.next(), Some("callboard"));
-    let log = File::create(lost.folder().join("successor")).unwrap();
-    let mut successor = Command::new(program)
-        .args(words)
-        .current_dir(lost.folder())
-        .stdout(log.try_clone().unwrap())
-        .stderr(log)
-        .spawn()
-        .unwrap();
-    let status = child.wait().unwrap();
+    let mut successor = Command::new(program);
+    successor.args(words).current_dir(lost.dir());
+    let _successor = Process::spawn_logged(&mut successor, lost.dir().join("successor"));
+    let status = poll(REPLACE_TIMEOUT, || child.exited()).expect("the replacement ends");
     let members = run_as_etcdctl(&server, &["member", "list"]).stdout;
-    successor.kill().unwrap();
-    successor.wait().unwrap();
     assert!(status.success());
     let voters = members.lines().filter(|line| line.ends_with(", false") && !line.contains("unst"));
     assert_eq!(voters.count(), 3, "{members}");
@@ -66,7 +59,7 @@ fn a_lost_member_is_replaced_in_steps() {
 
 #[test]
 fn members_can_be_selected_by_name() {
-    let [n1, n2] = Server::start_cluster(&[]);
+    let [n1, n2] = start_cluster(&[]);
     for (name, leader) in [("n1", &n1), ("n2", &n2)] {
         let output = run(&n1, &["move-leader", name]);
         assert!(output.stdout.starts_with("Leadership transferred"), "{output:?}");

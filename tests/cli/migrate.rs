@@ -14,18 +14,21 @@ use std::{
     process::Stdio,
 };
 
-use crate::{
-    harness::{Background, Server, command, eventually, run, run_with_input},
-    support::{etcd::Etcd, process::free_addr},
+use test_support::{
+    etcd,
+    process::{Process, free_addr},
+    server::Server,
 };
 
+use crate::harness::{command, eventually, restore_from, run, run_with_input};
+
 /// Starts a migration. It logs to the file `migration` in the new cluster's directory.
-fn start_migration(old: &str, new: &Server, options: &[&str]) -> Background {
-    let log = File::options().create(true).append(true).open(new.folder().join("migration"));
+fn start_migration(old: &str, new: &Server, options: &[&str]) -> Process {
+    let log = File::options().create(true).append(true).open(new.dir().join("migration"));
     let args = [&["migrate", "--from", old], options].concat();
     let mut command = command(new, &args);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.unwrap());
-    Background(command.spawn().unwrap())
+    Process::spawn(&mut command)
 }
 
 /// Waits until a command succeeds and its output contains `text`.
@@ -33,7 +36,7 @@ fn start_migration(old: &str, new: &Server, options: &[&str]) -> Background {
 fn expect(server: &Server, args: &[&str], text: &str) {
     eventually(|| match run(server, args) {
         output if output.status == 0 && output.stdout.contains(text) => Ok(()),
-        output => Err((args, output, fs::read_to_string(server.folder().join("migration")))),
+        output => Err((args, output, fs::read_to_string(server.dir().join("migration")))),
     });
 }
 
@@ -74,7 +77,7 @@ fn cluster_migrates_with_leases_and_users_and_rolls_back() {
     run(&old, &["role", "grant-permission", "reader", "read", "/app/", "--prefix"]);
     run(&old, &["user", "grant-role", "alice", "reader"]);
 
-    let passwords = new.folder().join("passwords");
+    let passwords = new.dir().join("passwords");
     let new_passwords = format!("--new-passwords={}", passwords.display());
     let migration = start_migration(&from, &new, &[&new_passwords]);
     let verify = ["migrate", "--from", &from, "--verify"];
@@ -152,9 +155,9 @@ fn revisions_are_preserved_after_a_snapshot() {
 
 /// Restores a snapshot of `old` in `new`.
 fn restore(old: &Server, new: &mut Server) {
-    let snapshot = new.folder().join("snapshot").display().to_string();
+    let snapshot = new.dir().join("snapshot").display().to_string();
     assert_eq!(run(old, &["snapshot", "save", &snapshot]).status, 0);
-    new.restore_from(&snapshot);
+    restore_from(new, &snapshot);
 }
 
 #[test]
@@ -186,7 +189,7 @@ fn wrong_cluster_is_rejected_without_changes() {
 
 #[test]
 fn cluster_migrates_from_etcd() {
-    let Some(etcd) = Etcd::start(&[]) else { return };
+    let Some(etcd) = etcd::start(&[]) else { return };
     let (client, new) = (etcd.endpoint(), Server::start(&[]));
     let at_etcd = |args: &[&str]| run(&new, &[&["--endpoints", &client], args].concat());
     expect(&new, &["--endpoints", &client, "put", "a", "1"], "OK");

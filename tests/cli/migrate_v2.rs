@@ -5,11 +5,10 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use crate::{
-    harness::{
-        Background, Output, Server, command, command_as_etcdctl, eventually, output_of, run,
-    },
-    support::{etcd::Etcd, gate},
+use test_support::{etcd, gate, process::Process, server::Server};
+
+use crate::harness::{
+    Output, command, command_as_etcdctl, eventually, output_of, restore_from, run,
 };
 
 /// Runs a v2 command against `endpoint`, in the directory of `server`.
@@ -34,9 +33,9 @@ fn expect(server: &Server, line: &str, expected: &str) {
 }
 
 /// Starts a migration from the endpoint `old`.
-fn start(old: &str, new: &Server, options: &[&str]) -> Background {
+fn start(old: &str, new: &Server, options: &[&str]) -> Process {
     let args = [&["migrate-v2", "--from", old], options].concat();
-    Background(command(new, &args).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    Process::spawn(command(new, &args).stdin(Stdio::null()).stderr(Stdio::null()))
 }
 
 #[test]
@@ -47,13 +46,13 @@ fn an_empty_cluster_gets_all_keys_and_changes() {
 
 #[test]
 fn an_empty_cluster_gets_all_keys_and_changes_from_etcd() {
-    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
     check_migration_from(&etcd.endpoint());
 }
 
 #[test]
 fn after_a_restore_from_etcd_each_change_keeps_its_index() {
-    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     let set = |new: &Server, key: &str| {
         assert_eq!(v2_at(new, &old, &format!("set {key} value")).status, 0, "{key}");
@@ -61,9 +60,9 @@ fn after_a_restore_from_etcd_each_change_keeps_its_index() {
     set(&new, "/restored");
     set(&new, "/last-before-the-copy");
     let copy =
-        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.dir().join("copy")).status();
     assert!(copy.unwrap().success());
-    new.restore_from("copy");
+    restore_from(&mut new, "copy");
 
     // A watch does not report a hidden key, so this leaves a gap in the indexes.
     set(&new, "/_hidden");
@@ -81,15 +80,15 @@ fn after_a_restore_from_etcd_each_change_keeps_its_index() {
 
 #[test]
 fn changes_are_not_skipped_when_the_source_stalls() {
-    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     let at_old = |new: &Server, line: &str| assert_eq!(v2_at(new, &old, line).status, 0, "{line}");
     at_old(&new, "set /deleted 1");
     at_old(&new, "set /kept 1");
     let copy =
-        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.dir().join("copy")).status();
     assert!(copy.unwrap().success());
-    new.restore_from("copy");
+    restore_from(&mut new, "copy");
     at_old(&new, "rm /deleted");
     at_old(&new, "set /last 1");
 
@@ -185,7 +184,7 @@ fn a_migration_of_an_earlier_release_is_resumed() {
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     v2(&old, "set /a 2");
     let address = old.endpoint().parse().unwrap();
-    let response = crate::support::http::Client::new(address).get("/v2/keys/a").unwrap();
+    let response = test_support::http::Client::new(address).get("/v2/keys/a").unwrap();
     v2(
         &new,
         &format!("set /_callboard_migration {}", response.header("x-etcd-cluster-id").unwrap()),
@@ -205,7 +204,7 @@ fn a_forward_process_copies_nothing_once_the_direction_is_reversed() {
     expect(&new, "get /a", "2\n");
     v2(&new, "set /_callboard_migration reversed");
     v2(&old, "set /a 3");
-    assert_eq!(migration.0.wait().unwrap().code(), Some(1));
+    assert_eq!(migration.wait_exit().code(), Some(1));
     assert_eq!(v2(&new, "get /a").stdout, "2\n");
 }
 
@@ -267,15 +266,15 @@ fn reversed_migration_does_not_restart_in_the_old_direction() {
 
 #[test]
 fn hidden_keys_of_a_restored_copy_are_kept_up_to_date() {
-    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     for line in ["set /app/_owner first", "set /app/port 80"] {
         assert_eq!(v2_at(&new, &old, line).status, 0);
     }
     let copy =
-        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.dir().join("copy")).status();
     assert!(copy.unwrap().success());
-    new.restore_from("copy");
+    restore_from(&mut new, "copy");
     assert_eq!(v2_at(&new, &old, "set /app/_owner second").status, 0);
     let _migration = start(&old, &new, &[]);
     expect(&new, "get /app/_owner", "second\n");

@@ -2,11 +2,13 @@
 
 use std::process::Stdio;
 
-use crate::harness::{Background, Server, command, run, run_with_input, wait_for_output};
+use test_support::{process::Process, server::Server};
 
-fn start(source: &Server, args: &[&str]) -> Background {
+use crate::harness::{command, run, run_with_input, wait_for_output};
+
+fn start(source: &Server, args: &[&str]) -> Process {
     let args = [&["make-mirror"], args].concat();
-    Background(command(source, &args).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    Process::spawn(command(source, &args).stdin(Stdio::null()).stderr(Stdio::null()))
 }
 
 #[test]

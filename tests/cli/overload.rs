@@ -1,11 +1,14 @@
 //! Long-running commands outlast a member that rejects their requests for a while.
 
-use std::{fs, net::SocketAddr, process::Stdio};
+use std::{fs, net::SocketAddr};
 
-use crate::{
-    harness::{Background, Server, command, eventually, run},
-    support::http::{Client, Request},
+use test_support::{
+    http::{Client, Request},
+    process::Process,
+    server::Server,
 };
+
+use crate::harness::{command, eventually, run};
 
 #[test]
 fn long_running_commands_retry_a_throttled_login() {
@@ -13,7 +16,7 @@ fn long_running_commands_retry_a_throttled_login() {
     for line in ["put /app/a 1", "user add root:pw", "user grant-role root root", "auth enable"] {
         assert_eq!(run(&server, &line.split(' ').collect::<Vec<_>>()).status, 0);
     }
-    fs::write(server.folder().join("a.j2"), r#"{{ key("/app/a") }}"#).unwrap();
+    fs::write(server.dir().join("a.j2"), r#"{{ key("/app/a") }}"#).unwrap();
     // Each wrong password beyond ten doubles the time for which logins from here are rejected.
     let mut client = Client::new(server.endpoint().parse::<SocketAddr>().unwrap());
     for guess in 0..12 {
@@ -33,18 +36,14 @@ fn long_running_commands_retry_a_throttled_login() {
         ("register web 10.0.0.1:80", "registered"),
     ];
     let running = commands.map(|(line, expected)| {
-        let log = server.folder().join(format!("{}.log", &line[..3]));
-        #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
-        let file = fs::File::create(&log).unwrap();
+        let log = server.dir().join(format!("{}.log", &line[..3]));
         let arguments: Vec<&str> = ["--user=root:pw"].into_iter().chain(line.split(' ')).collect();
-        let mut command = command(&server, &arguments);
-        command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
-        (Background(command.spawn().unwrap()), log, expected)
+        (Process::spawn_logged(&mut command(&server, &arguments), log), expected)
     });
-    for (_, log, expected) in &running {
-        eventually(|| match fs::read_to_string(log).unwrap() {
+    for (process, expected) in &running {
+        eventually(|| match process.log() {
             text if text.contains(expected) => Ok(()),
-            text => Err((log, text)),
+            text => Err((expected, text)),
         });
     }
 }

@@ -3,10 +3,11 @@
 use std::{fs, os::unix::process::ExitStatusExt as _, path::Path};
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::{process::Process, server::Server};
 
 use crate::{
-    harness::{Server, eventually, run, wait_for_output, write_script},
-    running::{Running, has_namespaces, wrapped},
+    harness::{eventually, run, wait_for_output, write_script},
+    running::{self, has_namespaces, wrapped},
 };
 
 /// Prints how many processes of its previous run are alive. Then starts an orphan in a new session,
@@ -30,10 +31,10 @@ fn start_server() -> Server {
 }
 
 /// Waits until the job has started all its processes, and returns their PIDs.
-fn job_pids(server: &Server, running: &Running) -> Vec<String> {
-    assert_eq!(running.wait_for("alive"), "alive 0");
+fn job_pids(server: &Server, running: &Process) -> Vec<String> {
+    assert_eq!(running.wait_for_line("alive"), "alive 0");
     eventually(|| {
-        let pids = fs::read_to_string(server.folder().join("pids")).unwrap_or_default();
+        let pids = fs::read_to_string(server.dir().join("pids")).unwrap_or_default();
         let pids: Vec<String> = pids.lines().map(str::to_owned).collect();
         if pids.len() == 3 && pids.iter().all(|pid| exists(pid)) { Ok(pids) } else { Err(pids) }
     })
@@ -51,7 +52,7 @@ fn assert_exited(pids: &[String]) {
 #[test]
 fn a_signal_stops_the_whole_tree() {
     let server = start_server();
-    fs::write(server.folder().join("template"), "text").unwrap();
+    fs::write(server.dir().join("template"), "text").unwrap();
     let (term, hup) = (Signal::TERM, Signal::HUP);
     for (args, signal, code) in [
         ("lock name -- ./job", term, Some(255)),
@@ -63,14 +64,14 @@ fn a_signal_stops_the_whole_tree() {
         ("render template out --reload ./job", term, Some(0)),
         ("render template out --reload ./job", hup, None),
     ] {
-        let mut running = Running::start(&server, &args.split(' ').collect::<Vec<_>>());
+        let mut running = running::start(&server, &args.split(' ').collect::<Vec<_>>());
         let pids = job_pids(&server, &running);
         if args.starts_with("register") {
             // The program starts first. A lease whose grant is interrupted has no keys, and expires.
             wait_for_output(&server, &["services"], "web\t1\n");
         }
-        running.send(signal);
-        let status = running.wait();
+        running.signal(signal);
+        let status = running.wait_exit();
         assert_eq!(status.code(), code, "{args}");
         assert!(code.is_some() || status.signal() == Some(signal.as_raw()), "{args}");
         assert_exited(&pids);
@@ -81,32 +82,32 @@ fn a_signal_stops_the_whole_tree() {
 #[test]
 fn the_next_lock_holder_starts_after_the_whole_tree_has_exited() {
     let server = start_server();
-    let first = Running::start(&server, &["lock", "name", "./job"]);
+    let first = running::start(&server, &["lock", "name", "./job"]);
     job_pids(&server, &first);
-    let second = Running::start(&server, &["lock", "name", "./job"]);
+    let second = running::start(&server, &["lock", "name", "./job"]);
     wait_for_output(&server, &["get", "--prefix", "name/", "--count-only"], "2\n");
-    first.send(Signal::TERM);
+    first.signal(Signal::TERM);
     job_pids(&server, &second);
 }
 
 #[test]
 fn a_lost_lock_kills_processes_that_ignore_sigterm() {
     let mut server = start_server();
-    let mut running = Running::start(&server, &["lock", "name", "--", "./job", ""]);
+    let mut running = running::start(&server, &["lock", "name", "--", "./job", ""]);
     let pids = job_pids(&server, &running);
     assert_eq!(run(&server, &["del", "--prefix", "name/"]).stdout, "1\n");
-    running.wait_for("the lock is lost: its key was deleted");
-    assert_eq!(running.wait().code(), Some(255));
+    running.wait_for_line("the lock is lost: its key was deleted");
+    assert_eq!(running.wait_exit().code(), Some(255));
     assert_exited(&pids);
 
     // A program that exits with 0 after SIGTERM has still not done its work.
     let script = "trap 'exit 0' TERM; ./job ''";
     let mut running =
-        Running::start(&server, &["lock", "--ttl=8", "name", "--", "sh", "-c", script]);
+        running::start(&server, &["lock", "--ttl=8", "name", "--", "sh", "-c", script]);
     let pids = job_pids(&server, &running);
     server.kill();
-    running.wait_for("the lock is lost: its lease could not be renewed");
-    assert_eq!(running.wait().code(), Some(1));
+    running.wait_for_line("the lock is lost: its lease could not be renewed");
+    assert_eq!(running.wait_exit().code(), Some(1));
     assert_exited(&pids);
 }
 
@@ -114,8 +115,8 @@ fn a_lost_lock_kills_processes_that_ignore_sigterm() {
 fn a_restart_waits_for_the_old_tree_and_spares_inherited_children() {
     let server = start_server();
     let script = r#"sleep 100 & echo "sidecar $!"; exec "$BIN" run /app/ --restart --stop-timeout=300ms -- ./job ''"#;
-    let running = Running::spawn(&mut wrapped(&server, &["sh", "-c"], script));
-    let sidecar = running.wait_for("sidecar").replace("sidecar ", "");
+    let running = running::spawn(&mut wrapped(&server, &["sh", "-c"], script));
+    let sidecar = running.wait_for_line("sidecar").replace("sidecar ", "");
     let old = job_pids(&server, &running);
     assert_eq!(run(&server, &["put", "/app/color", "blue"]).status, 0);
     job_pids(&server, &running);
@@ -140,9 +141,9 @@ fn a_program_may_leave_a_daemon_running() {
 fn nohup_also_protects_the_program() {
     let server = start_server();
     let script = r#"exec "$BIN" lock name -- sh -c 'kill -HUP $PPID $$; echo survived'"#;
-    let mut running = Running::spawn(&mut wrapped(&server, &["nohup", "sh", "-c"], script));
-    running.wait_for("survived");
-    assert!(running.wait().success());
+    let mut running = running::spawn(&mut wrapped(&server, &["nohup", "sh", "-c"], script));
+    running.wait_for_line("survived");
+    assert!(running.wait_exit().success());
 }
 
 #[test]
@@ -155,13 +156,13 @@ fn an_interactive_program_keeps_the_terminal() {
     write_script(&server, "prompt", prompt);
     for args in ["lock name", "run /app/ --restart"] {
         let script = format!("exec script -qec 'exec \"$BIN\" {args} ./prompt' /dev/null");
-        let mut running = Running::spawn(&mut wrapped(&server, &["sh", "-c"], &script));
-        running.wait_for("ready");
-        running.type_text("\x03");
-        running.wait_for("interrupted");
-        running.type_text("hello\n");
-        running.wait_for("got hello");
-        assert!(running.wait().success(), "{args}");
+        let mut running = running::spawn(&mut wrapped(&server, &["sh", "-c"], &script));
+        running.wait_for_line("ready");
+        running.write_input("\x03");
+        running.wait_for_line("interrupted");
+        running.write_input("hello\n");
+        running.wait_for_line("got hello");
+        assert!(running.wait_exit().success(), "{args}");
     }
 }
 
@@ -181,9 +182,9 @@ fn pid_1_reaps_orphans_and_stops_the_tree() {
     for args in ["run /app/", "run /app/ --restart", "watch /app/ --rev=1"] {
         let script = format!("exec \"$BIN\" {args} -- ./orphan");
         let wrapper = ["unshare", "-Urpf", "--kill-child", "sh", "-c"];
-        let mut running = Running::spawn(&mut wrapped(&server, &wrapper, &script));
-        running.wait_for("stopped");
-        assert_eq!(running.wait().code(), Some(143), "{args}");
+        let mut running = running::spawn(&mut wrapped(&server, &wrapper, &script));
+        running.wait_for_line("stopped");
+        assert_eq!(running.wait_exit().code(), Some(143), "{args}");
     }
 }
 
@@ -208,6 +209,6 @@ fn a_watch_program_need_not_read_its_input() {
         assert_eq!(run(&server, &["put", key, &value]).status, 0);
     }
     let script = "echo handled $CALLBOARD_EVENT_KEY";
-    let running = Running::start(&server, &["watch", "/big/", "--rev=1", "--", "sh", "-c", script]);
-    running.wait_for("handled /big/b");
+    let running = running::start(&server, &["watch", "/big/", "--rev=1", "--", "sh", "-c", script]);
+    running.wait_for_line("handled /big/b");
 }

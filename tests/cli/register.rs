@@ -10,17 +10,17 @@ use std::{
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_support::{fake::FakeEndpoint, process::Process, server::Server};
 
 use crate::{
-    harness::{Server, eventually, run, wait_for_output},
-    running::Running,
-    support::fake::FakeEndpoint,
+    harness::{eventually, run, start_cluster, wait_for_output},
+    running,
 };
 
 const REGISTERED: &str = ": registered /services/web/10.0.0.1-80";
 
-fn register(server: &Server, options: &[&str]) -> Running {
-    Running::start(server, &[&["register", "web", "10.0.0.1:80"], options].concat())
+fn register(server: &Server, options: &[&str]) -> Process {
+    running::start(server, &[&["register", "web", "10.0.0.1:80"], options].concat())
 }
 
 fn listed(server: &Server) -> String {
@@ -31,7 +31,7 @@ fn listed(server: &Server) -> String {
 fn services_lists_valid_instances() {
     let server = Server::start(&[]);
     let mut running = register(&server, &["--tag=a", "--tag=b", "--weight=3", "--meta=zone=x"]);
-    running.wait_for(REGISTERED);
+    running.wait_for_line(REGISTERED);
     for (key, value) in [("web/z", "[::1]:81"), ("web-old/a", "h:1"), ("web/bad", "?")] {
         assert_eq!(run(&server, &["put", &format!("/services/{key}"), value]).status, 0);
     }
@@ -50,8 +50,8 @@ fn services_lists_valid_instances() {
     let expected = json!({"revision": 5, "instances": [instance]});
     assert_eq!(serde_json::from_str::<Value>(&tagged).unwrap(), expected);
 
-    running.send(Signal::INT);
-    assert!(running.wait().success());
+    running.signal(Signal::INT);
+    assert!(running.wait_exit().success());
     assert_eq!(listed(&server), "z\t[::1]:81\t1\t\t\n");
 }
 
@@ -66,57 +66,57 @@ fn an_instance_is_registered_while_its_check_passes() {
     });
     let check = format!("--check=http://{address}/up?a");
     let running = register(&server, &[&check, "--check-interval=500ms", "--ttl=10m"]);
-    running.wait_for("failed: HTTP status 503");
+    running.wait_for_line("failed: HTTP status 503");
     assert_eq!(listed(&server), "");
     for (health, count) in [(true, "web\t1\n"), (false, ""), (true, "web\t1\n")] {
         is_healthy.store(health, Ordering::SeqCst);
         wait_for_output(&server, &["services"], count);
     }
     drop(running);
-    register(&server, &[&format!("--check=tcp://{}", server.endpoint())]).wait_for(REGISTERED);
+    register(&server, &[&format!("--check=tcp://{}", server.endpoint())]).wait_for_line(REGISTERED);
 }
 
 #[test]
 fn an_instance_survives_a_failover_and_the_loss_of_its_key_or_lease() {
-    let [mut first, second, third] = Server::start_cluster(&[]);
+    let [mut first, second, third] = start_cluster(&[]);
     let endpoints = [&first, &second, &third].map(Server::endpoint).join(",");
     let running = register(&second, &["--endpoints", &endpoints]);
-    running.wait_for(REGISTERED);
+    running.wait_for_line(REGISTERED);
     first.kill();
     wait_for_output(&second, &["services"], "web\t1\n");
 
     let leases = run(&second, &["lease", "list"]).stdout;
     assert_eq!(run(&second, &["lease", "revoke", leases.lines().last().unwrap()]).status, 0);
-    running.wait_for(REGISTERED);
+    running.wait_for_line(REGISTERED);
     assert_eq!(run(&second, &["del", "--prefix", "/services/"]).stdout, "1\n");
-    running.wait_for(REGISTERED);
+    running.wait_for_line(REGISTERED);
     assert_eq!(run(&second, &["services"]).stdout, "web\t1\n");
 }
 
 #[test]
 fn deregistration_leaves_a_frozen_member() {
-    let [first, second, third] = Server::start_cluster(&[]);
+    let [first, second, third] = start_cluster(&[]);
     let endpoints = [&first, &second, &third].map(Server::endpoint).join(",");
     let options = ["--endpoints", &endpoints, "--ttl=10m", "--command-timeout=20s"];
     let running = register(&first, &options);
-    running.wait_for(REGISTERED);
-    first.send(Signal::STOP);
-    running.send(Signal::TERM);
-    running.wait_for(": deregistered");
+    running.wait_for_line(REGISTERED);
+    first.signal(Signal::STOP);
+    running.signal(Signal::TERM);
+    running.wait_for_line(": deregistered");
     wait_for_output(&second, &["services"], "");
 }
 
 #[test]
 fn an_unhealthy_instance_is_deregistered_when_the_cluster_is_back() {
     let mut server = Server::start(&[]);
-    let failed = server.folder().join("failed");
+    let failed = server.dir().join("failed");
     let check = format!("--check-command=test ! -e '{}'", failed.display());
     let options = [&check, "--check-interval=1s", "--ttl=10m", "--command-timeout=1s"];
     let running = register(&server, &options);
-    running.wait_for(REGISTERED);
+    running.wait_for_line(REGISTERED);
     server.kill();
     std::fs::write(failed, "").unwrap();
-    running.wait_for("cannot deregister");
+    running.wait_for_line("cannot deregister");
     server.restart();
     wait_for_output(&server, &["services"], "");
 }
@@ -127,13 +127,13 @@ fn an_instance_is_deregistered_before_its_program_is_stopped() {
     let script = r#"trap 'echo "listed [$("$0" services)]"; exit 9' TERM; : >ready; while :; do sleep 0.02; done"#;
     let mut running =
         register(&server, &["--", "sh", "-c", script, env!("CARGO_BIN_EXE_callboard")]);
-    running.wait_for(REGISTERED);
-    eventually(|| server.folder().join("ready").metadata());
-    running.send(Signal::TERM);
-    assert_eq!(running.wait_for("listed"), "listed []");
-    assert_eq!(running.wait().code(), Some(9));
+    running.wait_for_line(REGISTERED);
+    eventually(|| server.dir().join("ready").metadata());
+    running.signal(Signal::TERM);
+    assert_eq!(running.wait_for_line("listed"), "listed []");
+    assert_eq!(running.wait_exit().code(), Some(9));
 
-    assert_eq!(register(&server, &["--", "sh", "-c", "exit 7"]).wait().code(), Some(7));
+    assert_eq!(register(&server, &["--", "sh", "-c", "exit 7"]).wait_exit().code(), Some(7));
     assert_eq!(listed(&server), "");
 }
 
@@ -141,13 +141,13 @@ fn an_instance_is_deregistered_before_its_program_is_stopped() {
 fn a_replacement_keeps_the_key_when_the_old_instance_exits() {
     let server = Server::start(&[]);
     let mut old = register(&server, &["--tag=old"]);
-    old.wait_for(REGISTERED);
+    old.wait_for_line(REGISTERED);
     let new = register(&server, &["--tag=new"]);
-    new.wait_for(REGISTERED);
-    old.wait_for("another client has taken over");
-    old.send(Signal::TERM);
-    old.wait_for("remains, because another client has written it");
-    assert!(old.wait().success());
+    new.wait_for_line(REGISTERED);
+    old.wait_for_line("another client has taken over");
+    old.signal(Signal::TERM);
+    old.wait_for_line("remains, because another client has written it");
+    assert!(old.wait_exit().success());
     let history = run(&server, &["get", "--prefix", "/services/", "-w=json"]).stdout;
     assert_eq!(serde_json::from_str::<Value>(&history).unwrap()["kvs"][0]["version"], 2);
     assert!(listed(&server).contains("\tnew\t"));
@@ -162,8 +162,8 @@ fn thresholds_count_consecutive_results_of_a_command() {
     for (results, expected) in
         [("p f p f w", ""), ("p p f f p f f w", "web\t1\n"), ("p p f f f p w", "")]
     {
-        fs::write(server.folder().join("count"), "0").unwrap();
-        _ = fs::remove_file(server.folder().join("waiting"));
+        fs::write(server.dir().join("count"), "0").unwrap();
+        _ = fs::remove_file(server.dir().join("waiting"));
         let command = format!("--check-command={}", script.replace("$RESULTS", results));
         let options = [
             &*command,
@@ -173,10 +173,10 @@ fn thresholds_count_consecutive_results_of_a_command() {
             "--ttl=10m",
         ];
         let running = register(&server, &options);
-        running.wait_for("health check command failed: exit status 1: result");
-        eventually(|| server.folder().join("waiting").metadata());
+        running.wait_for_line("health check command failed: exit status 1: result");
+        eventually(|| server.dir().join("waiting").metadata());
         let listed = run(&server, &["services"]).stdout;
-        running.send(Signal::CONT);
+        running.signal(Signal::CONT);
         assert_eq!(listed, expected, "{results}");
     }
 }
@@ -186,20 +186,20 @@ fn a_hanging_check_command_is_killed_with_its_children_but_not_the_program() {
     let server = Server::start(&[]);
     let command = "--check-command=test -e pid || { sleep 100 & echo $! >pid; wait; }";
     let mut running = register(&server, &[command, "--check-interval=1s", "--", "sleep", "100"]);
-    running.wait_for("no response within 1.0s");
-    running.wait_for(REGISTERED);
-    let pid = fs::read_to_string(server.folder().join("pid")).unwrap();
+    running.wait_for_line("no response within 1.0s");
+    running.wait_for_line(REGISTERED);
+    let pid = fs::read_to_string(server.dir().join("pid")).unwrap();
     eventually(|| fs::metadata(format!("/proc/{}", pid.trim())).err().ok_or("still running"));
-    running.send(Signal::TERM);
-    assert_eq!(running.wait().code(), Some(143));
+    running.signal(Signal::TERM);
+    assert_eq!(running.wait_exit().code(), Some(143));
 }
 
 #[test]
 fn grpc_checks_use_the_health_checking_protocol() {
     let server = Server::start(&[]);
     let check = |service| format!("--check=grpc://{}/{service}", server.endpoint());
-    register(&server, &[&check("no.Such")]).wait_for("failed: gRPC status NotFound");
-    register(&server, &[&check("")]).wait_for(REGISTERED);
+    register(&server, &[&check("no.Such")]).wait_for_line("failed: gRPC status NotFound");
+    register(&server, &[&check("")]).wait_for_line(REGISTERED);
 }
 
 #[test]
@@ -208,15 +208,15 @@ fn the_program_keeps_running_during_the_shutdown_delay() {
     let script =
         "trap 'exit 9' TERM; trap 'echo alive' USR1; echo started; while :; do sleep 0.02; done";
     let mut running = register(&server, &["--shutdown-delay=10m", "--", "sh", "-c", script]);
-    running.wait_for("started");
+    running.wait_for_line("started");
     wait_for_output(&server, &["services"], "web\t1\n");
-    running.send(Signal::TERM);
-    running.wait_for("stopping in 600s");
+    running.signal(Signal::TERM);
+    running.wait_for_line("stopping in 600s");
     assert_eq!(listed(&server), "");
-    running.send(Signal::USR1);
-    running.wait_for("alive");
-    running.send(Signal::TERM);
-    assert_eq!(running.wait().code(), Some(9));
+    running.signal(Signal::USR1);
+    running.wait_for_line("alive");
+    running.signal(Signal::TERM);
+    assert_eq!(running.wait_exit().code(), Some(9));
 }
 
 #[test]
@@ -241,29 +241,29 @@ fn edits_are_undone_with_and_without_read_permission() {
     let edit = "put /services/web/10.0.0.1-80 10.0.0.1:81";
     for user in ["--user=root:root", "--user=ann:ann"] {
         let mut running = register(&server, &[user, "--ttl=2s"]);
-        running.wait_for(REGISTERED);
+        running.wait_for_line(REGISTERED);
         for command in [edit, "del /services/web/10.0.0.1-80"] {
             as_root(command);
-            running.wait_for(REGISTERED);
+            running.wait_for_line(REGISTERED);
             let is_restored = || as_root("services web").contains("\t10.0.0.1:80\t");
             eventually(|| is_restored().then_some(()).ok_or((user, command)));
         }
         // The edit and the signal now arrive together.
-        running.send(Signal::STOP);
+        running.signal(Signal::STOP);
         as_root(edit);
-        running.send(Signal::TERM);
-        running.send(Signal::CONT);
+        running.signal(Signal::TERM);
+        running.signal(Signal::CONT);
         // Without read permission, the edit could be the registration of a replacement.
         let is_reader = user.contains("root");
-        running.wait_for(if is_reader { ": deregistered" } else { "may remain" });
-        assert!(running.wait().success());
+        running.wait_for_line(if is_reader { ": deregistered" } else { "may remain" });
+        assert!(running.wait_exit().success());
         assert_eq!(as_root("services web").is_empty(), is_reader);
     }
     let mut running = register(&server, &["--user=ann:ann"]);
-    running.wait_for(REGISTERED);
-    running.send(Signal::TERM);
-    running.wait_for(": deregistered");
-    assert!(running.wait().success() && as_root("services web").is_empty());
+    running.wait_for_line(REGISTERED);
+    running.signal(Signal::TERM);
+    running.wait_for_line(": deregistered");
+    assert!(running.wait_exit().success() && as_root("services web").is_empty());
 }
 
 #[test]
@@ -286,8 +286,8 @@ fn configuration_errors_end_the_command() {
     }
     for user in [&[][..], &["--user=ann:secret"]] {
         let mut running = register(&server, &[user, &["--", "sleep", "100"]].concat());
-        running.wait_for("cannot register /services/web/10.0.0.1-80");
-        assert_eq!(running.wait().code(), Some(1));
+        running.wait_for_line("cannot register /services/web/10.0.0.1-80");
+        assert_eq!(running.wait_exit().code(), Some(1));
     }
-    register(&server, &["--user=root:secret"]).wait_for(REGISTERED);
+    register(&server, &["--user=root:secret"]).wait_for_line(REGISTERED);
 }

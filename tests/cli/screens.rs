@@ -6,8 +6,9 @@ use std::{
 };
 
 use serde_json::Value;
+use test_support::server::Server;
 
-use crate::harness::{Server, command, run};
+use crate::harness::{command, run, start_cluster};
 
 /// Runs a command whose output is JSON. Returns its exit status, too.
 fn json(server: &Server, args: &[&str]) -> (i32, Value) {
@@ -18,7 +19,7 @@ fn json(server: &Server, args: &[&str]) -> (i32, Value) {
 
 #[test]
 fn a_member_that_fails_is_shown_with_what_to_do() {
-    let [server, _other, mut lost] = Server::start_cluster(&[]);
+    let [server, _other, mut lost] = start_cluster(&[]);
     let (status, healthy) = json(&server, &["status"]);
     assert_eq!((status, &healthy["healthy"]), (0, &Value::Bool(true)), "{healthy}");
     let members = healthy["members"].as_array().unwrap();

@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::FileTypeExt as _, process::Command, thread};
 
-use crate::harness::{Server, command, run};
+use test_support::server::Server;
+
+use crate::harness::{command, run};
 
 #[test]
 fn a_snapshot_restores_a_multi_member_cluster() {
@@ -23,8 +25,8 @@ fn a_snapshot_restores_a_multi_member_cluster() {
         ids.split(' ').next().unwrap().to_owned()
     });
     assert_eq!(restored[0], restored[1], "both belong to the same cluster");
-    let saved = fs::read(server.folder().join("a.db")).unwrap();
-    fs::write(server.folder().join("without-sum.db"), &saved[..saved.len() - 32]).unwrap();
+    let saved = fs::read(server.dir().join("a.db")).unwrap();
+    fs::write(server.dir().join("without-sum.db"), &saved[..saved.len() - 32]).unwrap();
     let restore = ["snapshot", "restore", "without-sum.db", "--data-dir=copy"];
     let rejected = run(&server, &restore);
     assert!(rejected.stderr.contains("snapshot missing hash"), "{}", rejected.stderr);
@@ -83,7 +85,7 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
         assert!(output.status.success(), "{output:?}");
         output.stdout
     };
-    let pipe = server.folder().join("pipe");
+    let pipe = server.dir().join("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let path = pipe.clone();
     let reader = thread::spawn(move || fs::read(path).unwrap());
@@ -92,7 +94,7 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
     for (number, bytes) in
         [reader.join().unwrap(), save("-"), save("/dev/stdout")].iter().enumerate()
     {
-        fs::write(server.folder().join("a.db"), bytes).unwrap();
+        fs::write(server.dir().join("a.db"), bytes).unwrap();
         let output =
             run(&server, &["snapshot", "restore", "a.db", &format!("--data-dir={number}")]);
         assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
@@ -102,7 +104,7 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
 #[test]
 fn a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
     let server = Server::start(&[]);
-    fs::write(server.folder().join("a.db.gz"), b"\x1f\x8b\x08\x00").unwrap();
+    fs::write(server.dir().join("a.db.gz"), b"\x1f\x8b\x08\x00").unwrap();
     for (file, remedy) in [("a.db.gz", "gzip -d"), ("-", "to a file"), ("/dev/stdin", "to a file")]
     {
         for args in

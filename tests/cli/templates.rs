@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use test_support::server::Server;
+
 use crate::{
-    harness::{Server, eventually, output_of, run, run_with_input},
-    running::{Running, has_namespaces, wrapped},
+    harness::{eventually, output_of, restore_from, run, run_with_input},
+    running::{self, has_namespaces, wrapped},
 };
 
 fn start_server() -> Server {
@@ -18,7 +20,7 @@ fn start_server() -> Server {
 #[test]
 fn everyday_jinja_works() {
     let server = start_server();
-    fs::write(server.folder().join("part.j2"), "\u{feff}{{ key('/app/hosts') }}").unwrap();
+    fs::write(server.dir().join("part.j2"), "\u{feff}{{ key('/app/hosts') }}").unwrap();
     for (template, expected) in [
         ("{{ 'on' if key('/app/debug') | bool else 'off' }}", "off"),
         ("{{ 'on' if key('/app/on') | bool else 'off' }}", "on"),
@@ -44,7 +46,7 @@ fn everyday_jinja_works() {
 #[test]
 fn errors_name_their_cause() {
     let server = start_server();
-    fs::write(server.folder().join("part.j2"), "\n{{ typo }}").unwrap();
+    fs::write(server.dir().join("part.j2"), "\n{{ typo }}").unwrap();
     for (template, message) in [
         ("{{ folder('/app/').blue.prot }}", "prot` is undefined"),
         ("{{ typo | tojson }}", "`typo` is undefined"),
@@ -66,29 +68,29 @@ fn errors_name_their_cause() {
 #[test]
 fn a_key_that_is_named_by_another_key_is_watched() {
     let server = start_server();
-    fs::write(server.folder().join("app.j2"), "port {{ key(key('/app/active') ~ '/port') }}\n")
+    fs::write(server.dir().join("app.j2"), "port {{ key(key('/app/active') ~ '/port') }}\n")
         .unwrap();
-    let running = Running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
-    running.wait_for("port 80");
+    let running = running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
+    running.wait_for_line("port 80");
     run(&server, &["put", "/app/active", "/app/green"]);
-    running.wait_for("there is no key /app/green/port");
+    running.wait_for_line("there is no key /app/green/port");
     run(&server, &["put", "/app/green/port", "81"]);
-    running.wait_for("port 81");
+    running.wait_for_line("port 81");
 }
 
 #[test]
 fn a_failed_reload_is_retried() {
     let server = start_server();
-    let path = |name| server.folder().join(name);
+    let path = |name| server.dir().join(name);
     fs::write(path("app.j2"), "{{ key('/app/debug') }}").unwrap();
     let args = ["render", "app.j2", "out", "--reload=cat ready"];
     let once = || run(&server, &[&args[..], &["--once"]].concat());
     assert_eq!([once().status, once().status], [1, 1]);
 
-    let running = Running::start(&server, &args);
-    running.wait_for("--reload failed");
+    let running = running::start(&server, &args);
+    running.wait_for_line("--reload failed");
     fs::write(path("ready"), "reloaded\n").unwrap();
-    running.wait_for("reloaded");
+    running.wait_for_line("reloaded");
     eventually(|| path(".out.reload-pending").metadata().err().ok_or("still pending"));
     drop(running);
     let unchanged = once();
@@ -98,18 +100,18 @@ fn a_failed_reload_is_retried() {
 #[test]
 fn hanging_commands_are_stopped_and_retried() {
     let server = start_server();
-    fs::write(server.folder().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
+    fs::write(server.dir().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
     let hang_once = |name| format!("! rm {name} 2>/dev/null || sleep 100; cat");
     let check = format!("--check={} >/dev/null", hang_once("check"));
     let reload = format!("--reload={} out", hang_once("reload"));
     let running =
-        Running::start(&server, &["render", "app.j2", "out", &check, &reload, "--exec-timeout=2s"]);
-    running.wait_for("value false");
+        running::start(&server, &["render", "app.j2", "out", &check, &reload, "--exec-timeout=2s"]);
+    running.wait_for_line("value false");
     for name in ["check", "reload"] {
-        fs::write(server.folder().join(name), "").unwrap();
+        fs::write(server.dir().join(name), "").unwrap();
         run(&server, &["put", "/app/debug", name]);
-        running.wait_for(&format!("--{name} failed: timed out after 2s"));
-        running.wait_for(&format!("value {name}"));
+        running.wait_for_line(&format!("--{name} failed: timed out after 2s"));
+        running.wait_for_line(&format!("value {name}"));
     }
 }
 
@@ -118,16 +120,16 @@ fn service_follows_registrations_and_drains() {
     let server = Server::start(&[]);
     let template = "[{% for it in service('web', tag=['v2']) %} {{ it.id }}={{ it.address }} \
                     {{ it.weight }} {{ it.meta.zone }}{% endfor %}]\n";
-    fs::write(server.folder().join("app.j2"), template).unwrap();
-    let running = Running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
-    running.wait_for("[]");
+    fs::write(server.dir().join("app.j2"), template).unwrap();
+    let running = running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
+    running.wait_for_line("[]");
     run(&server, &["put", "/services/web/invalid", "?"]);
     run(&server, &["put", "/services/web/old", "10.0.0.1:80"]);
     let value = r#"{"host":"::1","port":80,"weight":3,"tags":["V2"],"meta":{"zone":"eu"}}"#;
     run(&server, &["put", "/services/web/a", value]);
-    running.wait_for("[ a=[::1]:80 3 eu]");
+    running.wait_for_line("[ a=[::1]:80 3 eu]");
     run(&server, &["services", "drain", "--host=::1"]);
-    running.wait_for("[]");
+    running.wait_for_line("[]");
 }
 
 #[test]
@@ -150,17 +152,17 @@ fn drains_need_only_the_permissions_for_their_service() {
     ] {
         succeed("root", command);
     }
-    fs::write(server.folder().join("app.j2"), "count {{ service('web') | length }}\n").unwrap();
+    fs::write(server.dir().join("app.j2"), "count {{ service('web') | length }}\n").unwrap();
     let args = ["--user=ann:ann", "render", "app.j2", "out", "--reload=cat out"];
-    let running = Running::start(&server, &args);
-    running.wait_for("count 1");
+    let running = running::start(&server, &args);
+    running.wait_for_line("count 1");
     succeed(
         "root",
         "role grant-permission web readwrite /services/_drained/instances/web/ --prefix",
     );
-    running.wait_for("count 0");
+    running.wait_for_line("count 0");
     succeed("ann", "services resume web a");
-    running.wait_for("count 1");
+    running.wait_for_line("count 1");
 }
 
 #[test]
@@ -169,24 +171,24 @@ fn a_watch_logs_in_again_if_the_token_of_the_read_has_expired() {
     for args in [&["user", "add", "root:root"][..], &["auth", "enable"]] {
         assert_eq!(run(&server, args).status, 0);
     }
-    fs::write(server.folder().join("app.j2"), "value {{ key('/a', 'none') }}\n").unwrap();
+    fs::write(server.dir().join("app.j2"), "value {{ key('/a', 'none') }}\n").unwrap();
     let args = ["--user=root:root", "render", "app.j2", "out", "--reload=sleep 2; cat out"];
-    let running = Running::start(&server, &args);
-    running.wait_for("value none");
+    let running = running::start(&server, &args);
+    running.wait_for_line("value none");
     eventually(|| {
         let output = run(&server, &["--user=root:root", "put", "/a", "new"]);
         if output.status == 0 { Ok(()) } else { Err(output) }
     });
-    running.wait_for("value new");
+    running.wait_for_line("value new");
 }
 
 #[test]
 fn commands_read_their_keys_again_after_a_restore() {
     let mut server = start_server();
-    fs::write(server.folder().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
+    fs::write(server.dir().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
     run(&server, &["put", "/env/debug", "false"]);
-    let register = Running::start(&server, &["register", "web", "10.0.0.1:80", "--ttl=10m"]);
-    register.wait_for(": registered");
+    let register = running::start(&server, &["register", "web", "10.0.0.1:80", "--ttl=10m"]);
+    register.wait_for_line(": registered");
     assert_eq!(run(&server, &["snapshot", "save", "good.db"]).status, 0);
     let program = ["sh", "-c", "echo value $DEBUG; exec sleep 100"];
     let followers = [
@@ -194,22 +196,22 @@ fn commands_read_their_keys_again_after_a_restore() {
         &[&["run", "--restart", "/env/", "--"][..], &program].concat(),
         &["watch", "--rev=1", "/env/debug", "--", "sh", "-c", "echo value $(cat)"],
     ]
-    .map(|args| Running::start(&server, args));
+    .map(|args| running::start(&server, args));
     let set = |server: &Server, value| {
         for key in ["/app/debug", "/env/debug"] {
             assert_eq!(run(server, &["put", key, value]).status, 0);
         }
     };
-    let wait_for = |line| followers.iter().for_each(|running| _ = running.wait_for(line));
+    let wait_for = |line| followers.iter().for_each(|running| _ = running.wait_for_line(line));
     wait_for("value false");
     (0..3).for_each(|_| set(&server, "bad"));
     wait_for("value bad");
     run(&server, &["del", "--prefix", "/services/"]);
-    register.wait_for(": registered");
+    register.wait_for_line(": registered");
 
-    server.restore_from("good.db");
+    restore_from(&mut server, "good.db");
     run(&server, &["del", "--prefix", "/services/"]);
-    register.wait_for(": registered");
+    register.wait_for_line(": registered");
     wait_for("value false");
     set(&server, "newer");
     wait_for("value newer");
@@ -221,7 +223,7 @@ fn a_mounted_file_is_written_in_place() {
         return;
     }
     let server = start_server();
-    let path = |name| server.folder().join(name);
+    let path = |name| server.dir().join(name);
     fs::write(path("app.j2"), "{{ key('/app/debug') }}").unwrap();
     fs::create_dir(path("etc")).unwrap();
     fs::write(path("etc/app.conf"), "").unwrap();

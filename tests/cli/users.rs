@@ -1,6 +1,8 @@
 //! `user`, `role` and `auth`.
 
-use crate::harness::{Server, check_session, run, run_with_input};
+use test_support::server::Server;
+
+use crate::harness::{check_session, run, run_with_input};
 
 #[test]
 fn output_matches_etcdctl() {

@@ -1,6 +1,8 @@
 //! `ETCDCTL_API=2 etcdctl`. The expected output is that of etcdctl 3.5 against the same server.
 
-use crate::harness::{Output, Server, command_as_etcdctl, output_of};
+use test_support::server::Server;
+
+use crate::harness::{Output, command_as_etcdctl, output_of, start_cluster};
 
 fn run(server: &Server, line: &str) -> Output {
     let args: Vec<&str> = line.split(' ').collect();
@@ -129,7 +131,7 @@ fn users_need_permissions_once_authentication_is_on() {
 
 #[test]
 fn members_are_listed_and_their_health_is_checked() {
-    let [mut first, second] = Server::start_cluster::<2>(&[]);
+    let [mut first, second] = start_cluster::<2>(&[]);
     let list = run(&second, "member list");
     assert_eq!((list.status, list.stdout.lines().count()), (0, 2));
     assert_eq!(list.stdout.matches("isLeader=true").count(), 1, "{}", list.stdout);

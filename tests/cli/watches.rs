@@ -1,42 +1,26 @@
 //! `watch`.
 
-use std::{
-    fs::{self, File},
-    io::{BufRead as _, BufReader},
-    process::{Child, Stdio},
+use std::fs::{self, File};
+
+use test_support::{
+    process::{Process, WAIT},
+    server::Server,
 };
 
 use crate::harness::{
-    Server, check_session, command, run, run_with_input, wait_for_output, write_script,
+    check_session, command, run, run_with_input, start_cluster, wait_for_output, write_script,
 };
 
-/// A watch that runs until it is dropped. Its output is read line by line.
-struct Watch {
-    child: Child,
-    lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
+/// Starts a watch. Standard error goes to the file `notes` in the server's directory.
+#[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
+fn start_watch(server: &Server, args: &[&str]) -> Process {
+    let notes = File::create(server.dir().join("notes")).unwrap();
+    Process::spawn_piped(command(server, args).stderr(notes))
 }
 
-impl Watch {
-    /// Starts a watch. Standard error goes to the file `notes` in the server's folder.
-    #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
-    fn start(server: &Server, args: &[&str]) -> Watch {
-        let notes = File::create(server.folder().join("notes")).unwrap();
-        let mut command = command(server, args);
-        let mut child = command.stdout(Stdio::piped()).stderr(notes).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Watch { child, lines }
-    }
-
-    fn lines(&mut self, count: usize) -> Vec<String> {
-        self.lines.by_ref().take(count).map(Result::unwrap).collect()
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-    }
+/// Returns the three lines of the next event.
+fn next_event(watch: &Process) -> [String; 3] {
+    [(); 3].map(|()| watch.next_line(WAIT).expect("an event"))
 }
 
 #[test]
@@ -68,25 +52,24 @@ fn a_program_gets_each_change_below_a_folder() {
 
 #[test]
 fn a_watch_resumes_on_another_endpoint() {
-    let mut servers = Server::start_cluster::<3>(&[]);
+    let mut servers = start_cluster::<3>(&[]);
     let endpoints = [servers[0].endpoint(), servers[1].endpoint()].join(",");
     // The watch uses whichever endpoint responds first, so it is given only one that does.
     servers[1].kill();
     wait_for_output(&servers[2], &["del", "k"], "0\n");
     run(&servers[2], &["put", "k", "1"]);
-    let mut watch =
-        Watch::start(&servers[1], &["watch", "k", "--rev=1", "--endpoints", &endpoints]);
-    assert_eq!(watch.lines(3), ["PUT", "k", "1"]);
+    let watch = start_watch(&servers[1], &["watch", "k", "--rev=1", "--endpoints", &endpoints]);
+    assert_eq!(next_event(&watch), ["PUT", "k", "1"]);
 
     servers[1].restart();
     servers[0].kill();
     // The other two may have to elect a leader.
     wait_for_output(&servers[2], &["put", "k", "2"], "OK\n");
-    assert_eq!(watch.lines(3), ["PUT", "k", "2"]);
+    assert_eq!(next_event(&watch), ["PUT", "k", "2"]);
     run(&servers[2], &["put", "k", "3"]);
-    assert_eq!(watch.lines(3), ["PUT", "k", "3"]);
+    assert_eq!(next_event(&watch), ["PUT", "k", "3"]);
 
-    let notes = fs::read_to_string(servers[1].folder().join("notes")).unwrap();
+    let notes = fs::read_to_string(servers[1].dir().join("notes")).unwrap();
     let resumed = format!("callboard: watching at {} from revision 3\n", servers[1].endpoint());
     assert!(notes.starts_with("callboard: lost ") && notes.ends_with(&resumed), "{notes}");
 }
@@ -101,5 +84,5 @@ fn an_error_says_where_a_compacted_watch_can_resume() {
     let output = run(&server, &["watch", "k", "--rev=2"]);
     assert_eq!((output.status, output.stdout.as_str()), (5, ""));
     assert!(output.stderr.contains("--rev 3 starts at the oldest"), "{}", output.stderr);
-    assert_eq!(Watch::start(&server, &["watch", "k", "--rev=3"]).lines(3), ["PUT", "k", "2"]);
+    assert_eq!(next_event(&start_watch(&server, &["watch", "k", "--rev=3"])), ["PUT", "k", "2"]);
 }

@@ -4,32 +4,30 @@
 
 use std::{
     fs, io,
-    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use crate::{
-    fixed_leader::{self, client, leader_among, wait_for_metric},
-    support::{
-        clock::poll,
-        cluster::{SETTLE, value_of},
-        http::{Request, StreamingResponse, TIMEOUT},
-        process::Process,
-        programs::skip,
-        server::{Server, free_addrs},
-    },
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, SETTLE, value_of},
+    http::{Request, StreamingResponse, TIMEOUT},
+    process::Process,
+    programs::skip,
+    server::Server,
 };
+
+use crate::fixed_leader::{self, wait_for_metric};
 
 const DISK_BYTES: usize = 16 << 20;
 const UNWRITABLE: &str = "this member cannot write to its disk";
 
 /// Returns the arguments of `unshare` that mount a tmpfs at `dir` and then run `program`.
-fn on_small_disk(dir: &Path, program: &str) -> Vec<String> {
+fn on_small_disk(dir: &Path, program: &str) -> [String; 7] {
     let mount = format!("mount -t tmpfs -o size={DISK_BYTES},mode=700 tmpfs");
     let script = format!(r#"mkdir -p "$0" && {mount} "$0" && exec "$@""#);
     let args = ["--map-root-user", "--mount", "sh", "-c", &script, dir.to_str().unwrap(), program];
-    args.map(str::to_owned).into()
+    args.map(str::to_owned)
 }
 
 /// Returns whether this system allows the mount. If not, the test fails in CI and is skipped
@@ -56,16 +54,12 @@ fn post(path: &str, body: &str) -> Request {
 }
 
 /// Starts three members. The first is the leader, and has a small disk.
-fn start() -> [Server; 3] {
-    let addresses: [[SocketAddr; 2]; 3] = [free_addrs(), free_addrs(), free_addrs()];
-    let mut members = [0, 1, 2].map(|n| {
-        fixed_leader::member(n, addresses[n], addresses.map(|[_, peer]| peer), |dir| {
-            if n == 0 { on_small_disk(dir, env!("CARGO_BIN_EXE_callboard")) } else { Vec::new() }
-        })
-    });
-    members[0].set_binary(Path::new("unshare"));
-    fixed_leader::start(&mut members);
-    members
+fn start() -> Cluster {
+    let mut members = fixed_leader::prepare(None);
+    let args = on_small_disk(&members[0].data_dir(), env!("CARGO_BIN_EXE_callboard"));
+    members[0]
+        .set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
+    fixed_leader::start(members)
 }
 
 #[test]
@@ -85,21 +79,21 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     let mut watches = watch_requests.each_ref().map(open);
     assert_eq!(watches.each_ref().map(|watch| watch.head.status), [200; 4]);
     let lock = post("/v3/lock/lock", r#"{"name":"bA=="}"#);
-    assert_eq!(client(healthy).send(&lock).unwrap().status(), 200);
-    let mut waiter = client(full);
+    assert_eq!(healthy.client().send(&lock).unwrap().status(), 200);
+    let mut waiter = full.client();
     let waiter = std::thread::spawn(move || waiter.send(&lock).unwrap());
     let contenders = post("/v3/kv/range", r#"{"key":"bA==","range_end":"bQ==","count_only":true}"#);
     let is_waiting =
-        || client(full).send(&contenders).ok().filter(|it| it.text().contains(r#""count":"2""#));
+        || full.client().send(&contenders).ok().filter(|it| it.text().contains(r#""count":"2""#));
     assert!(poll(SETTLE, is_waiting).is_some(), "the second contender is not queued");
 
     let filler = fill_disk(full);
     let value = "x".repeat(256 << 10);
     for _ in 0..12 {
-        let response = client(healthy).put("/large", &[("value", &value)]).unwrap();
+        let response = healthy.client().put("/large", &[("value", &value)]).unwrap();
         assert!(response.status() < 300, "{}", response.text());
     }
-    leader_among(&members, &[1, 2]);
+    members.leader_among(&[1, 2]);
     wait_for_metric(full, "callboard_disk_leader_transfers_total 1");
     wait_for_metric(full, "callboard_disk_unwritable 1");
 
@@ -114,12 +108,12 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
         Request::new("PUT", "/kv/k").body("v"),
         Request::new("GET", "/readyz/disk"),
     ];
-    let responses = requests.iter().map(|request| client(full).send(request).unwrap());
+    let responses = requests.iter().map(|request| full.client().send(request).unwrap());
     for response in responses.chain([waiter.join().unwrap()]) {
         assert!(response.status() == 503 && response.text().contains(UNWRITABLE), "{response:?}");
     }
     for (path, status) in [("/health", 503), ("/livez", 200), ("/v2/keys/", 200)] {
-        assert_eq!(client(full).get(path).unwrap().status(), status, "{path}");
+        assert_eq!(full.client().get(path).unwrap().status(), status, "{path}");
     }
 
     let put = |endpoints: String| {
@@ -133,8 +127,8 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
 
     fs::remove_file(filler).unwrap();
     members[0].wait_ready();
-    assert_eq!(client(&members[0]).put("/k", &[("value", "v")]).unwrap().status(), 201);
-    let read = client(&members[2]).get("/v2/keys/k?quorum=true").unwrap();
+    assert_eq!(members[0].client().put("/k", &[("value", "v")]).unwrap().status(), 201);
+    let read = members[2].client().get("/v2/keys/k?quorum=true").unwrap();
     assert_eq!(value_of(&read).as_deref(), Some("v"));
 }
 
@@ -148,7 +142,7 @@ fn a_lock_is_renewed_although_its_user_cannot_log_in() {
     let run = |command: &str| {
         let arguments: Vec<_> =
             [&*healthy, "--user=root:r"].into_iter().chain(command.split(' ')).collect();
-        assert!(Process::spawn(dir.path(), &arguments).wait_exit().success(), "{command}");
+        assert!(Process::callboard(dir.path(), &arguments).wait_exit().success(), "{command}");
     };
     run("user add root:r");
     run("user grant-role root root");
@@ -159,12 +153,12 @@ fn a_lock_is_renewed_although_its_user_cannot_log_in() {
     run("auth enable");
     let job = "echo locked; until [ -e full ]; do sleep 0.1; done; sleep 7";
     let arguments = [&full, "--user=app:a", "lock", "--ttl=6", "/l", "--", "sh", "-c", job];
-    let mut lock = Process::spawn(dir.path(), &arguments);
+    let mut lock = Process::callboard(dir.path(), &arguments);
     poll(SETTLE, || lock.log().contains("locked").then_some(())).expect("the lock is acquired");
     fill_disk(&members[0]);
     let put = Request::new("PUT", "/kv/large").header("Authorization", "Basic YXBwOmE=");
     for _ in 0..12 {
-        client(&members[1]).send(&put.clone().body(vec![1; 256 << 10])).unwrap();
+        members[1].client().send(&put.clone().body(vec![1; 256 << 10])).unwrap();
     }
     wait_for_metric(&members[0], "callboard_disk_unwritable 1");
     fs::write(dir.path().join("full"), "").unwrap();

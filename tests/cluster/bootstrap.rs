@@ -6,9 +6,6 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::support::clock::poll;
-use crate::support::http::Request;
-use crate::support::server::{Server, free_addrs};
 use callboard::admission::startup::{
     Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, Step, Wait,
 };
@@ -26,6 +23,11 @@ use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType, rdata};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_support::{
+    clock::poll,
+    http::Request,
+    server::{Server, free_addrs},
+};
 
 /// Status, headers and body.
 type HttpResponse = (u16, Vec<(&'static str, String)>, String);
@@ -221,7 +223,7 @@ fn discover_three_members(discovery: &[&str]) -> Result<Bootstrap, BootstrapErro
 #[test]
 fn members_find_each_other_by_a_v2_discovery_url() {
     let server = Server::start(&[]);
-    let mut client = crate::support::http::Client::new(server.client_addr());
+    let mut client = test_support::http::Client::new(server.client_addr());
     let url = format!("--discovery=http://{}/v2/keys/_etcd/registry/T", server.client_addr());
     let error = run(resolve(&member_config(11, &[&url]))).unwrap_err();
     assert!(matches!(error, BootstrapError::Size { .. }), "{error}");
@@ -289,23 +291,13 @@ fn members_find_each_other_by_a_v3_discovery_token() {
 #[test]
 fn sighup_does_not_end_discovery() {
     let registry = Server::start(&[]);
-    let mut client = crate::support::http::Client::new(registry.client_addr());
+    let mut client = test_support::http::Client::new(registry.client_addr());
     let size = Request::new("PUT", "/v2/keys/_etcd/registry/H/_config/size");
     assert_eq!(client.send(&size.form(&[("value", "2")])).unwrap().status(), 201);
     let discovery =
         format!("--discovery=http://{}/v2/keys/_etcd/registry/H", registry.client_addr());
     let [clients, peers] = free_addrs();
-    let mut member = Server::of_flags(clients, peers, |data_dir| {
-        vec![
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{clients}"),
-            format!("--advertise-client-urls=http://{clients}"),
-            format!("--listen-peer-urls=http://{peers}"),
-            format!("--initial-advertise-peer-urls=http://{peers}"),
-            discovery,
-        ]
-    });
+    let mut member = Server::at([clients, peers]).with([discovery]);
     member.spawn();
     let registered = poll(Duration::from_secs(30), || {
         let listed = client.get("/v2/keys/_etcd/registry/H").ok()?;

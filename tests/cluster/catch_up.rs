@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use rustix::process::Signal;
-
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, SETTLE};
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, SETTLE},
+};
 
 /// Starts a cluster that keeps little log, and writes `keys` values of `value_bytes` while one
 /// follower is down. Returns it with the leader and that follower.

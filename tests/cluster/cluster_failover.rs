@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE, value_of};
-use crate::support::http::{Client, Request, Response, StreamingResponse, TIMEOUT};
-use crate::support::json::Json;
 use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE, value_of},
+    http::{Client, Request, Response, StreamingResponse, TIMEOUT},
+    json::Json,
+};
 
 #[test]
 fn a_new_cluster_serves_the_same_data_from_all_members() {
@@ -238,7 +240,7 @@ fn a_ttl_expires_once_and_in_time_after_a_leader_change() {
     let mut cluster = Cluster::start(3, &FAST);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    let started = crate::support::clock::now();
+    let started = test_support::clock::now();
     cluster.eventually(follower, |client| {
         let response = client.put("/brief", &[("value", "x"), ("ttl", "3")]).ok()?;
         (response.status() == 201).then_some(())

@@ -1,8 +1,7 @@
 //! `/cluster`: each member describes all of them.
 
 use serde_json::Value;
-
-use crate::support::cluster::Cluster;
+use test_support::cluster::Cluster;
 
 fn describe(cluster: &Cluster, n: usize) -> Value {
     let response = cluster.client(n).get("/cluster").expect("a response");

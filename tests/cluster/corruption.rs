@@ -4,14 +4,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE, value_of};
-use crate::support::grpc::Grpc;
-use crate::support::http::{Request, StreamingResponse};
 use callboard::http::v3::pb::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::snapshot::{SnapshotDir, SnapshotName, SnapshotWriter};
 use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE, value_of},
+    grpc::Grpc,
+    http::{Request, StreamingResponse},
+};
 
 const RIGHT: &str = "the-value-that-was-written";
 const WRONG: &str = "the-value-that-was-altered";

@@ -4,10 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, SETTLE, value_of};
-use crate::support::http::Client;
-use crate::support::server::Server;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, SETTLE, value_of},
+    http::Client,
+    server::Server,
+};
 
 const DETACHED: &str = "was deleted, moved or mounted over";
 

@@ -6,14 +6,16 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE, value_of};
-use crate::support::http::Request;
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::State;
 use callboard::storage::recovery;
 use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE, value_of},
+    http::Request,
+};
 
 const FORCE: &[&str] = &["--force-new-cluster"];
 

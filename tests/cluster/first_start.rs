@@ -3,9 +3,11 @@
 use std::net::TcpStream;
 use std::{fs, thread};
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE};
-use crate::support::grpc::Grpc;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    grpc::Grpc,
+};
 
 const WAITING: &str = "is waiting for these peers";
 

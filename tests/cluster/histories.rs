@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use crate::support::cluster::{Cluster, FAST, value_of};
-use crate::support::http::Request;
+use test_support::{
+    cluster::{Cluster, FAST, value_of},
+    http::Request,
+};
 
 const CONFLICT: &str = "a peer has a different history";
 

@@ -1,28 +1,20 @@
 //! Bursts of large writes wait for their turn, and their history fits in every member's memory.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command};
+use std::{fs, process::Command};
 
 use callboard::http::v3::pb::etcdserverpb as pb;
-
-use crate::{
-    fixed_leader::{self, client},
-    support::{
-        clock::poll,
-        cluster::SETTLE,
-        grpc::{Call, Grpc, framed},
-        programs::skip,
-        server::{Server, free_addrs},
-    },
+use test_support::{
+    clock::poll,
+    cluster::SETTLE,
+    grpc::{Call, Grpc, framed},
+    programs::skip,
+    server::Server,
 };
+
+use crate::fixed_leader;
 
 const MIB: usize = 1 << 20;
 const PUT: &str = "/etcdserverpb.KV/Put";
-
-fn prepare(mut prefix: impl FnMut(usize) -> Vec<String>) -> [Server; 3] {
-    let addresses: [[SocketAddr; 2]; 3] = [free_addrs(), free_addrs(), free_addrs()];
-    let peers = addresses.map(|[_, peer]| peer);
-    [0, 1, 2].map(|n| fixed_leader::member(n, addresses[n], peers, |_| prefix(n)))
-}
 
 fn large_put() -> pb::PutRequest {
     pb::PutRequest { key: "/k".into(), value: vec![b'v'; MIB].into(), ..pb::PutRequest::default() }
@@ -30,8 +22,7 @@ fn large_put() -> pb::PutRequest {
 
 #[test]
 fn a_burst_of_large_writes_is_not_rejected() {
-    let mut members = prepare(|_| Vec::new());
-    fixed_leader::start(&mut members);
+    let members = fixed_leader::start(fixed_leader::prepare(None));
     let (grpc, put) = (Grpc::connect(members[1].client_addr()), large_put());
     let mut calls: Vec<_> = (0..150).map(|_| grpc.stream(PUT)).collect();
     for call in &mut calls {
@@ -45,14 +36,14 @@ fn a_burst_of_large_writes_is_not_rejected() {
 
 #[test]
 fn followers_accept_what_a_leader_with_a_higher_request_limit_sends() {
-    let mut members = prepare(|_| Vec::new());
+    let mut members = fixed_leader::prepare(None);
     members[0].spawn_with(&["--max-request-bytes=10485760"]);
     members[1..].iter_mut().for_each(Server::spawn);
     members.iter_mut().for_each(Server::wait_ready);
     let put = pb::PutRequest { value: vec![b'v'; 8 * MIB].into(), ..large_put() };
     Grpc::connect(members[0].client_addr()).unary::<_, pb::PutResponse>(PUT, &put).unwrap();
     members[1].restart();
-    assert_eq!(client(&members[1]).get("/kv/k").unwrap().text().len(), 8 * MIB);
+    assert_eq!(members[1].client().get("/kv/k").unwrap().text().len(), 8 * MIB);
 }
 
 #[test]
@@ -60,25 +51,23 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     let dir = tempfile::tempdir().unwrap();
     let meminfo = dir.path().join("meminfo");
     fs::write(&meminfo, "MemTotal: 262144 kB\n").unwrap();
-    let on_small_machine = |program: &str| {
-        let script = r#"mount --bind "$0" /proc/meminfo && exec "$@""#;
-        ["-Urm", "sh", "-c", script, meminfo.to_str().unwrap(), program].map(str::to_owned).to_vec()
-    };
-    let can_mount = Command::new("unshare").args(on_small_machine("true")).status();
+    let script = r#"mount --bind "$0" /proc/meminfo && exec "$@""#;
+    let on_small_machine = ["-Urm", "sh", "-c", script, meminfo.to_str().unwrap()];
+    let can_mount = Command::new("unshare").args(on_small_machine).arg("true").status();
     if !can_mount.is_ok_and(|status| status.success()) {
         skip::<()>("cannot mount a file in a user namespace");
         return;
     }
-    let binary = env!("CARGO_BIN_EXE_callboard");
-    let mut members = prepare(|n| if n == 2 { on_small_machine(binary) } else { Vec::new() });
-    members[2].set_binary(Path::new("unshare"));
-    fixed_leader::start(&mut members);
+    let serve = [env!("CARGO_BIN_EXE_callboard"), "serve"];
+    let mut members = fixed_leader::prepare(None);
+    members[2].set_command("unshare", &[&on_small_machine[..], &serve].concat());
+    let members = fixed_leader::start(members);
     let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
     for _ in 0..80 {
         grpc.unary::<_, pb::PutResponse>(PUT, &put).unwrap();
     }
     let size = || {
-        let page = client(&members[0]).get("/metrics").unwrap().text();
+        let page = members[0].client().get("/metrics").unwrap().text();
         let name = "etcd_mvcc_db_total_size_in_use_in_bytes ";
         page.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok()).unwrap()
     };
@@ -88,8 +77,7 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
 
 #[test]
 fn large_writes_that_wait_fail_when_the_leader_is_lost() {
-    let mut members = prepare(|_| Vec::new());
-    fixed_leader::start(&mut members);
+    let mut members = fixed_leader::start(fixed_leader::prepare(None));
     members[1..].iter_mut().for_each(Server::kill);
     let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
     let mut calls = [(); 40].map(|()| grpc.stream(PUT));

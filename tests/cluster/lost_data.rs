@@ -3,8 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use crate::support::cluster::{Cluster, FAST};
-use crate::support::http::Request;
+use test_support::{
+    cluster::{Cluster, FAST},
+    http::Request,
+};
 
 const WAITING: &str = "is waiting for these peers";
 const BOOTSTRAPPED: &str = "has already been bootstrapped";

@@ -20,10 +20,11 @@ mod one_way_links;
 mod operator_access;
 mod packaging;
 mod peer_stream;
+#[allow(dead_code, reason = "the API tests use the rest")]
+#[path = "../api/permissions.rs"]
+mod permissions;
 mod rejoin;
 mod rolling_options;
 mod snapshot_state;
 mod snapshot_transfer;
-#[path = "../support/mod.rs"]
-mod support;
 mod tls_peers;

@@ -2,11 +2,6 @@
 
 use std::time::Duration;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE};
-use crate::support::grpc::{Grpc, Status};
-use crate::support::http::Request;
-use crate::support::server::Server;
 use callboard::http::v3::methods::{Streaming, Unary};
 use callboard::http::v3::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberAddResponse, MemberListRequest,
@@ -14,6 +9,13 @@ use callboard::http::v3::pb::etcdserverpb::{
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest,
     MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
     StatusRequest, StatusResponse,
+};
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    grpc::{Grpc, Status},
+    http::Request,
+    server::Server,
 };
 
 const UNKNOWN: u32 = 2;

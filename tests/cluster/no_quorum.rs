@@ -4,16 +4,18 @@
 use std::fs;
 use std::thread;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE};
-use crate::support::grpc::{Grpc, Status, frame};
-use crate::support::http::Request;
-use crate::support::permissions::{put, sample_request};
-use crate::support::server::Server;
+use crate::permissions::{put, sample_request};
 use callboard::http::v3::methods::Unary;
 use callboard::http::v3::pb::{etcdserverpb as pb, v3electionpb};
 use prost::Message;
 use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    grpc::{Grpc, Status, frame},
+    http::Request,
+    server::Server,
+};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";

@@ -1,6 +1,6 @@
 //! Members that can connect to their peers, but cannot be reached by them.
 
-use crate::support::cluster::{Cluster, FAST};
+use test_support::cluster::{Cluster, FAST};
 
 fn wait_for_reversed_streams(cluster: &Cluster, n: usize, count: usize) {
     cluster.eventually(n, |client| {

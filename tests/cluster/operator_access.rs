@@ -3,20 +3,19 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    path::Path,
     process::{Command, Output},
     thread,
 };
 
-use crate::support::{
+use serde_json::{Value, json};
+use test_support::{
     certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
-    cluster::{FAST, SETTLE},
+    cluster::{Cluster, FAST, SETTLE},
     http::{Client, Request, Response},
-    server::{Server, free_addrs},
-    tunnel::tunnel,
+    server::{Server, initial_cluster},
 };
-use serde_json::{Value, json};
 
 /// `root:secret`
 const BASIC: &str = "Basic cm9vdDpzZWNyZXQ=";
@@ -32,17 +31,10 @@ enum Login {
 
 const LOGINS: [Login; 2] = [Login::Password, Login::Certificate];
 
-struct Member {
-    /// Its client address is that of the metrics listener.
-    server: Server,
-    clients: SocketAddr,
-    /// A plain-text tunnel to `clients`, with a certificate that names no user.
-    tunnel: SocketAddr,
-}
-
 /// A cluster that requires certificates on both ports, with the users `root` and `app`.
 struct SecureCluster {
-    members: Vec<Member>,
+    /// Their clients have a certificate that names no user.
+    members: Cluster,
     flags: Vec<String>,
     dir: tempfile::TempDir,
 }
@@ -57,14 +49,10 @@ impl SecureCluster {
         }
         fs::write(dir.path().join("jwt.key"), [b'k'; 32]).unwrap();
         let path = dir.path().display().to_string();
-        let flags = FAST.iter().chain(flags).map(|flag| flag.replace("DIR", &path)).collect();
-        let mut cluster = SecureCluster { members: Vec::new(), flags, dir };
-        (0..size).for_each(|_| cluster.prepare_member());
-        let all: Vec<usize> = (0..size).collect();
-        for n in 0..size {
-            cluster.spawn(n, &all, "new");
-        }
-        cluster.members.iter_mut().for_each(|member| member.server.wait_ready());
+        let flags: Vec<_> =
+            FAST.iter().chain(flags).map(|flag| flag.replace("DIR", &path)).collect();
+        let members = (0..size).map(|n| prepare_member(n, dir.path(), &flags));
+        let cluster = SecureCluster { members: Cluster::founded_by(members).started(), flags, dir };
         for command in [
             "put /k v",
             "user add root:secret",
@@ -74,60 +62,21 @@ impl SecureCluster {
         ] {
             cluster.run(0, Login::Certificate, command);
         }
-        for n in all {
+        for n in 0..size {
             cluster.run(n, Login::Certificate, "get /k"); // waits until authentication is on there
         }
         cluster
     }
 
-    fn prepare_member(&mut self) {
-        let [clients, peer, metrics] = free_addrs();
-        let (n, dir) = (self.members.len(), self.dir.path().display());
-        let server = Server::of_flags(metrics, peer, |data_dir| {
-            let mut flags = vec![
-                "serve".to_owned(),
-                format!("--name=n{n}"),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=https://{clients}"),
-                format!("--advertise-client-urls=https://{clients}"),
-                format!("--listen-metrics-urls=http://{metrics}"),
-                format!("--listen-peer-urls=https://{peer}"),
-                format!("--initial-advertise-peer-urls=https://{peer}"),
-                "--bcrypt-cost=4".to_owned(),
-                "--strict-reconfig-check=false".to_owned(),
-            ];
-            for port in ["", "peer-"] {
-                flags.extend([
-                    format!("--{port}cert-file={dir}/member.crt"),
-                    format!("--{port}key-file={dir}/member.key"),
-                    format!("--{port}trusted-ca-file={dir}/ca.crt"),
-                    format!("--{port}client-cert-auth"),
-                ]);
-            }
-            [flags, self.flags.clone()].concat()
-        });
-        let tunnel = tunnel(clients, self.dir.path(), "nobody");
-        self.members.push(Member { server, clients, tunnel });
-    }
-
-    fn spawn(&mut self, n: usize, initial: &[usize], state: &str) {
-        let entry = |&n: &usize| format!("n{n}=https://{}", self.members[n].server.peer_addr());
-        let initial = initial.iter().map(entry).collect::<Vec<_>>().join(",");
-        self.members[n].server.spawn_with(&[
-            &format!("--initial-cluster={initial}"),
-            &format!("--initial-cluster-state={state}"),
-        ]);
-    }
-
     /// Adds a member through the first of `existing`, starts it and returns its number.
     fn join(&mut self, existing: &[usize], options: &str) -> usize {
         let n = self.members.len();
-        self.prepare_member();
-        let peer = self.members[n].server.peer_addr();
-        let add = format!("member add n{n} --peer-urls=https://{peer} {options}");
+        let member = prepare_member(n, self.dir.path(), &self.flags);
+        let add = format!("member add n{n} --peer-urls={} {options}", member.peer_url());
         self.run(existing[0], Login::Password, &add);
-        self.spawn(n, &[existing, &[n]].concat(), "existing");
-        n
+        let initial = initial_cluster(existing.iter().map(|&n| &self.members[n]).chain([&member]));
+        let flags = [&format!("--initial-cluster={initial}"), "--initial-cluster-state=existing"];
+        self.members.spawn_added(member.with(flags))
     }
 
     fn try_run(&self, n: usize, login: Login, command: &str) -> Output {
@@ -138,7 +87,7 @@ impl SecureCluster {
         Command::new(env!("CARGO_BIN_EXE_callboard"))
             .current_dir(self.dir.path())
             .env("XDG_CONFIG_HOME", self.dir.path())
-            .arg(format!("--endpoints=https://{}", self.members[n].clients))
+            .arg(format!("--endpoints=https://{}", self.members.client(n).addr()))
             .args(["--cacert=ca.crt", "--command-timeout=20s"])
             .args([format!("--cert={certificate}.crt"), format!("--key={certificate}.key")])
             .args(user)
@@ -166,7 +115,7 @@ impl SecureCluster {
 
     fn call(&self, n: usize, token: &str, path: &str, body: &Value) -> Response {
         let request = Request::new("POST", path).header("Authorization", token);
-        Client::new(self.members[n].tunnel).send(&request.body(body.to_string())).unwrap()
+        self.members.client(n).send(&request.body(body.to_string())).unwrap()
     }
 
     fn token(&self, n: usize, user: &str) -> Option<String> {
@@ -194,10 +143,25 @@ impl SecureCluster {
     }
 
     fn wait_for_probe(&self, n: usize, target: &str, status: u16) {
-        let probe = || Client::new(self.members[n].server.client_addr()).get(target).ok();
+        let probe = || Client::new(self.members[n].client_addr()).get(target).ok();
         let reached = poll(SETTLE, || probe().filter(|response| response.status() == status));
         assert!(reached.is_some(), "{target} at n{n} never returned {status}");
     }
+}
+
+fn prepare_member(n: usize, dir: &Path, flags: &[String]) -> Server {
+    let client = certs::client_tls_config(dir, "ca", Some("nobody"));
+    let dir = dir.display();
+    let tls_flags = ["", "peer-"].into_iter().flat_map(|port| {
+        [
+            format!("--{port}cert-file={dir}/member.crt"),
+            format!("--{port}key-file={dir}/member.key"),
+            format!("--{port}trusted-ca-file={dir}/ca.crt"),
+            format!("--{port}client-cert-auth"),
+        ]
+    });
+    let member = Server::named(&format!("n{n}")).with_https(client).with(tls_flags);
+    member.with(["--bcrypt-cost=4", "--strict-reconfig-check=false"]).with(flags)
 }
 
 #[test]
@@ -209,8 +173,8 @@ fn root_can_disarm_every_alarm_even_after_a_restart() {
             ["CORRUPT", "NOSPACE"].into_iter().flat_map(|a| LOGINS.map(|l| (a, l)))
         {
             cluster.raise(alarm, id);
-            cluster.members[0].server.kill();
-            cluster.spawn(0, &[0], "new");
+            cluster.members[0].kill();
+            cluster.members[0].spawn();
             cluster.wait_for_probe(0, "/livez", 200);
             assert!(cluster.run(0, login, "alarm list").contains(alarm));
             assert!(!cluster.try_run(0, login, "put /k w").status.success(), "{alarm}");
@@ -242,8 +206,7 @@ fn root_can_replace_a_corrupt_member() {
     cluster.inspect(0);
     assert!(cluster.accepts(1, &cluster.token(0, "app").unwrap()), "every user can log in");
     let remove = Request::new("DELETE", &format!("/v2/members/{id:x}"));
-    let removed =
-        Client::new(cluster.members[0].tunnel).send(&remove.header("Authorization", BASIC));
+    let removed = cluster.members.client(0).send(&remove.header("Authorization", BASIC));
     assert_eq!(removed.unwrap().status(), 204);
     cluster.wait_for_probe(0, "/readyz", 200); // the alarm is removed with its member
 
@@ -275,8 +238,8 @@ fn root_can_free_space_when_the_quota_is_exceeded() {
 #[test]
 fn root_can_log_in_without_a_quorum() {
     let mut cluster = SecureCluster::start(3, &[]);
-    cluster.members[1].server.kill();
-    cluster.members[2].server.kill();
+    cluster.members[1].kill();
+    cluster.members[2].kill();
     cluster.inspect(0);
     let read = cluster.run(0, Login::Password, "get /k --consistency=s --print-value-only");
     assert_eq!(read.trim(), "v");
@@ -286,7 +249,7 @@ fn root_can_log_in_without_a_quorum() {
 
     // The token reaches the other members when the quorum returns.
     let token = cluster.token(0, "root").unwrap();
-    cluster.spawn(1, &[0, 1, 2], "new");
+    cluster.members[1].spawn();
     cluster.wait_for_probe(1, "/readyz", 200);
     poll(SETTLE, || cluster.accepts(1, &token).then_some(())).expect("the token is replicated");
     let change = json!({"name": "root", "password": "secret"});
@@ -294,10 +257,10 @@ fn root_can_log_in_without_a_quorum() {
     assert!(!cluster.accepts(0, &token), "a change of the password revokes the token");
 
     // The quorum is lost for good.
-    cluster.members[1].server.kill();
-    cluster.members[0].server.terminate();
-    let own = format!("--initial-cluster=n0=https://{}", cluster.members[0].server.peer_addr());
-    cluster.members[0].server.spawn_with(&[&own, "--force-new-cluster"]);
+    cluster.members[1].kill();
+    cluster.members[0].terminate();
+    let own = format!("--initial-cluster=n0=https://{}", cluster.members[0].peer_addr());
+    cluster.members[0].spawn_with(&[&own, "--force-new-cluster"]);
     cluster.wait_for_probe(0, "/readyz", 200);
     let added = cluster.join(&[0], "");
     cluster.wait_for_probe(added, "/readyz", 200);
@@ -310,8 +273,8 @@ fn root_can_list_alarms_while_reads_are_at_their_limit() {
     let mut cluster = SecureCluster::start(2, &flags);
     let token = cluster.token(0, "root").unwrap();
     // Without a quorum, a read keeps the only permit until it times out.
-    cluster.members[1].server.kill();
-    let metrics = cluster.members[0].server.client_addr();
+    cluster.members[1].kill();
+    let metrics = cluster.members[0].client_addr();
     let metric = |line: &str| Client::new(metrics).get("/metrics").unwrap().text().contains(line);
     thread::scope(|scope| {
         scope.spawn(|| cluster.call(0, &token, "/v3/kv/range", &json!({"key": "L2s="})));

@@ -1,17 +1,20 @@
 //! Automatic rejoin, and other startups of a member that has lost its data.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE};
-use crate::support::grpc::Grpc;
-use crate::support::http::{Client, Request};
-use crate::support::server::{Server, free_addrs};
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    grpc::Grpc,
+    http::{Client, Request},
+    process::Process,
+    server::{Server, free_addrs},
+};
 
 const MARKER: &str = "a value to corrupt";
 const READY: &str = "ready to serve client requests";
@@ -203,18 +206,11 @@ fn nothing_happens_in_a_cluster_of_one_or_two() {
 fn clone_does_not_evict_a_member_that_is_restarting() {
     let mut cluster = start(3);
     let members = ids(&cluster, 0);
-    let [client, peer] = free_addrs();
-    let own = cluster.initial_cluster().rsplit_once('=').unwrap().1;
-    let mut clone = Server::of_flags(client, peer, |data_dir| {
-        let flags = format!(
-            "serve --name=n2 --auto-rejoin --data-dir={} --listen-client-urls=http://{client} \
-             --advertise-client-urls=http://{client} --listen-peer-urls=http://{peer} \
-             --initial-advertise-peer-urls={own} --initial-cluster={}",
-            data_dir.display(),
-            cluster.initial_cluster()
-        );
-        flags.split(' ').map(str::to_owned).collect()
-    });
+    let mut clone = Server::named("n2").with([
+        "--auto-rejoin",
+        &format!("--initial-advertise-peer-urls={}", cluster[2].peer_url()),
+        &format!("--initial-cluster={}", cluster.initial_cluster()),
+    ]);
     clone.spawn();
     cluster.member(2).terminate();
     clone.wait_for_log("the leader does not reach this process");
@@ -289,33 +285,25 @@ fn old_flags_leave_the_directory_usable_during_a_manual_replacement() {
     assert_fails_with(&mut cluster, 2, "--auto-rejoin");
 
     let [peer] = free_addrs();
-    let mut replace = Command::new(env!("CARGO_BIN_EXE_callboard"))
+    let mut replace = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    replace
         .arg(format!("--endpoints={}", cluster.member(0).client_addr()))
         .args(["member", "replace", "n2", "--yes", &format!("--peer-urls=http://{peer}")])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let mut stdout = BufReader::new(replace.stdout.take().unwrap());
-    let printed = thread::spawn(move || {
-        let mut line = String::new();
-        stdout.read_line(&mut line).map(|_| line).unwrap()
-    });
-    let mut is_added = false;
-    while !is_added {
-        is_added = printed.is_finished();
+        .stderr(Stdio::null());
+    let mut replace = Process::spawn_piped(&mut replace);
+    let mut printed = None;
+    while printed.is_none() {
+        assert_eq!(replace.exited(), None, "the replacement has ended early");
+        printed = replace.next_line(Duration::ZERO);
         cluster.member(2).spawn();
         assert!(!cluster.member(2).wait_exit().success());
         assert!(!cluster.member(2).data_dir().exists());
     }
-    let line = printed.join().unwrap().replace('\'', "");
+    let line = printed.unwrap().replace('\'', "");
     let is_needed =
         |flag: &&str| flag.starts_with("--initial") || flag.starts_with("--listen-peer");
     cluster.member(2).spawn_with(&line.split_whitespace().filter(is_needed).collect::<Vec<_>>());
-    let status = poll(SETTLE, || replace.try_wait().unwrap());
-    _ = replace.kill();
-    replace.wait().unwrap();
-    assert!(status.is_some_and(|status| status.success()), "{line}");
+    assert!(replace.wait_exit().success(), "{line}");
     assert_eq!(cluster.get(2, "/marker").as_deref(), Some(MARKER));
 }
 

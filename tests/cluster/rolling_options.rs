@@ -1,6 +1,6 @@
 //! Options that should be equal on all members survive a change that restarts one member at a time.
 
-use crate::support::{
+use test_support::{
     cluster::{Cluster, FAST},
     http::Request,
 };

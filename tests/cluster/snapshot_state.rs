@@ -1,10 +1,12 @@
 //! A member that needs compacted entries receives a snapshot. Afterward it has the full state:
 //! keys, TTLs, leases, alarms, and the users and roles of both APIs.
 
-use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE};
-use crate::support::http::Request;
-use crate::support::json::Json;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    http::Request,
+    json::Json,
+};
 
 /// Of `root`, with the password `pw-root`.
 const ROOT: &str = "Basic cm9vdDpwdy1yb290";

@@ -11,7 +11,8 @@ mod fuzz;
 
 use std::{env, fs, path::Path};
 
-use crate::support::random::Random;
+use test_support::random::Random;
+
 use fuzz::Target;
 
 const SPECIAL_BYTES: [&[u8]; 12] = [

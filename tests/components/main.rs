@@ -8,8 +8,6 @@ mod engines;
 mod fuzz_smoke;
 mod released_formats;
 mod storage;
-#[path = "../support/mod.rs"]
-mod support;
 mod tls_handshakes;
 mod v2_model;
 mod v3_model;

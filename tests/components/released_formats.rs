@@ -34,9 +34,9 @@ use callboard::{
         snapshot_chunk::{self, ChunkDecoder, UploadFrame},
     },
 };
+use test_support::released;
 
 use self::commands::{CLUSTER, N1, Step};
-use crate::support::released;
 
 const DIR: &str = "/snapshots";
 

@@ -12,12 +12,12 @@ use std::{
     sync::atomic::{AtomicI64, Ordering},
 };
 
-use crate::support::certs::{self, CertificateSpec, VALID};
 use callboard::tls::{
     FileSetting, ReloadingConfig, SelfSignedConfig, Suites, TlsConfig, TlsError, Version,
     client_config, handshake_failure, port_certificates, self_signed, server_config,
 };
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
+use test_support::certs::{self, CertificateSpec, VALID};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 

@@ -13,9 +13,10 @@ use callboard::wire::{
     LeaseResponseBatch, LeaseState, PeerFrame, StateHash, WireError, encode, payload_max,
 };
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
-
-use crate::support::golden::{self, check_format, from_hex, to_hex};
-use crate::support::random::Random;
+use test_support::{
+    golden::{self, check_format, from_hex, to_hex},
+    random::Random,
+};
 
 const PAYLOAD_MAX: usize = 1 << 20;
 

@@ -3,6 +3,10 @@
 use std::{thread, time::Duration};
 
 use serde_json::Value;
+use test_support::{
+    clock::Deadline,
+    http::{Client, Request},
+};
 
 use crate::{
     history, kubernetes,
@@ -11,10 +15,6 @@ use crate::{
     resources::Resources,
     sandbox::{Daemon, HOSTS, try_sh},
     services::{CONSUMERS, Services},
-    support::{
-        clock::Deadline,
-        http::{Client, Request},
-    },
     timeline::{ensure, expect, expect_progress, fail, note, sleep},
     watchers,
 };
@@ -98,7 +98,7 @@ impl Deployment {
 }
 
 fn check_running(daemon: &mut Daemon) {
-    if let Some(status) = daemon.exit_status() {
+    if let Some(status) = daemon.process.exited() {
         fail("no process exits", format!("{}: {status}: {}", daemon.name, daemon.last_log_line()));
         daemon.restart();
     }

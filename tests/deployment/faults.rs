@@ -10,6 +10,7 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustix::process::Signal;
+use test_support::{certs, clock::Deadline, http::Request};
 
 use crate::{
     deployment::{
@@ -21,7 +22,6 @@ use crate::{
     members::{self, ALL, ROOT_TLS, get_json, send},
     sandbox::{Daemon, HOSTS, drop_packets, heal_network, sh, try_sh},
     schedule::{Fault, Step},
-    support::{certs, clock::Deadline, http::Request},
     timeline::{ensure, expect, fail, note, sleep},
     watchers,
 };
@@ -40,7 +40,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
     match step.fault {
         Fault::Kill | Fault::KillQuorum | Fault::KillAll | Fault::Wipe => {
             for &member in affected {
-                daemons[member].kill();
+                daemons[member].process.kill();
             }
             if step.fault == Fault::Wipe {
                 wipe(member);
@@ -54,7 +54,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
         // With a quorum, the empty member would be replaced, and its old volume would be useless.
         Fault::LateVolume => {
             for &member in affected {
-                daemons[member].kill();
+                daemons[member].process.kill();
             }
             sh(&format!("umount --lazy data/{name}"));
             daemons[member].restart();
@@ -70,11 +70,11 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
             members::configure(member, 3, "");
             sh("ln -sf callboard bin/n4");
             let mut clone = Daemon::start("clone", &members::serve_script(3));
-            daemons[member].kill();
+            daemons[member].process.kill();
             hold(length, affected, Down);
             daemons[member].restart();
             expect_same_members(deployment);
-            clone.kill();
+            clone.process.kill();
             wipe(3);
         }
         // Consumers that depend on one member keep their last result for a while. Only instances that
@@ -110,9 +110,9 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
         }
         Fault::Freeze => {
             locks::pass_to(member);
-            daemons[member].signal(Signal::STOP);
+            daemons[member].process.signal(Signal::STOP);
             hold(length, affected, Down);
-            daemons[member].signal(Signal::CONT);
+            daemons[member].process.signal(Signal::CONT);
         }
         Fault::Isolate
         | Fault::Partition
@@ -151,7 +151,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
                 let script = format!(
                     "exec strace -f -o /dev/null -e trace=fsync,fdatasync \
                      -e inject=fsync,fdatasync:delay_enter={delay} -p {}",
-                    daemons[member].pid()
+                    daemons[member].process.pid()
                 );
                 Daemon::start("strace", &script)
             };
@@ -162,8 +162,8 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
                 _ => hold(length, &[], Degraded),
             }
             for tracer in &mut tracers {
-                assert_eq!(tracer.exit_status(), None, "{}", tracer.last_log_line());
-                tracer.kill();
+                assert_eq!(tracer.process.exited(), None, "{}", tracer.last_log_line());
+                tracer.process.kill();
             }
         }
         Fault::FullDisk | Fault::FullDisks => {
@@ -201,7 +201,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
             let size = 5000 + step.seconds;
             for member in ALL {
                 members::configure(member, member, &format!("[mailbox]\nraft-node = {size}"));
-                daemons[member].signal(Signal::HUP);
+                daemons[member].process.signal(Signal::HUP);
                 expect("members reload their configuration", || {
                     let metrics = members::probe(member, "/metrics")?;
                     let mut lines = metrics.lines().filter(|it| it.contains("mailbox_capacity"));
@@ -241,9 +241,9 @@ fn flip_bit(member: &mut Daemon, bit: u64) {
         let checksum = || try_sh(&format!("cksum {}", newest("snap")));
         let corrupt = checksum();
         expect("a corrupt snapshot is repaired", || ensure(checksum() != corrupt, &path));
-        member.kill();
+        member.process.kill();
     } else {
-        member.kill();
+        member.process.kill();
         flip(&newest("wal"));
     }
     member.restart();

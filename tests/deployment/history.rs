@@ -12,15 +12,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use test_support::{
+    clock::now,
+    http::{Client, Request},
+    random::Random,
+};
+
 use crate::{
     linearizable::{self, Call, Verdict},
     members::{self, ALL, AS_APP, get_json, json, send},
     sandbox::{HOSTS, try_sh},
-    support::{
-        clock::now,
-        http::{Client, Request},
-        random::Random,
-    },
     timeline::{self, expect, fail, note, observe, repeat},
 };
 

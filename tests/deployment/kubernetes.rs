@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
+use test_support::{
+    clock::now,
+    http::{Client, Request},
+};
+
 use crate::{
     members::{ROOT_TLS, get_json, send},
     sandbox::{CLIENT_IP, Daemon},
-    support::{
-        clock::now,
-        http::{Client, Request},
-    },
     timeline::{ensure, expect, expect_progress, observe, repeat},
 };
 

@@ -62,7 +62,7 @@ impl Locks {
     pub fn kill_holder(&mut self) {
         let Some(holder) = expect_holder("the lock is acquired", 0) else { return };
         let (count, contender) = (holders().len(), &mut self.contenders[holder.contender]);
-        contender.kill();
+        contender.process.kill();
         expect_holder("a dead holder's lock is released", count);
         contender.restart();
     }

@@ -20,8 +20,6 @@ mod resources;
 mod sandbox;
 mod schedule;
 mod services;
-#[path = "../support/mod.rs"]
-mod support;
 mod timeline;
 mod watchers;
 
@@ -32,9 +30,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use test_support::programs::{path_in, previous_release, require, skip};
+
 use deployment::Deployment;
 use schedule::Schedule;
-use support::programs::{path_in, previous_release, require, skip};
 
 const PROGRAMS: [&str; 10] = [
     "curl",

@@ -11,13 +11,13 @@ use std::{
 use rustix::process::Signal;
 use rustls::ClientConfig;
 use serde_json::Value;
+use test_support::{
+    certs::client_tls_config,
+    http::{Client, Request, Response},
+};
 
 use crate::{
     sandbox::{self, CLIENT_IP, Daemon, HOSTS, ip, sh},
-    support::{
-        certs::client_tls_config,
-        http::{Client, Request, Response},
-    },
     timeline::{ensure, expect, fail},
 };
 
@@ -76,11 +76,11 @@ impl Members {
     /// Stops a member gracefully.
     pub fn terminate(&mut self, member: usize) {
         let daemon = &mut self.daemons[member];
-        daemon.signal(Signal::TERM);
-        match expect("a member shuts down", || daemon.exit_status().ok_or("it runs".into())) {
+        daemon.process.signal(Signal::TERM);
+        match expect("a member shuts down", || daemon.process.exited().ok_or("it runs".into())) {
             Some(status) if status.success() => {}
             Some(status) => fail("a member shuts down", status),
-            None => daemon.kill(),
+            None => daemon.process.kill(),
         }
     }
 }

@@ -4,13 +4,14 @@
 
 use std::{fs, thread, time::Duration};
 
+use test_support::{
+    clock::now,
+    http::{Client, Request, StreamingResponse},
+};
+
 use crate::{
     members::{self, ALL, address, get_json, send},
     sandbox::{self, Daemon, HOSTS, ip, read, try_sh},
-    support::{
-        clock::now,
-        http::{Client, Request, StreamingResponse},
-    },
     timeline::{ensure, expect, expect_progress, fail, note, observe, repeat, sleep},
 };
 
@@ -55,7 +56,7 @@ pub fn run(limits: &Limits) {
     let others = [(follower + 1) % 3, (follower + 2) % 3];
 
     note(format!("{} is down", HOSTS[follower]));
-    daemons[follower].kill();
+    daemons[follower].process.kill();
     others.into_iter().for_each(start_clients);
     apply_load(Duration::from_secs(5));
     note(format!("{} catches up", HOSTS[follower]));
@@ -73,7 +74,9 @@ pub fn run(limits: &Limits) {
     for daemon in &mut daemons {
         check(daemon, limits);
     }
-    daemons.iter_mut().for_each(Daemon::kill);
+    for daemon in &mut daemons {
+        daemon.process.kill();
+    }
     daemons.iter_mut().for_each(Daemon::restart);
     ALL.into_iter().for_each(members::wait_ready);
     expect_progress(&CLIENTS);
@@ -153,10 +156,10 @@ fn apply_load(length: Duration) {
 
 /// Checks that a member runs, and that the process alone has kept to the bound without a backup.
 fn check(daemon: &mut Daemon, limits: &Limits) {
-    if let Some(status) = daemon.exit_status() {
+    if let Some(status) = daemon.process.exited() {
         return fail("no member is killed", format!("{}: {status}", daemon.name));
     }
-    let status = read(&format!("/proc/{}/status", daemon.pid()));
+    let status = read(&format!("/proc/{}/status", daemon.process.pid()));
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     let peak = peak.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10;
     note(format!("  {}: peak {} MiB", daemon.name, peak / MIB));

@@ -18,7 +18,7 @@ pub struct Resources(BTreeMap<(String, u64), Vec<(Duration, u64)>>);
 impl Resources {
     /// Samples a process between two faults, and checks its peak memory.
     pub fn sample(&mut self, daemon: &Daemon) {
-        let (name, pid) = (&daemon.name, daemon.pid());
+        let (name, pid) = (&daemon.name, daemon.process.pid());
         // HAProxy is not under test, and 2.6 accumulates connections after outages.
         if name == "haproxy" {
             return;

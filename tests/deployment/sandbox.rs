@@ -8,16 +8,15 @@ use std::{
     env,
     fs::{self, OpenOptions},
     io::{BufRead as _, BufReader, Write as _},
+    mem::ManuallyDrop,
     os::unix::{fs::symlink, process::CommandExt as _},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, Stdio},
     thread,
 };
 
-use rustix::{
-    fs::Access,
-    process::{Pid, Signal, kill_process, kill_process_group},
-};
+use rustix::fs::Access;
+use test_support::process::Process;
 
 /// The hosts `n1` to `n3` run the members, and `n4` is a spare.
 pub const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
@@ -182,29 +181,15 @@ pub fn read(path: &str) -> String {
 pub struct Daemon {
     pub name: String,
     script: String,
-    child: Child,
+    /// Never dropped: the clients run until the sandbox ends, and would report its absence.
+    pub process: ManuallyDrop<Process>,
 }
 
 impl Daemon {
     pub fn start(name: &str, script: &str) -> Daemon {
-        let log = append(format!("logs/{name}"));
-        let mut command = shell(script);
-        let child = command.stdout(log.try_clone().unwrap()).stderr(log).process_group(0).spawn();
-        Daemon { name: name.to_owned(), script: script.to_owned(), child: child.unwrap() }
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        _ = kill_process(Pid::from_child(&self.child), signal);
-    }
-
-    /// Kills the script and all that it has started.
-    pub fn kill(&mut self) {
-        _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
-        self.child.wait().unwrap();
+        let process = Process::spawn_logged(shell(script).process_group(0), format!("logs/{name}"));
+        let process = ManuallyDrop::new(process);
+        Daemon { name: name.to_owned(), script: script.to_owned(), process }
     }
 
     /// Starts the script again after it has ended.
@@ -212,11 +197,7 @@ impl Daemon {
         *self = Daemon::start(&self.name, &self.script);
     }
 
-    pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().unwrap()
-    }
-
     pub fn last_log_line(&self) -> String {
-        read(&format!("logs/{}", self.name)).lines().last().unwrap_or_default().to_owned()
+        self.process.log().lines().last().unwrap_or_default().to_owned()
     }
 }

@@ -2,7 +2,9 @@
 
 use std::{env, fmt, iter, time::Duration};
 
-use crate::{support::random::Random, timeline};
+use test_support::random::Random;
+
+use crate::timeline;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {

@@ -13,15 +13,15 @@ use std::{
 };
 
 use hickory_proto::op::{Message, ResponseCode};
+use test_support::{
+    clock::now,
+    http::{Client, Request},
+    recipes::{documented, nginx_configuration},
+};
 
 use crate::{
     members::{APP_AUTHORIZATION, AS_APP, json, send},
     sandbox::{Daemon, read, sh},
-    support::{
-        clock::now,
-        http::{Client, Request},
-        recipes::{documented, nginx_configuration},
-    },
     timeline::{ensure, expect, fail, observe, repeat, sleep},
 };
 
@@ -116,7 +116,7 @@ impl Services {
         let survivors = VICTIMS.map(|victim| INSTANCES[victim - 1]);
         *HEALTHY.lock().unwrap() = survivors.into();
         for victim in VICTIMS {
-            self.instances[victim].kill();
+            self.instances[victim].process.kill();
         }
         meanwhile();
         expect_instances(&survivors);

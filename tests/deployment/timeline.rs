@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::clock::now;
+use test_support::clock::now;
 
 /// The limit for anything that must eventually happen. It is several times the longest documented
 /// delay, so that a busy machine does not exceed it.

@@ -11,16 +11,16 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
+use test_support::{
+    clock::now,
+    http::{Request, Response},
+};
 
 use crate::{
     history::{Change, MARKER},
     members::{APP_AUTHORIZATION, AS_APP, json, send},
     sandbox::{Daemon, read},
     services::proxy_client,
-    support::{
-        clock::now,
-        http::{Request, Response},
-    },
     timeline::{ensure, expect, fail, note, observe, repeat, sleep},
 };
 
@@ -112,7 +112,7 @@ fn start_etcdctl() {
     };
     let (mut read_output, mut etcdctl) = (output_reader("etcdctl"), start());
     repeat(Duration::from_millis(100), move || {
-        let status = etcdctl.exit_status();
+        let status = etcdctl.process.exited();
         read_output();
         if status.is_some() {
             let log = read("logs/etcdctl");

@@ -2,12 +2,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::{CURRENT, previous_release};
-use crate::support::{
+use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
     process::free_addr,
 };
+
+use super::{CURRENT, previous_release};
 
 fn run(binary: &Path, args: &[&str]) -> Option<String> {
     let mut command = Command::new(binary);

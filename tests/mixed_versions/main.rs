@@ -1,18 +1,18 @@
 //! Runs members of the previous release and of this build in one cluster, under load.
 
 mod backup;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
-use support::clock::poll;
-use support::cluster::{Cluster, SETTLE};
-use support::http::{Client, Request};
-use support::programs::previous_release;
+use test_support::{
+    clock::poll,
+    cluster::{Cluster, SETTLE},
+    http::{Client, Request},
+    programs::previous_release,
+};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_callboard");
 const FLAGS: [&str; 2] = ["--snapshot-catchup-entries=100", "--corrupt-check-time=2s"];

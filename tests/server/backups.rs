@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
+use test_support::{
     clock::poll,
+    cluster::Cluster,
     http::{Client, Request},
     process::free_addr,
-    server::{Server, free_addrs},
+    server::Server,
 };
 
 const WAIT: Duration = Duration::from_mins(1);
@@ -397,32 +398,19 @@ fn verify_reports_how_far_the_backup_is_behind() {
 #[test]
 fn three_members_are_restored_with_one_command_each() {
     let from = format!("--from={GOLDEN}/plain");
-    let addresses: [[_; 2]; 3] = std::array::from_fn(|_| free_addrs());
-    let members = addresses.iter().enumerate().map(|(n, [_, peer])| format!("n{n}=http://{peer}"));
-    let initial_cluster = format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","));
-    let mut servers = Vec::new();
-    for (n, [client, peer]) in addresses.into_iter().enumerate() {
-        let mut server = Server::of_flags(client, peer, |dir| {
-            let (name, dir) = (format!("--name=n{n}"), format!("--data-dir={}", dir.display()));
-            let output = backup(&["restore", &from, &dir, "--name=n9", &initial_cluster], &[]);
-            assert!(text(&output).contains("no member is named \"n9\""), "{}", text(&output));
-            succeed(&["restore", &from, &dir, &name, &initial_cluster]);
-            vec![
-                "serve".to_owned(),
-                name,
-                dir,
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-            ]
-        });
+    let mut servers = Cluster::of((0..3).map(|n| Server::named(&format!("n{n}"))));
+    let initial_cluster = format!("--initial-cluster={}", servers.initial_cluster());
+    for (n, server) in servers.iter_mut().enumerate() {
+        let name = format!("--name=n{n}");
+        let dir = format!("--data-dir={}", server.data_dir().display());
+        let output = backup(&["restore", &from, &dir, "--name=n9", &initial_cluster], &[]);
+        assert!(text(&output).contains("no member is named \"n9\""), "{}", text(&output));
+        succeed(&["restore", &from, &dir, &name, &initial_cluster]);
         server.spawn();
-        servers.push(server);
     }
     servers.iter_mut().for_each(Server::wait_ready);
     put(&servers[0], "new", "x");
-    for server in &servers {
+    for server in servers.iter() {
         assert_eq!([get(server, "app/a"), get(server, "new")], ["3", "x"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use crate::support::server::Server;
+use test_support::server::Server;
 
 fn callboard(args: &[&str], env: &[(&str, &str)], dir: &std::path::Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_callboard"))

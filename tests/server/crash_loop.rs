@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 use std::{env, fs, thread};
 
-use crate::support::clock::{pause, poll};
-use crate::support::http::{Client, Request, Response, TIMEOUT};
-use crate::support::json::Json;
-use crate::support::random::Random;
-use crate::support::server::Server;
+use test_support::{
+    clock::{pause, poll},
+    http::{Client, Request, Response, TIMEOUT},
+    json::Json,
+    random::Random,
+    server::Server,
+};
 
 /// Default number of kills.
 const KILLS: u64 = 40;

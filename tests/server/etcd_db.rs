@@ -3,7 +3,6 @@
 
 use std::{fmt::Write as _, fs, io::Read as _, ops::ControlFlow, path::Path, process::Command};
 
-use crate::support::{etcd, grpc::Grpc, http::Client, server::Server};
 use callboard::{
     http::v3::pb::etcdserverpb::{
         HashKvRequest, HashKvResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -19,6 +18,7 @@ use callboard::{
     },
     types::{LeaseId, Revision, UnixNanos},
 };
+use test_support::{etcd, grpc::Grpc, http::Client, server::Server};
 
 fn golden(name: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats");

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Read as _, path::Path, process::Command};
 
-use crate::support::{
+use test_support::{
     http::{Client, Request},
     server::Server,
 };

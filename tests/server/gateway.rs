@@ -4,10 +4,13 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
-use crate::support::clock::poll;
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::process::{Process, free_addr};
-use crate::support::server::Server;
+use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    process::{Process, free_addr},
+    server::Server,
+};
 
 fn start(
     command_line: &[&str],
@@ -22,7 +25,7 @@ fn start(
     // The flags come before `start`, as in etcd's own examples.
     let (command, start) = command_line.split_at(1);
     let args = [command, &[&endpoints, &listen, &delay], start].concat();
-    let mut process = Process::spawn(dir.path(), &args);
+    let mut process = Process::callboard(dir.path(), &args);
     let ready = poll(TIMEOUT, || process.log().contains("ready to proxy").then_some(()));
     assert!(ready.is_some(), "{}", process.log());
     process.wait_listening(addr);
@@ -59,7 +62,7 @@ fn connections_alternate_and_skip_a_killed_endpoint() {
     servers[0].restart();
     let restored = poll(TIMEOUT, || (value() == "one").then_some(()));
     assert!(restored.is_some(), "the endpoint is used again: {}", gateway.log());
-    gateway.send_sigterm();
+    gateway.signal(Signal::TERM);
     assert!(gateway.wait_exit().success());
 }
 

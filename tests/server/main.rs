@@ -19,8 +19,6 @@ mod server_lifecycle;
 mod service_manager;
 mod services;
 mod settings_effects;
-#[path = "../support/mod.rs"]
-mod support;
 mod terminal_log;
 mod tls_client_port;
 mod tutorial;

@@ -12,8 +12,7 @@ use std::{
 use bytes::Bytes;
 use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_request::RequestUnion};
 use rustix::process::Signal;
-
-use crate::support::{
+use test_support::{
     clock::poll,
     grpc::{Call, Grpc, frame, framed},
     http::{Client, Request, StreamingResponse},

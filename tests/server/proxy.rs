@@ -4,12 +4,15 @@ use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::support::clock::poll;
-use crate::support::fake::FakeEndpoint;
-use crate::support::http::{Client, Head, Request, StreamingResponse, TIMEOUT};
-use crate::support::json::Json;
-use crate::support::process::{Process, free_addr};
-use crate::support::server::Server;
+use rustix::process::Signal;
+use test_support::{
+    clock::poll,
+    fake::FakeEndpoint,
+    http::{Client, Head, Request, StreamingResponse, TIMEOUT},
+    json::Json,
+    process::{Process, free_addr},
+    server::Server,
+};
 
 struct Proxy {
     addr: SocketAddr,
@@ -26,18 +29,18 @@ impl Proxy {
 
     fn run(args: &[&str]) -> Proxy {
         let (dir, addr) = (tempfile::tempdir().unwrap(), free_addr());
-        let process = Process::spawn(dir.path(), &with_listener(args, addr));
+        let process = Process::callboard(dir.path(), &with_listener(args, addr));
         let mut proxy = Proxy { addr, process, dir };
         proxy.process.wait_listening(addr);
         proxy
     }
 
     /// Sends a request on a new connection.
-    fn send(&self, request: &Request) -> crate::support::http::Response {
+    fn send(&self, request: &Request) -> test_support::http::Response {
         Client::new(self.addr).send(request).unwrap()
     }
 
-    fn get(&self, target: &str) -> crate::support::http::Response {
+    fn get(&self, target: &str) -> test_support::http::Response {
         self.send(&Request::new("GET", target))
     }
 
@@ -425,7 +428,7 @@ fn serve_as_a_proxy_finds_and_stores_the_peers() {
     assert_eq!(proxy.send(&put("1")).status(), 201);
     let stored = fs::read_to_string(proxy.dir.path().join("data/proxy/cluster")).unwrap();
     assert_eq!(stored, format!(r#"{{"PeerURLs":["http://{}"]}}"#, new_peer.addr()));
-    proxy.process.send_sigterm();
+    proxy.process.signal(Signal::TERM);
     assert!(proxy.process.wait_exit().success(), "{}", proxy.process.log());
 
     // A data directory of a proxy makes `serve` start a proxy again without the flag, with the peers
@@ -434,7 +437,7 @@ fn serve_as_a_proxy_finds_and_stores_the_peers() {
         &["serve", "--data-dir=data", &cluster, "--advertise-client-urls=http://a:1"],
         proxy.addr,
     );
-    let mut restarted = Process::spawn(proxy.dir.path(), &args);
+    let mut restarted = Process::callboard(proxy.dir.path(), &args);
     new_peer.next().respond("200 OK", &members(server.client_addr(), new_peer.addr()));
     restarted.wait_listening(proxy.addr);
     let found = poll(TIMEOUT, || (proxy.get("/v2/keys/k").status() == 200).then_some(()));
@@ -442,7 +445,7 @@ fn serve_as_a_proxy_finds_and_stores_the_peers() {
     drop(restarted);
 
     fs::create_dir(proxy.dir.path().join("data/member")).unwrap();
-    let mut process = Process::spawn(proxy.dir.path(), &args);
+    let mut process = Process::callboard(proxy.dir.path(), &args);
     assert_eq!(process.wait_exit().code(), Some(1));
     assert!(
         process.log().contains("contains both a member and a proxy directory"),
@@ -458,7 +461,7 @@ fn a_stopping_proxy_ends_its_watches() {
     let mut shared = proxy.open("/v2/keys/k?wait=true");
     let mut stream = proxy.open("/v2/keys/k?wait=true&stream=true");
     wait_for_watchers(&server, 2);
-    proxy.process.send_sigterm();
+    proxy.process.signal(Signal::TERM);
     assert_eq!(shared.read_rest(TIMEOUT).unwrap(), b"", "it ends without an event, as on a member");
     assert_eq!(stream.read_rest(TIMEOUT).unwrap(), b"");
     assert!(proxy.process.wait_exit().success());
@@ -468,7 +471,7 @@ fn a_stopping_proxy_ends_its_watches() {
 #[test]
 fn unsupported_endpoint_urls_are_a_one_line_error() {
     let dir = tempfile::tempdir().unwrap();
-    let mut process = Process::spawn(dir.path(), &["proxy", "--endpoints=unix:///x"]);
+    let mut process = Process::callboard(dir.path(), &["proxy", "--endpoints=unix:///x"]);
     assert!(!process.wait_exit().success());
     let log = process.log();
     assert!(log.contains("for --endpoints") && log.contains("Unix sockets"), "{log}");

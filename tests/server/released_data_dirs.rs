@@ -6,9 +6,8 @@ use std::{fmt::Write as _, fs, io::Read as _, net::SocketAddr, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
-
-use crate::support::{
-    http::{Client, Request, StreamingResponse, TIMEOUT, exchange_raw},
+use test_support::{
+    http::{Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_until},
     process::free_addr,
     released,
     server::Server,
@@ -22,7 +21,7 @@ fn prepare() -> Server {
     let [client, peer] = [free_addr(), free_addr()];
     Server::of_flags(client, peer, |data_dir| {
         let flags = [
-            "serve --name=n1 --wal-segment-bytes=1048576 --quota-auto-disarm=false".to_owned(),
+            "--name=n1 --wal-segment-bytes=1048576 --quota-auto-disarm=false".to_owned(),
             format!("--data-dir={}", data_dir.display()),
             format!("--listen-client-urls=http://{client} --listen-peer-urls=http://{peer}"),
             // The URL that is already stored, so that startup changes nothing.
@@ -206,20 +205,23 @@ fn a_saved_snapshot_of_the_release_is_restored() {
 /// headers, and `/version` reports this version.
 #[test]
 fn the_peer_port_responds_to_released_members() {
-    const QUIET: Duration = Duration::from_millis(200);
     let server = start("data-dir.tar.gz");
     let text = released::text("peer-http.txt");
     for case in text.trim_end().split("\n\n") {
         let (request, expected) = case.split_once("\n----\n").unwrap();
         let request = request.replace('\n', "\r\n") + "\r\n\r\n";
-        let response = exchange_raw(server.peer_addr(), request.as_bytes(), false, QUIET).unwrap();
-        let response = response.text().replace(env!("CARGO_PKG_VERSION"), "0.1.0");
-        let lines: Vec<&str> = response.lines().collect();
-        for expected in expected.lines().filter(|line| !line.starts_with("content-length")) {
-            match expected.split_once(r#""Now":"#) {
-                Some((start, _)) => assert!(response.contains(start), "{request}{response}"),
-                None => assert!(lines.contains(&expected), "{expected}\n{request}{response}"),
-            }
-        }
+        let missing_line = |response: &RawResponse| {
+            let response = response.text().replace(env!("CARGO_PKG_VERSION"), "0.1.0");
+            let mut expected = expected.lines().filter(|line| !line.starts_with("content-length"));
+            expected.find(|expected| match expected.split_once(r#""Now":"#) {
+                Some((start, _)) => !response.contains(start),
+                None => !response.lines().any(|line| line == *expected),
+            })
+        };
+        let is_complete = |response: &RawResponse| missing_line(response).is_none();
+        let response =
+            exchange_until(server.peer_addr(), request.as_bytes(), Duration::ZERO, is_complete)
+                .unwrap();
+        assert_eq!(missing_line(&response), None, "{request}{}", response.text());
     }
 }

@@ -12,8 +12,7 @@ use std::{
 };
 
 use rustix::process::Signal;
-
-use crate::support::{
+use test_support::{
     clock::poll,
     http::Client,
     server::{Server, free_addrs},
@@ -42,7 +41,7 @@ impl Member {
                 data_dir.display()
             );
             fs::write(&file, format!("{base}{options}")).unwrap();
-            vec!["serve".to_owned(), format!("--config-file={}", file.display())]
+            vec![format!("--config-file={}", file.display())]
         });
         server.spawn();
         server.wait_ready();

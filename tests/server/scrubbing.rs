@@ -5,9 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use rustix::process::Signal;
-
-use crate::support::http::Client;
-use crate::support::server::Server;
+use test_support::{http::Client, server::Server};
 
 const VALUE: &str = "a value to corrupt";
 

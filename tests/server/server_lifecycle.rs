@@ -8,16 +8,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::{fs, thread};
 
-use crate::support::clock::poll;
-use crate::support::grpc::Grpc;
-use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
-use crate::support::server::{Server, free_addrs};
 use callboard::http::v3::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, HashKvRequest,
     HashKvResponse, HashRequest, HashResponse, MemberPromoteRequest, MemberPromoteResponse,
     PutRequest, PutResponse, SnapshotRequest, SnapshotResponse,
 };
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::{
+    clock::poll,
+    grpc::Grpc,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    process::Process,
+    server::{Server, free_addrs},
+};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -497,22 +500,14 @@ fn the_service_unit_accepts_the_environment_of_an_etcd_unit() {
         ),
     ]);
     let command = values("ExecStart")[0].replace("$DAEMON_ARGS", &environment["DAEMON_ARGS"]);
-    let mut child = Command::new(env!("CARGO_BIN_EXE_callboard"))
-        .args(command.split_whitespace().skip(1))
-        .env_clear()
-        .envs(&environment)
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    serve.args(command.split_whitespace().skip(1)).env_clear().envs(&environment);
+    let mut process = Process::spawn(serve.stderr(Stdio::null()));
     let address = clients.strip_prefix("http://").unwrap().parse().unwrap();
-    let is_healthy = || {
-        let health = Client::new(address).get("/health").ok()?;
-        (health.status() == 200).then_some(())
-    };
-    let healthy = poll(TIMEOUT, is_healthy);
-    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-    let status = child.wait().unwrap();
-    assert!(healthy.is_some() && status.success(), "{status}");
+    let is_healthy = || Client::new(address).get("/health").is_ok_and(|it| it.status() == 200);
+    process.wait_until("healthy", TIMEOUT, is_healthy);
+    let status = process.terminate();
+    assert!(status.success(), "{status}");
     assert!(data_dir.join("member").is_dir());
 }
 

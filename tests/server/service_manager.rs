@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use crate::support::{
+use test_support::{
     http::TIMEOUT,
     server::{Server, free_addrs},
 };

@@ -1,7 +1,9 @@
 //! Options whose effect is observable from outside a real process.
 
-use crate::support::http::{Client, Request};
-use crate::support::server::Server;
+use test_support::{
+    http::{Client, Request},
+    server::Server,
+};
 
 #[test]
 fn without_v2_its_routes_return_404() {

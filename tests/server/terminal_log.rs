@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{clock::now, server::free_addrs};
+use test_support::{clock::now, server::free_addrs};
 
 /// Runs a member on a new terminal until it prints `last`, and returns its output.
 fn output_on_terminal(flags: &str, last: &str) -> (String, String) {

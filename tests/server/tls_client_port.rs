@@ -3,14 +3,14 @@
 
 use std::{fs, io, net::SocketAddr, path::PathBuf, process::Command, sync::Arc, time::Duration};
 
-use crate::support::{
+use callboard::tls::{FileSetting, TlsConfig, client_config};
+use rustls::{ClientConfig, pki_types::ServerName};
+use test_support::{
     certs::{CertificateSpec, TestCa, VALID, write_file},
     clock::poll,
     http::{Client, Request},
     server::Server,
 };
-use callboard::tls::{FileSetting, TlsConfig, client_config};
-use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

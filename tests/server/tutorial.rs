@@ -10,13 +10,15 @@ use std::{
     fs,
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::support::{clock::poll, process::free_addr, programs::require};
+use test_support::{
+    clock::poll,
+    process::{Process, free_addr},
+    programs::require,
+};
 
 const TUTORIAL_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_PORTS: [&str; 7] = ["8600", "2379", "2380", "22379", "22380", "32379", "32380"];
@@ -123,9 +125,9 @@ fn is_background(command: &str) -> bool {
 
 /// A temporary project directory and the shells that run in it.
 struct Sandbox {
+    shells: Vec<Process>,
     dir: tempfile::TempDir,
     ports: BTreeMap<&'static str, u16>,
-    shells: Vec<Child>,
 }
 
 impl Sandbox {
@@ -159,29 +161,16 @@ impl Sandbox {
     fn start_shell(&mut self, name: &str, script: &str) -> PathBuf {
         self.write(name, script);
         let path = self.dir.path().join(name).with_extension("out");
-        let output = fs::OpenOptions::new().create(true).append(true).open(&path).unwrap();
-        let shell = Command::new("bash")
+        let mut shell = Command::new("bash");
+        shell
             .arg(name)
             .current_dir(self.dir.path())
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap())
             .env("BINARY", env!("CARGO_BIN_EXE_callboard"))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone().unwrap())
-            .stderr(output)
-            .process_group(0)
-            .spawn();
-        self.shells.push(shell.unwrap());
+            .process_group(0);
+        self.shells.push(Process::spawn_logged(&mut shell, &path));
         path
-    }
-}
-
-impl Drop for Sandbox {
-    fn drop(&mut self) {
-        for shell in &mut self.shells {
-            _ = kill_process_group(Pid::from_child(shell), Signal::KILL);
-            _ = shell.wait();
-        }
     }
 }
 

@@ -12,15 +12,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::support::{
+use callboard::tls::{FileSetting, TlsConfig, client_config};
+use rustls::pki_types::ServerName;
+use test_support::{
     certs::{self, TestCa, VALID},
     clock::poll,
     cluster::{FAST, SETTLE},
     http::{Client, Request},
     server::{Server, free_addrs},
 };
-use callboard::tls::{FileSetting, TlsConfig, client_config};
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
 
@@ -28,23 +28,9 @@ use tokio_rustls::TlsConnector;
 fn prepare_member(dir: &Path, flags: &[&str]) -> Server {
     let [client, peer] = free_addrs();
     let (plain, secure) = (plain_socket(dir), tls_socket(dir));
-    Server::of_flags(client, peer, |data_dir| {
-        let member_flags = [
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!(
-                "--listen-client-urls=http://{client},unix://{},unixs://{}",
-                plain.display(),
-                secure.display()
-            ),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster=default=http://{peer}"),
-            "--auto-tls".to_owned(),
-        ];
-        member_flags.into_iter().chain(flags.iter().map(ToString::to_string)).collect()
-    })
+    let (plain, secure) = (plain.display(), secure.display());
+    let urls = format!("--listen-client-urls=http://{client},unix://{plain},unixs://{secure}");
+    Server::at([client, peer]).alone().with([&urls, "--auto-tls"]).with(flags)
 }
 
 fn plain_socket(dir: &Path) -> PathBuf {
@@ -175,25 +161,15 @@ fn one_port_can_serve_http_and_https() {
     let both_urls =
         |address: SocketAddr| format!("http://{address},https://localhost:{}", address.port());
     for workers in [1, 2] {
-        let mut server = Server::of_flags(http, peers, |data_dir| {
-            let mut args = write_certificate(dir.path());
-            args.extend([
-                "serve".to_owned(),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls={}", both_urls(grpc)),
-                format!("--listen-client-http-urls={}", both_urls(http)),
-                format!("--listen-metrics-urls={}", both_urls(probes)),
-                format!("--listen-peer-urls={}", both_urls(peers)),
-                format!("--advertise-client-urls={}", both_urls(http)),
-                format!("--initial-advertise-peer-urls=http://{peers}"),
-                format!("--initial-cluster=default=http://{peers}"),
-                format!("--http-workers={workers}"),
-            ]);
-            args.rotate_left(4); // the command comes first
-            args
-        });
-        server.spawn();
-        server.wait_ready();
+        let server = Server::at([http, peers]).alone().with(write_certificate(dir.path())).with([
+            format!("--listen-client-urls={}", both_urls(grpc)),
+            format!("--listen-client-http-urls={}", both_urls(http)),
+            format!("--listen-metrics-urls={}", both_urls(probes)),
+            format!("--listen-peer-urls={}", both_urls(peers)),
+            format!("--advertise-client-urls={}", both_urls(http)),
+            format!("--http-workers={workers}"),
+        ]);
+        let server = server.started();
         let config = certs::client_tls_config(dir.path(), "ca", None);
         for address in [http, probes, peers] {
             let response = get_version(address);
@@ -216,22 +192,11 @@ fn one_port_can_serve_http_and_https() {
 fn rejected_connections_are_logged() {
     let dir = temporary_dir();
     let [plain, secure, peers, secure_peers] = free_addrs();
-    let mut server = Server::of_flags(plain, peers, |data_dir| {
-        let mut args = write_certificate(dir.path());
-        args.extend([
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{plain},https://{secure}"),
-            format!("--advertise-client-urls=http://{plain}"),
-            format!("--listen-peer-urls=http://{peers},https://{secure_peers}"),
-            format!("--initial-advertise-peer-urls=http://{peers}"),
-            format!("--initial-cluster=default=http://{peers}"),
-        ]);
-        args.rotate_left(4);
-        args
-    });
-    server.spawn();
-    server.wait_ready();
+    let server = Server::at([plain, peers]).alone().with(write_certificate(dir.path())).with([
+        format!("--listen-client-urls=http://{plain},https://{secure}"),
+        format!("--listen-peer-urls=http://{peers},https://{secure_peers}"),
+    ]);
+    let server = server.started();
     certs::write_file(dir.path(), "other.crt", &TestCa::new("other").pem);
     let (trusting, not_trusting) = (
         certs::client_tls_config(dir.path(), "ca", None),
@@ -280,25 +245,16 @@ fn members_can_communicate_over_unix_sockets() {
     let schemes = ["unix", "unixs", "unix"];
     let url = |n: usize| format!("{}://{}", schemes[n], dir.path().join(format!("m{n}")).display());
     let start = |n: usize, state: &str| {
-        let mut server = Server::of_flags(clients[n], clients[n], |data_dir| {
-            let cluster = (0..=n).map(|n| format!("n{n}={}", url(n))).collect::<Vec<_>>();
-            let member_flags = [
-                "serve".to_owned(),
-                format!("--name=n{n}"),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=http://{}", clients[n]),
-                format!("--advertise-client-urls=http://{}", clients[n]),
-                format!("--listen-peer-urls={}", url(n)),
-                format!("--initial-advertise-peer-urls={}", url(n)),
-                format!("--initial-cluster={}", cluster.join(",")),
-                format!("--initial-cluster-state={state}"),
-                "--peer-auto-tls".to_owned(),
-            ];
-            member_flags.into_iter().chain(FAST.iter().map(ToString::to_string)).collect()
-        });
-        server.spawn();
-        server.wait_ready();
-        server
+        let cluster = (0..=n).map(|n| format!("n{n}={}", url(n))).collect::<Vec<_>>();
+        let server = Server::at([clients[n]; 2]).with(FAST).with([
+            format!("--name=n{n}"),
+            format!("--listen-peer-urls={}", url(n)),
+            format!("--initial-advertise-peer-urls={}", url(n)),
+            format!("--initial-cluster={}", cluster.join(",")),
+            format!("--initial-cluster-state={state}"),
+            "--peer-auto-tls".to_owned(),
+        ]);
+        server.started()
     };
     let mut members = vec![start(0, "new")];
     for n in 1..3 {
@@ -330,20 +286,12 @@ fn members_can_communicate_over_unix_sockets() {
 fn port_zero_lets_the_system_choose() {
     let dir = temporary_dir();
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let mut server = Server::of_flags(any_port, any_port, |data_dir| {
-        let mut args = write_certificate(dir.path());
-        args.extend([
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            "--listen-client-urls=http://127.0.0.1:0,https://127.0.0.1:0".to_owned(),
-            "--advertise-client-urls=http://127.0.0.1:0".to_owned(),
-            "--listen-peer-urls=HTTP://0.0.0.0:0".to_owned(),
-            "--initial-advertise-peer-urls=http://localhost:0".to_owned(),
-            "--initial-cluster=default=http://localhost:0".to_owned(),
-        ]);
-        args.rotate_left(4);
-        args
-    });
+    let mut server = Server::at([any_port; 2]).with(write_certificate(dir.path())).with([
+        "--listen-client-urls=http://127.0.0.1:0,https://127.0.0.1:0",
+        "--listen-peer-urls=HTTP://0.0.0.0:0",
+        "--initial-advertise-peer-urls=http://localhost:0",
+        "--initial-cluster=default=http://localhost:0",
+    ]);
     server.spawn();
     let port = |log: &str, message: &str| -> Option<u16> {
         let line = log.lines().find(|line| line.contains(message))?;

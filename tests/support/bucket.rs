@@ -15,7 +15,7 @@ use std::{
     thread,
 };
 
-use super::fake::ReceivedRequest;
+use crate::fake::ReceivedRequest;
 
 const PAGE_LEN: usize = 3;
 
@@ -33,7 +33,7 @@ pub struct Bucket {
 
 impl Bucket {
     /// Starts listening on a loopback port, until the test process exits.
-    pub fn new() -> Bucket {
+    pub fn start() -> Bucket {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();
         let bucket = Bucket {

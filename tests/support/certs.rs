@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::tls::{FileSetting, TlsConfig, client_config};
+use callboard_common::tls::{FileSetting, TlsConfig, client_config};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -17,7 +17,7 @@ use rcgen::{
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use x509_parser::{asn1_rs::Any, prelude::FromDer as _};
 
-use super::http::TIMEOUT;
+use crate::http::TIMEOUT;
 
 /// A certificate authority (CA) for tests.
 pub struct TestCa {
@@ -75,6 +75,7 @@ impl TestCa {
     }
 
     /// Creates an intermediate CA signed by this CA.
+    #[must_use]
     pub fn intermediate(&self, name: &str, is_ca: IsCa, until: i32) -> TestCa {
         let (params, key) = ca_params(name, is_ca, until);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
@@ -123,7 +124,7 @@ impl TestCa {
 
     /// Like [`TestCa::revoke`], but returns a v1 CRL.
     pub fn revoke_in_version_1(&self, serial: u64) -> String {
-        let list = callboard::tls::pem::blocks(self.revoke(serial).as_bytes()).remove(0);
+        let list = callboard_common::tls::pem::blocks(self.revoke(serial).as_bytes()).remove(0);
         pem("X509 CRL", &self.sign_parts(&list.der.unwrap(), 1..6))
     }
 

@@ -1,25 +1,28 @@
 //! A cluster of real processes on loopback, whose members can be killed, stopped, isolated and
 //! replaced.
 
-use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use super::clock::poll;
-use super::http::{Client, Request, Response};
-use super::json::Json;
-use super::links::Links;
-use super::server::{Server, free_addrs};
+use crate::clock::poll;
+use crate::http::{Client, Request, Response};
+use crate::json::Json;
+use crate::links::Links;
+use crate::programs;
+use crate::server::{Server, initial_cluster};
 
 /// The timeout for an election, catch-up or convergence. It is generous because the machine may be
 /// busy.
 pub const SETTLE: Duration = Duration::from_secs(30);
 
-/// A cluster. Members are numbered from 0; member `n` is named `n<n>`.
+/// A cluster, which dereferences to its members. They are numbered from 0, and the methods that find
+/// IDs and leaders expect member `n` to be named `n<n>`.
 pub struct Cluster {
     members: Vec<Server>,
-    /// The network between the members.
+    /// The network between the members that [`Cluster::stopped`] and [`Cluster::join`] create.
     pub links: Links,
+    /// The additional flags of those members.
     flags: Vec<String>,
     /// The `initial-cluster` value of the founding members.
     initial_members: String,
@@ -31,54 +34,55 @@ pub const FAST: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"
 impl Cluster {
     /// Starts a new cluster of `size` members and waits until each is ready.
     pub fn start(size: usize, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::stopped(size, flags);
-        cluster.members.iter_mut().for_each(Server::spawn);
-        cluster.members.iter_mut().for_each(Server::wait_ready);
-        cluster
+        Cluster::stopped(size, flags).started()
     }
 
     /// Configures a new cluster of `size` members without starting them.
     pub fn stopped(size: usize, flags: &[&str]) -> Cluster {
         let links = Links::default();
-        let addresses: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
-        let proxies: Vec<SocketAddr> =
-            addresses.iter().map(|&[_, peer]| links.proxy_to(peer)).collect();
-        let initial_members =
-            proxies.iter().enumerate().map(|(n, url)| format!("n{n}=http://{url}"));
-        let initial_members = initial_members.collect::<Vec<_>>().join(",");
-        let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
-        let mut cluster =
-            Cluster { members: Vec::new(), links, flags, initial_members: initial_members.clone() };
-        for (n, (addresses, proxy)) in addresses.into_iter().zip(proxies).enumerate() {
-            let member =
-                cluster.prepare(&format!("n{n}"), addresses, proxy, &initial_members, "new");
-            cluster.members.push(member);
+        let cluster = Cluster::founded_by((0..size).map(|n| behind_proxy(n, &links)));
+        let members = cluster.members.into_iter();
+        let members =
+            members.map(|it| it.with(["--initial-cluster-state=new"]).with(flags)).collect();
+        Cluster {
+            members,
+            links,
+            flags: flags.iter().map(ToString::to_string).collect(),
+            ..cluster
         }
-        cluster
     }
 
-    fn prepare(
-        &self,
-        name: &str,
-        [client, peer]: [SocketAddr; 2],
-        proxy: SocketAddr,
-        initial_members: &str,
-        state: &str,
-    ) -> Server {
-        Server::of_flags(client, peer, |data_dir| {
-            let flags = [
-                "serve".to_owned(),
-                format!("--name={name}"),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{proxy}"),
-                format!("--initial-cluster={initial_members}"),
-                format!("--initial-cluster-state={state}"),
-            ];
-            flags.into_iter().chain(self.flags.iter().cloned()).collect()
-        })
+    /// Configures a new cluster of these members, by adding `--initial-cluster` to their flags.
+    pub fn founded_by(members: impl IntoIterator<Item = Server>) -> Cluster {
+        let members: Vec<Server> = members.into_iter().collect();
+        let flag = format!("--initial-cluster={}", initial_cluster(&members));
+        Cluster::of(members.into_iter().map(|member| member.with([&flag])))
+    }
+
+    /// Groups members whose flags are complete.
+    pub fn of(members: impl IntoIterator<Item = Server>) -> Cluster {
+        let members: Vec<Server> = members.into_iter().collect();
+        let initial_members = initial_cluster(&members);
+        Cluster { members, links: Links::default(), flags: Vec::new(), initial_members }
+    }
+
+    /// Starts all members and waits until each is ready.
+    #[must_use]
+    pub fn started(mut self) -> Cluster {
+        self.iter_mut().for_each(Server::spawn);
+        self.iter_mut().for_each(Server::wait_ready);
+        self
+    }
+
+    pub fn into_members(self) -> Vec<Server> {
+        self.members
+    }
+
+    /// Starts a member that has been added to the cluster, and returns its number.
+    pub fn spawn_added(&mut self, mut member: Server) -> usize {
+        member.spawn();
+        self.members.push(member);
+        self.members.len() - 1
     }
 
     /// Adds a member through member `via`, starts it with an empty directory and returns its
@@ -86,9 +90,8 @@ impl Cluster {
     /// `,"isLearner":true`.
     pub fn join(&mut self, via: usize, body: &str) -> usize {
         let n = self.members.len();
-        let addresses: [SocketAddr; 2] = free_addrs();
-        let proxy = self.links.proxy_to(addresses[1]);
-        let url = format!("http://{proxy}");
+        let member = behind_proxy(n, &self.links);
+        let url = member.peer_url();
         let added = self.eventually(via, |client| {
             let request = Request::new("POST", "/v2/members")
                 .header("Content-Type", "application/json")
@@ -103,11 +106,9 @@ impl Cluster {
             .map(|member| format!("{}={}", member.name, member.peer_url))
             .collect();
         initial.push(format!("n{n}={url}"));
-        let member =
-            self.prepare(&format!("n{n}"), addresses, proxy, &initial.join(","), "existing");
-        self.members.push(member);
-        self.members[n].spawn();
-        n
+        let initial = format!("--initial-cluster={}", initial.join(","));
+        let member = member.with([&initial, "--initial-cluster-state=existing"]).with(&self.flags);
+        self.spawn_added(member)
     }
 
     pub fn member(&mut self, n: usize) -> &mut Server {
@@ -120,11 +121,6 @@ impl Cluster {
         std::fs::remove_dir_all(self.members[n].data_dir()).unwrap();
     }
 
-    /// Returns the number of members, running or not.
-    pub fn len(&self) -> usize {
-        self.members.len()
-    }
-
     /// Returns the indexes of the running members.
     pub fn running(&self) -> Vec<usize> {
         (0..self.len()).filter(|&n| self.members[n].is_running()).collect()
@@ -132,7 +128,7 @@ impl Cluster {
 
     /// Returns a new client for a member.
     pub fn client(&self, n: usize) -> Client {
-        Client::new(self.members[n].client_addr())
+        self.members[n].client()
     }
 
     /// Calls `check` with new connections to member `n` until it returns `Some`. Panics after
@@ -162,7 +158,18 @@ impl Cluster {
 
     /// Waits until all members in `among` agree that one of them is the leader, and returns it.
     pub fn leader_among(&self, among: &[usize]) -> usize {
-        agreed_leader(among, |n, target| Some(self.client(n).get(target).ok()?.text()))
+        let leader = poll(SETTLE, || {
+            let named = among.iter().map(|&n| {
+                let json =
+                    Json::parse(self.client(n).get("/v2/members/leader").ok()?.text().trim_end())?;
+                json.get("name")?.as_str()?.strip_prefix('n')?.parse().ok()
+            });
+            let named: Option<Vec<usize>> = named.collect();
+            let named = named?;
+            let first = *named.first()?;
+            (among.contains(&first) && named.iter().all(|&n| n == first)).then_some(first)
+        });
+        leader.expect("all members name the same leader")
     }
 
     /// Waits until all running members agree on the leader, and returns it.
@@ -174,7 +181,7 @@ impl Cluster {
     pub fn command(&self, members: &[usize], arguments: &[&str]) -> Output {
         let endpoints: Vec<_> =
             members.iter().map(|&n| self.client(n).addr().to_string()).collect();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut command = Command::new(programs::callboard());
         command.env_clear().args(["--endpoints", &endpoints.join(",")]).args(arguments);
         command.output().unwrap()
     }
@@ -226,6 +233,27 @@ impl Cluster {
     }
 }
 
+impl Deref for Cluster {
+    type Target = [Server];
+
+    fn deref(&self) -> &[Server] {
+        &self.members
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut [Server] {
+        &mut self.members
+    }
+}
+
+/// Prepares member `n`, which the others reach through a proxy.
+fn behind_proxy(n: usize, links: &Links) -> Server {
+    let member = Server::named(&format!("n{n}"));
+    let proxy = links.proxy_to(member.peer_addr());
+    member.with([format!("--initial-advertise-peer-urls=http://{proxy}")])
+}
+
 /// Returns the value in a `/v2/keys` response.
 pub fn value_of(response: &Response) -> Option<String> {
     let json = Json::parse(response.text().trim_end())?;
@@ -252,20 +280,4 @@ impl ListedMember {
         };
         ListedMember { id: text("id"), name: text("name"), peer_url: peer_url.to_owned() }
     }
-}
-
-/// Waits until all members in `among` agree that one of them is the leader, and returns it. `get`
-/// requests a path from a member.
-pub fn agreed_leader(among: &[usize], get: impl Fn(usize, &str) -> Option<String>) -> usize {
-    let leader = poll(SETTLE, || {
-        let named = among.iter().map(|&n| {
-            let json = Json::parse(get(n, "/v2/members/leader")?.trim_end())?;
-            json.get("name")?.as_str()?.strip_prefix('n')?.parse().ok()
-        });
-        let named: Option<Vec<usize>> = named.collect();
-        let named = named?;
-        let first = *named.first()?;
-        (among.contains(&first) && named.iter().all(|&n| n == first)).then_some(first)
-    });
-    leader.expect("all members name the same leader")
 }

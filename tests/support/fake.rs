@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 
-use super::http::TIMEOUT;
+use crate::http::TIMEOUT;
 
 /// A listener that passes its requests to the test.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use super::clock::pause;
+use crate::clock::pause;
 
 /// Starts a proxy to `target` and returns its address as `host:port`. Each chunk from a client is
 /// forwarded once `is_held` returns false for it. The proxy runs until the test process exits.

@@ -6,7 +6,7 @@ use std::{env, fs};
 
 /// Returns the path of a golden file or directory.
 pub fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("golden").join(name)
 }
 
 /// Returns the sorted text files in a directory. `GOLDEN_FILES=ttl,post` selects files by name.

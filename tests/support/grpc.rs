@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use super::http::TIMEOUT;
+use crate::http::TIMEOUT;
 
 /// How an RPC ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

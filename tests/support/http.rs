@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use rustls::{ClientConfig, ClientConnection};
 
-use super::clock::Deadline;
+use crate::clock::Deadline;
 
 /// How long a test waits for something that should happen immediately.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
@@ -395,6 +395,27 @@ pub fn exchange_raw(
     half_close: bool,
     quiet: Duration,
 ) -> io::Result<RawResponse> {
+    exchange(addr, bytes, half_close, quiet, |response| !response.bytes.is_empty())
+}
+
+/// Like [`exchange_raw`], but `quiet` applies only once the response `is_complete`, so that a busy
+/// machine cannot cut it short.
+pub fn exchange_until(
+    addr: SocketAddr,
+    bytes: &[u8],
+    quiet: Duration,
+    is_complete: impl Fn(&RawResponse) -> bool,
+) -> io::Result<RawResponse> {
+    exchange(addr, bytes, false, quiet, is_complete)
+}
+
+fn exchange(
+    addr: SocketAddr,
+    bytes: &[u8],
+    half_close: bool,
+    quiet: Duration,
+    is_complete: impl Fn(&RawResponse) -> bool,
+) -> io::Result<RawResponse> {
     let mut connection = Connection::connect(addr, None, TIMEOUT)?;
     let mut sender = connection.stream.try_clone()?;
     let to_send = bytes.to_vec();
@@ -403,17 +424,18 @@ pub fn exchange_raw(
             _ = sender.shutdown(Shutdown::Write);
         }
     });
-    let closed = loop {
-        let wait = if connection.unread.is_empty() { TIMEOUT } else { quiet };
+    let mut response = RawResponse { bytes: Vec::new(), closed: false };
+    response.closed = loop {
+        let wait = if is_complete(&response) { quiet } else { TIMEOUT };
         match connection.fill(Deadline::after(wait)) {
-            Ok(()) => {}
+            Ok(()) => response.bytes.append(&mut connection.unread),
             Err(e) if e.kind() == ErrorKind::TimedOut => break false,
             Err(_) => break true, // closed, or reset because the server did not read everything
         }
     };
     _ = connection.stream.shutdown(Shutdown::Both); // ends a sender that still waits
     _ = sending.join();
-    Ok(RawResponse { bytes: connection.unread, closed })
+    Ok(response)
 }
 
 /// A socket with a buffer of unconsumed bytes.

@@ -2,17 +2,16 @@
 //!
 //! MinIO is `$MINIO`, or else `minio` in `PATH`.
 
-use std::{
-    fs::{self, File},
-    net::SocketAddr,
-    process::{Child, Command, Stdio},
-    thread,
-    time::Duration,
-};
+use std::{fs, net::SocketAddr, process::Command, time::Duration};
 
 use tempfile::TempDir;
 
-use super::{clock::poll, process::free_addr, programs::require_from, tunnel::make_certificates};
+use crate::{
+    clock::poll,
+    process::{Process, free_addr},
+    programs::require_from,
+    tunnel::make_certificates,
+};
 
 /// The name of the bucket.
 pub const BUCKET: &str = "bucket";
@@ -26,7 +25,7 @@ const LOCK_RULE: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</Ob
 
 /// A MinIO server on a loopback address. It is killed when dropped.
 pub struct Minio {
-    child: Child,
+    _process: Process,
     addr: SocketAddr,
     dir: TempDir,
 }
@@ -34,7 +33,6 @@ pub struct Minio {
 impl Minio {
     /// Starts the server and creates the bucket. `None` means that MinIO is not installed and the
     /// test is to be skipped.
-    #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     pub fn start() -> Option<Minio> {
         let binary = require_from("MINIO", &["minio"])?;
         let dir = tempfile::Builder::new().prefix("callboard-minio-").tempdir().unwrap();
@@ -47,8 +45,8 @@ impl Minio {
             format!("[test]\naws_access_key_id = {USER}\naws_secret_access_key = {PASSWORD}\n");
         fs::write(path("credentials"), credentials).unwrap();
         fs::write(path("config"), format!("[profile test]\nregion = {REGION}\n")).unwrap();
-        let log = File::create(path("log")).unwrap();
-        let child = Command::new(binary)
+        let mut command = Command::new(binary);
+        command
             .args(["server", "--address", &addr.to_string(), "--certs-dir"])
             .args([path("certs"), path("data")])
             .env("HOME", dir.path())
@@ -57,13 +55,8 @@ impl Minio {
             .envs(
                 ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"]
                     .map(|name| (name, "off")),
-            )
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let minio = Minio { child, addr, dir };
+            );
+        let minio = Minio { _process: Process::spawn_logged(&mut command, path("log")), addr, dir };
         let create =
             || minio.request("", &["-XPUT", "-H", "x-amz-bucket-object-lock-enabled: true"]);
         poll(START_TIMEOUT, create).expect("MinIO creates the bucket");
@@ -105,16 +98,5 @@ impl Minio {
             .output()
             .unwrap();
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-    }
-}
-
-impl Drop for Minio {
-    fn drop(&mut self) {
-        _ = self.child.kill();
-        _ = self.child.wait();
-        if thread::panicking() {
-            let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
-            eprintln!("--- log of MinIO ---\n{log}\n---");
-        }
     }
 }

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::clock::unix_seconds;
-use super::http::Head;
-use super::json::Json;
+use crate::clock::unix_seconds;
+use crate::http::Head;
+use crate::json::Json;
 
 /// The minimum length of a run of one character that is abbreviated as `<c*N>`.
 const RUN_LEN_MIN: usize = 100;

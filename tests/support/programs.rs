@@ -1,4 +1,4 @@
-//! Finds the outside programs that tests run, and skips a test that lacks one.
+//! Finds the programs that tests run, and skips a test that lacks one.
 
 use std::{
     env,
@@ -7,6 +7,14 @@ use std::{
     path::{self, Path, PathBuf},
     thread,
 };
+
+/// Returns the binary of this build.
+pub fn callboard() -> PathBuf {
+    // Cargo sets the variable. A test that is run directly is in `deps`, next to the binary.
+    path_in("CARGO_BIN_EXE_callboard").unwrap_or_else(|| {
+        env::current_exe().unwrap().parent().unwrap().with_file_name("callboard")
+    })
+}
 
 /// Fails the current test if `CI` is set. Otherwise reports it as skipped, on standard error and in
 /// the file that `TEST_SKIP_LOG` names, and returns `None`.
@@ -50,7 +58,7 @@ pub fn previous_release() -> Option<PathBuf> {
 
 /// Returns a program that `tests/build-programs` builds in the target directory, or skips the test.
 pub fn require_built(name: &str) -> Option<PathBuf> {
-    let found = locate(&Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(name));
+    let found = locate(&callboard().parent().unwrap().with_file_name(name));
     found.or_else(|| skip(&format!("{name} is not built; run tests/build-programs")))
 }
 
@@ -59,7 +67,8 @@ pub fn path_in(variable: &str) -> Option<PathBuf> {
     env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-fn locate(name: &Path) -> Option<PathBuf> {
+/// Returns the path of a program, if it is installed. A name that contains a slash is a path.
+pub fn locate(name: &Path) -> Option<PathBuf> {
     if name.components().count() > 1 {
         return path::absolute(name).ok().filter(|path| path.is_file());
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 pub fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/082254b").join(name)
+    crate::golden::path("formats/082254b").join(name)
 }
 
 /// The contents of a text file.

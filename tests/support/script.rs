@@ -1,6 +1,6 @@
 //! Parses golden files. `tests/golden/README.md` describes their format.
 
-use super::{
+use crate::{
     diff,
     http::{Request, escape},
 };

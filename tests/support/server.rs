@@ -1,129 +1,165 @@
-//! Runs a real `callboard serve` process on free loopback ports.
+//! Runs one member, Callboard or etcd, as a real process on free loopback ports.
 //!
-//! Its data directory and log are in a temporary directory. The process is killed when dropped. If
-//! a test fails, the end of the log is printed.
+//! Its data directory and log are in a temporary directory.
 
-use std::fs::{self, OpenOptions};
+use std::env;
 use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use rustls::ClientConfig;
+use tempfile::TempDir;
 
-use super::clock::poll;
-use super::http::Client;
-use super::process::free_addr;
+use crate::clock::poll;
+use crate::http::Client;
+use crate::process::{Process, WAIT, free_addr};
+use crate::programs;
 
-/// The timeout for startup and graceful shutdown. It is generous because the machine may be busy.
-const START_WAIT: Duration = Duration::from_secs(30);
-
-/// Number of log lines printed when a test fails.
-const LOG_LINES_SHOWN: usize = 60;
-
-/// A server process whose ports and directory are preserved across restarts.
+/// A member whose ports and directory are preserved across restarts. It is killed when dropped.
 #[derive(Debug)]
 pub struct Server {
-    dir: tempfile::TempDir,
+    /// The process of the last start, which is dropped before its directory.
+    process: Option<Process>,
+    is_running: bool,
+    dir: TempDir,
     binary: PathBuf,
-    args: Vec<String>,
-    client: SocketAddr,
-    peer: SocketAddr,
-    child: Option<Child>,
+    /// The arguments that precede the flags.
+    leading_args: Vec<String>,
+    flags: Vec<String>,
     /// Additional environment variables.
     variables: Vec<(&'static str, String)>,
+    client: SocketAddr,
+    peer: SocketAddr,
+    https: Option<(SocketAddr, Arc<ClientConfig>)>,
 }
 
 impl Server {
     /// Starts a single member with an empty data directory and waits until it is ready. `flags` are
     /// added to the usual ones.
     pub fn start(flags: &[&str]) -> Self {
-        let mut server = Self::prepare(flags);
-        server.spawn();
-        server.wait_ready();
-        server
+        Self::prepare(flags).started()
     }
 
-    /// Chooses ports and a directory, but does not start the process yet.
+    /// Like [`Server::start`], but does not start the process yet.
     pub fn prepare(flags: &[&str]) -> Self {
-        let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-        let [client, peer] = free_addrs();
-        let data_dir = dir.path().join("data").display().to_string();
-        let args = [
-            "serve".to_owned(),
-            "--name=n1".to_owned(),
-            format!("--data-dir={data_dir}"),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster=n1=http://{peer}"),
-        ];
-        let args = args.into_iter().chain(flags.iter().map(ToString::to_string)).collect();
-        let binary = env!("CARGO_BIN_EXE_callboard").into();
-        Self { dir, binary, args, client, peer, child: None, variables: Vec::new() }
-    }
-
-    /// Prepares a process that gets only the flags that `flags` returns for its data directory.
-    /// `client` and `peer` are its addresses.
-    pub fn of_flags(
-        client: SocketAddr,
-        peer: SocketAddr,
-        flags: impl FnOnce(&Path) -> Vec<String>,
-    ) -> Self {
-        let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-        let args = flags(&dir.path().join("data"));
-        let binary = env!("CARGO_BIN_EXE_callboard").into();
-        Self { dir, binary, args, client, peer, child: None, variables: Vec::new() }
+        Self::named("n1").alone().with(flags)
     }
 
     /// Starts a single member with HTTP and HTTPS client listeners, and returns it with the HTTPS
     /// address. `flags` must specify the certificate.
     pub fn start_with_tls(flags: Vec<String>) -> (Self, SocketAddr) {
         let [tls, plain, peer] = free_addrs();
-        let mut server = Self::of_flags(plain, peer, |data_dir| {
-            let member_flags = [
-                "serve".to_owned(),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=http://{plain},https://{tls}"),
-                format!("--advertise-client-urls=https://{tls}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-                format!("--initial-cluster=default=http://{peer}"),
-            ];
-            member_flags.into_iter().chain(flags).collect()
-        });
-        server.spawn();
-        server.wait_ready();
-        (server, tls)
+        let server = Self::at([plain, peer]).alone().with([
+            format!("--listen-client-urls=http://{plain},https://{tls}"),
+            format!("--advertise-client-urls=https://{tls}"),
+        ]);
+        (server.with(flags).started(), tls)
     }
 
-    /// Sends a signal to the process.
-    pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.child.as_ref().expect("it runs")), signal).unwrap();
+    /// Prepares a member that has a name, a data directory, and URLs with free ports.
+    pub fn named(name: &str) -> Self {
+        Self::at(free_addrs()).with([format!("--name={name}")])
     }
 
-    /// Waits until the process exits on its own.
-    pub fn wait_exit(&mut self) -> ExitStatus {
-        let status = poll(START_WAIT, || self.exited()).expect("it ends by itself");
-        self.child = None;
-        status
+    /// Prepares a member that has a data directory, and URLs with these client and peer addresses.
+    pub fn at(addrs: [SocketAddr; 2]) -> Self {
+        Self::in_dir(&env::temp_dir(), addrs)
     }
 
-    /// Returns whether the process has been started and not killed.
-    pub fn is_running(&self) -> bool {
-        self.child.is_some()
+    /// Like [`Server::at`], with the temporary directory below `parent`.
+    pub fn in_dir(parent: &Path, [client, peer]: [SocketAddr; 2]) -> Self {
+        let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir_in(parent).unwrap();
+        let flags = vec![
+            format!("--data-dir={}", dir.path().join("data").display()),
+            format!("--listen-client-urls=http://{client}"),
+            format!("--advertise-client-urls=http://{client}"),
+            format!("--listen-peer-urls=http://{peer}"),
+            format!("--initial-advertise-peer-urls=http://{peer}"),
+        ];
+        Self {
+            process: None,
+            is_running: false,
+            dir,
+            binary: programs::callboard(),
+            leading_args: vec!["serve".to_owned()],
+            flags,
+            variables: Vec::new(),
+            client,
+            peer,
+            https: None,
+        }
     }
 
-    /// Uses another binary for all later starts.
+    /// Prepares `callboard serve` with only the flags that `flags` returns for its data directory.
+    /// `client` and `peer` are its addresses.
+    pub fn of_flags(
+        client: SocketAddr,
+        peer: SocketAddr,
+        flags: impl FnOnce(&Path) -> Vec<String>,
+    ) -> Self {
+        let server = Self::at([client, peer]);
+        Self { flags: flags(&server.data_dir()), ..server }
+    }
+
+    /// Adds flags for all starts. A flag overrides an earlier one of the same name.
+    #[must_use]
+    pub fn with(mut self, flags: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.flags.extend(flags.into_iter().map(|flag| flag.as_ref().to_owned()));
+        self
+    }
+
+    /// Makes the member the only founder of its cluster.
+    #[must_use]
+    pub fn alone(self) -> Self {
+        let flag = format!("--initial-cluster={}", initial_cluster([&self]));
+        self.with([flag])
+    }
+
+    /// Changes all URLs to https, and makes [`Server::client`] use `config`. The client address
+    /// remains for probes and metrics. Other flags must specify the certificates.
+    #[must_use]
+    pub fn with_https(mut self, config: Arc<ClientConfig>) -> Self {
+        let (https, metrics, peer) = (free_addr(), self.client, self.peer);
+        self.https = Some((https, config));
+        self.with([
+            format!("--listen-client-urls=https://{https}"),
+            format!("--advertise-client-urls=https://{https}"),
+            format!("--listen-metrics-urls=http://{metrics}"),
+            format!("--listen-peer-urls=https://{peer}"),
+            format!("--initial-advertise-peer-urls=https://{peer}"),
+        ])
+    }
+
+    /// Starts the process and waits until it is ready.
+    #[must_use]
+    pub fn started(mut self) -> Self {
+        self.spawn();
+        self.wait_ready();
+        self
+    }
+
+    /// Uses another Callboard binary for all later starts.
     pub fn set_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
-    /// Waits until the cumulative log contains `text`.
-    pub fn wait_for_log(&self, text: &str) {
-        let logged = poll(START_WAIT, || self.log().contains(text).then_some(()));
-        assert!(logged.is_some(), "{text:?} is not logged within {START_WAIT:?}");
+    /// Replaces `callboard serve` for all later starts.
+    pub fn set_command(&mut self, program: impl Into<PathBuf>, args: &[&str]) {
+        self.binary = program.into();
+        self.leading_args = args.iter().map(ToString::to_string).collect();
+    }
+
+    /// Uses Callboard under the name `etcd` for all later starts, as in the container image.
+    pub fn set_callboard_as_etcd(&mut self) {
+        let link = self.dir().join("etcd");
+        if !link.exists() {
+            symlink(programs::callboard(), &link).unwrap();
+        }
+        self.set_command(link, &[]);
     }
 
     /// Starts the process without waiting for it.
@@ -139,93 +175,18 @@ impl Server {
 
     /// Starts the process with additional flags, for this start only.
     pub fn spawn_with(&mut self, flags: &[&str]) {
-        assert!(self.child.is_none(), "it runs already");
-        let log = OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
+        assert!(!self.is_running, "it runs already");
         let mut command = Command::new(&self.binary);
         // The server would take the variables of the test run for options, or warn about them.
-        for (name, _) in std::env::vars_os() {
+        for (name, _) in env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("CALLBOARD_") || text.starts_with("ETCD_") {
                 command.env_remove(&name);
             }
         }
-        let child = command
-            .args(&self.args)
-            .args(flags)
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.child = Some(child);
-    }
-
-    /// Waits until `/readyz` responds with 200.
-    pub fn wait_ready(&mut self) {
-        let addr = self.client;
-        let ready = poll(START_WAIT, || {
-            if let Some(status) = self.exited() {
-                panic!("the server ended before it was ready: {status}");
-            }
-            let response = Client::new(addr).get("/readyz").ok()?;
-            (response.status() == 200).then_some(())
-        });
-        assert!(ready.is_some(), "not ready within {START_WAIT:?}");
-    }
-
-    /// Waits until the process accepts connections, ready or not: a learner is never ready.
-    pub fn wait_listening(&mut self) {
-        let addr = self.client;
-        let listening = poll(START_WAIT, || {
-            if let Some(status) = self.exited() {
-                panic!("the server ended before it listened: {status}");
-            }
-            std::net::TcpStream::connect(addr).ok()
-        });
-        assert!(listening.is_some(), "not listening within {START_WAIT:?}");
-    }
-
-    pub fn client_addr(&self) -> SocketAddr {
-        self.client
-    }
-
-    pub fn peer_addr(&self) -> SocketAddr {
-        self.peer
-    }
-
-    /// Returns the data directory, for tests that inspect or corrupt it.
-    pub fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
-    }
-
-    /// Returns the process ID.
-    pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
-    }
-
-    /// Returns the exit status if the process has exited.
-    pub fn exited(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut()?.try_wait().unwrap()
-    }
-
-    /// Kills the process with SIGKILL, so that it cannot sync or log anything further.
-    pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            _ = child.kill();
-            child.wait().unwrap();
-        }
-    }
-
-    /// Sends SIGTERM and waits for the graceful shutdown.
-    pub fn terminate(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("it runs");
-        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-        let status = poll(START_WAIT, || child.try_wait().unwrap());
-        if status.is_none() {
-            self.child = Some(child); // so that it is killed when dropped
-        }
-        status.expect("the process ends after SIGTERM")
+        command.args(&self.leading_args).args(&self.flags).args(flags).envs(self.variables.clone());
+        self.process = Some(Process::spawn_logged(&mut command, self.dir().join("log")));
+        self.is_running = true;
     }
 
     /// Restarts the process with the same directory and ports, killing it first if necessary.
@@ -235,33 +196,128 @@ impl Server {
         self.wait_ready();
     }
 
+    /// Waits until `/readyz` responds with 200.
+    pub fn wait_ready(&mut self) {
+        self.wait_for_ok("/readyz", WAIT);
+    }
+
+    /// Waits until a request for `path` at the client address gets status 200.
+    pub fn wait_for_ok(&mut self, path: &str, timeout: Duration) {
+        let addr = self.client;
+        let is_ok = || Client::new(addr).get(path).is_ok_and(|response| response.status() == 200);
+        self.process_mut().wait_until(&format!("passing {path}"), timeout, is_ok);
+    }
+
+    /// Waits until the process accepts connections, ready or not: a learner is never ready.
+    pub fn wait_listening(&mut self) {
+        let addr = self.client;
+        self.process_mut().wait_listening(addr);
+    }
+
+    /// Waits until the cumulative log contains `text`.
+    pub fn wait_for_log(&self, text: &str) {
+        let logged = poll(WAIT, || self.log().contains(text).then_some(()));
+        assert!(logged.is_some(), "{text:?} is not logged within {WAIT:?}");
+    }
+
+    /// Waits until the process exits on its own.
+    pub fn wait_exit(&mut self) -> ExitStatus {
+        let status = self.process_mut().wait_exit();
+        self.is_running = false;
+        status
+    }
+
+    /// Sends SIGTERM and waits for the graceful shutdown.
+    pub fn terminate(&mut self) -> ExitStatus {
+        self.signal(Signal::TERM);
+        self.wait_exit()
+    }
+
+    /// Kills the process with SIGKILL, so that it cannot sync or log anything further.
+    pub fn kill(&mut self) {
+        if self.is_running {
+            self.process_mut().kill();
+            self.is_running = false;
+        }
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        self.process().signal(signal);
+    }
+
+    /// Returns the exit status if the process has exited on its own and has not been waited for.
+    pub fn exited(&mut self) -> Option<ExitStatus> {
+        self.process.as_mut().filter(|_| self.is_running)?.exited()
+    }
+
+    /// Returns whether the process has been started, and neither stopped nor waited for.
+    pub fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process().pid()
+    }
+
     /// Returns the log, accumulated over all restarts.
     pub fn log(&self) -> String {
-        fs::read(self.log_path()).map_or_else(
-            |e| format!("(no log: {e})"),
-            |bytes| String::from_utf8_lossy(&bytes).into_owned(),
-        )
+        self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 
-    fn log_path(&self) -> PathBuf {
-        Path::join(self.dir.path(), "log")
+    /// Returns a new client.
+    pub fn client(&self) -> Client {
+        match &self.https {
+            Some((addr, config)) => Client::new(*addr).tls(Arc::clone(config)),
+            None => Client::new(self.client),
+        }
     }
 
-    fn log_end(&self) -> String {
-        let log = self.log();
-        let lines: Vec<_> = log.lines().collect();
-        let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-        format!("--- end of the server's log ---\n{}\n---", shown.join("\n"))
+    pub fn client_addr(&self) -> SocketAddr {
+        self.client
+    }
+
+    /// Returns the client address as `host:port`.
+    pub fn endpoint(&self) -> String {
+        self.client.to_string()
+    }
+
+    pub fn peer_addr(&self) -> SocketAddr {
+        self.peer
+    }
+
+    /// Returns the peer URL that the flags advertise.
+    pub fn peer_url(&self) -> &str {
+        self.flag("--initial-advertise-peer-urls=").expect("it has a peer URL")
+    }
+
+    /// Returns the directory that contains the data directory. Tests may put files there.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Returns the data directory, for tests that inspect or corrupt it.
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir().join("data")
+    }
+
+    fn flag(&self, prefix: &str) -> Option<&str> {
+        self.flags.iter().rev().find_map(|flag| flag.strip_prefix(prefix))
+    }
+
+    fn process(&self) -> &Process {
+        self.process.as_ref().filter(|_| self.is_running).expect("it runs")
+    }
+
+    fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().filter(|_| self.is_running).expect("it runs")
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            eprintln!("{}", self.log_end());
-        }
-    }
+/// Returns the `initial-cluster` value that lists these members.
+pub fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {
+    let entry =
+        |it: &Server| format!("{}={}", it.flag("--name=").unwrap_or("default"), it.peer_url());
+    members.into_iter().map(entry).collect::<Vec<_>>().join(",")
 }
 
 /// Returns free loopback addresses.

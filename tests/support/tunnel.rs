@@ -3,7 +3,7 @@
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc, thread};
 
-use callboard::tls::{FileSetting, TlsConfig, client_config};
+use callboard_common::tls::{FileSetting, TlsConfig, client_config};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use rustls::pki_types::ServerName;
 use tokio::{

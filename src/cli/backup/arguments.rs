@@ -83,7 +83,13 @@ pub(super) struct RestoreArgs {
     #[arg(long, conflicts_with = "data_dir")]
     pub(super) accept_earlier: bool,
     // Version 0.1.0 accepts client options only after `--`.
-    #[arg(value_name = "CLIENT OPTIONS", num_args = 1, last = true, requires = "only", hide = true)]
+    #[arg(
+        value_name = "CLIENT OPTIONS",
+        num_args = 1,
+        last = true,
+        requires = "only",
+        hide = true
+    )]
     pub(super) client: Vec<OsString>,
 }
 

@@ -14,8 +14,7 @@ use callboard::http::v3::pb::{
 use flate2::{Compression, write::GzEncoder};
 use http::Method;
 use prost::Message as _;
-
-use crate::support::{
+use test_support::{
     cluster::{Cluster, FAST},
     grpc::{Grpc, frame, framed},
     http::Client,

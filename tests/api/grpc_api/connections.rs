@@ -12,13 +12,13 @@ use callboard::http::v3::pb::{
     },
 };
 use http::Method;
-
-use crate::grpc_api::calls::{PUT, RANGE, get, put};
-use crate::support::{
+use test_support::{
     grpc::{Grpc, framed},
     http::{Client, Request, exchange_raw},
     server::{Server, free_addrs},
 };
+
+use crate::grpc_api::calls::{PUT, RANGE, get, put};
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";

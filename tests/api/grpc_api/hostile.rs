@@ -1,7 +1,6 @@
 //! Malicious or broken gRPC and HTTP/2 clients: each affects only its own connection.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,21 +8,25 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::etcdserverpb::{RangeRequest, RangeResponse},
 };
-
-use crate::grpc_api::calls::{PUT, RANGE, get, put};
-use crate::support::{
+use test_support::{
     clock::poll,
     grpc::{ClientOptions, Grpc, framed},
-    http::{Client, TIMEOUT},
+    http::{Client, RawResponse, TIMEOUT, exchange_raw, exchange_until},
     server::Server,
 };
 
+use crate::grpc_api::calls::{PUT, RANGE, get, put};
+
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+
+/// How long a connection must be silent before a test assumes that no further frame comes.
+const QUIET: Duration = Duration::from_millis(500);
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let len = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -56,22 +59,16 @@ fn head_to(authority: &str, path: &str) -> Vec<u8> {
     block
 }
 
-/// Sends bytes and reads until the server closes the connection or is silent for `wait`. Also
+/// Sends bytes and reads until the server closes the connection or is silent for [`TIMEOUT`]. Also
 /// returns whether it closed.
-fn exchange(addr: SocketAddr, bytes: &[u8], wait: Duration) -> (Vec<u8>, bool) {
-    let mut tcp = TcpStream::connect(addr).unwrap();
-    let mut sender = tcp.try_clone().unwrap();
-    let to_send = bytes.to_vec();
-    let sending = std::thread::spawn(move || _ = sender.write_all(&to_send));
-    tcp.set_read_timeout(Some(wait)).unwrap();
-    let mut all = Vec::new();
-    let closed = match tcp.read_to_end(&mut all) {
-        Ok(_) => true,
-        Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
-    };
-    _ = tcp.shutdown(Shutdown::Both);
-    sending.join().unwrap();
-    (all, closed)
+fn exchange(addr: SocketAddr, bytes: &[u8]) -> (Vec<u8>, bool) {
+    let response = exchange_raw(addr, bytes, false, TIMEOUT).unwrap();
+    (response.bytes, response.closed)
+}
+
+/// Returns how many frames of this kind a response has.
+fn count(response: &RawResponse, kind: u8) -> usize {
+    frames(&response.bytes).iter().filter(|frame| frame.0 == kind).count()
 }
 
 /// Splits the response into frames and returns the kind and payload of each.
@@ -121,7 +118,7 @@ fn connections_with_protocol_errors_are_closed() {
         ("bad HPACK", [&preface[..], &frame(HEADERS, 5, 1, &[0xff; 20])].concat()),
     ];
     for (name, bytes) in cases {
-        let (response, closed) = exchange(server.client_addr(), &bytes, TIMEOUT);
+        let (response, closed) = exchange(server.client_addr(), &bytes);
         assert!(closed, "{name}: {:?}", frames(&response).last());
         assert_healthy(&server);
     }
@@ -138,10 +135,10 @@ fn a_path_without_a_slash_is_rejected() {
     {
         let request =
             [&preface[..], &frame(HEADERS, 4, 1, &head(path)), &frame(0, 1, 1, &framed(&get("a")))];
-        let (response, _) =
-            exchange(server.client_addr(), &request.concat(), Duration::from_millis(500));
-        let data = frames(&response).iter().filter(|(kind, _)| *kind == 0).count();
-        assert_eq!(data > 0, is_valid, "{path:?}: {:?}", frames(&response));
+        let is_complete = |response: &RawResponse| !is_valid || count(response, DATA) > 0;
+        let response =
+            exchange_until(server.client_addr(), &request.concat(), QUIET, is_complete).unwrap();
+        assert_eq!(count(&response, DATA) > 0, is_valid, "{path:?}: {:?}", frames(&response.bytes));
     }
     assert_healthy(&server);
 }
@@ -186,7 +183,7 @@ fn a_client_that_pings_too_often_is_disconnected() {
     for n in 0..10_u64 {
         bytes.extend(frame(PING, 0, 0, &n.to_be_bytes()));
     }
-    let (response, closed) = exchange(server.client_addr(), &bytes, TIMEOUT);
+    let (response, closed) = exchange(server.client_addr(), &bytes);
     let frames = frames(&response);
     let goaway = frames.iter().find(|(kind, _)| *kind == GOAWAY).expect("a GOAWAY frame");
     assert_eq!(goaway.1[4..], *b"\0\0\0\x0btoo_many_pings");
@@ -206,7 +203,7 @@ fn a_dead_client_is_disconnected() {
     let flags = ["--grpc-keepalive-interval=200ms", "--grpc-keepalive-timeout=300ms"];
     let server = Server::start(&flags);
     let preface = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
-    let (response, closed) = exchange(server.client_addr(), &preface, TIMEOUT);
+    let (response, closed) = exchange(server.client_addr(), &preface);
     assert!(frames(&response).iter().any(|(kind, _)| *kind == PING), "a ping was sent");
     assert!(closed, "closed without a response to the ping");
 
@@ -303,11 +300,10 @@ fn unusual_authorities_are_accepted() {
             frame(HEADERS, 0x4, 1, &head_to(authority, RANGE)),
             frame(0, 0x1, 1, &framed(&get("a"))),
         ];
-        let (response, _) = exchange(server.client_addr(), &bytes.concat(), Duration::from_secs(1));
-        let (heads, resets) =
-            frames(&response).iter().fold((0, 0), |(heads, resets), (kind, _)| {
-                (heads + u32::from(*kind == HEADERS), resets + u32::from(*kind == RST_STREAM))
-            });
+        let is_complete = |response: &RawResponse| count(response, HEADERS) >= 2;
+        let response =
+            exchange_until(server.client_addr(), &bytes.concat(), QUIET, is_complete).unwrap();
+        let (heads, resets) = (count(&response, HEADERS), count(&response, RST_STREAM));
         assert_eq!((heads, resets), (2, 0), "{authority}: headers and trailers");
     }
 }

@@ -3,12 +3,12 @@
 use callboard::http::v3::pb::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
-
-use crate::grpc_api::calls::{PUT, RANGE, get, put};
-use crate::support::{
+use test_support::{
     grpc::{Call, Grpc},
     server::Server,
 };
+
+use crate::grpc_api::calls::{PUT, RANGE, get, put};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 

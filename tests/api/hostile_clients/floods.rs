@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use test_support::http::Response;
+
 use super::*;
-use crate::support::http::Response;
 
 fn assert_too_many(response: &Response) {
     assert_eq!(response.status(), 429, "{}", response.text());

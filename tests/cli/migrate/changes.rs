@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use test_support::http::Client;
+
 use super::clusters::Clusters;
-use crate::support::http::Client;
 
 #[test]
 fn delete_at_the_compacted_revision_is_not_lost() {

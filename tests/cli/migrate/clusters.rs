@@ -5,20 +5,20 @@ use std::{
     process::{Command, Stdio},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::NamedTempFile;
-
-use crate::{
-    harness::{Background, Output, Server, command, eventually, run_with_input},
-    support::{
-        etcd::Etcd,
-        http::{Client, Request},
-    },
+use test_support::{
+    etcd,
+    http::{Client, Request},
+    process::Process,
+    server::Server,
 };
+
+use crate::harness::{Output, command, eventually, restore_from, run_with_input};
 
 /// An etcd cluster and the Callboard cluster that replaces it.
 pub struct Clusters {
-    pub etcd: Etcd,
+    pub etcd: Server,
     pub server: Server,
 }
 
@@ -30,7 +30,7 @@ pub struct Side<'a> {
 
 /// A running `migrate` process.
 pub struct Migration {
-    process: Background,
+    process: Process,
     log: NamedTempFile,
 }
 
@@ -38,7 +38,7 @@ impl Clusters {
     /// Starts both clusters. Returns `None` if etcd is not installed.
     pub fn start() -> Option<Clusters> {
         let flags = ["--bcrypt-cost=4"];
-        Some(Clusters { etcd: Etcd::start(&flags)?, server: Server::start(&flags) })
+        Some(Clusters { etcd: etcd::start(&flags)?, server: Server::start(&flags) })
     }
 
     pub fn old(&self) -> Side<'_> {
@@ -52,7 +52,7 @@ impl Clusters {
     /// Restores a snapshot of etcd in the new cluster. `options` are for `snapshot save`.
     pub fn restore_snapshot(&mut self, options: &str) {
         self.old().ok(&format!("snapshot save etcd.db {options}"));
-        self.server.restore_from("etcd.db");
+        restore_from(&mut self.server, "etcd.db");
     }
 
     /// Starts `migrate` from etcd with these options.
@@ -85,9 +85,9 @@ impl<'a> Side<'a> {
     }
 
     /// Starts a command in the background.
-    pub fn spawn(&self, line: &str) -> Background {
+    pub fn spawn(&self, line: &str) -> Process {
         let mut command = command(self.server, &self.args(line));
-        Background(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+        Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))
     }
 
     /// Waits until the output of a command contains `text`.
@@ -139,20 +139,19 @@ impl Migration {
     pub fn start_with_hangup(disposition: &str, server: &Server, options: &str) -> Migration {
         let args: Vec<&str> = ["migrate"].into_iter().chain(options.split_whitespace()).collect();
         let migrate = command(server, &args);
-        let log = NamedTempFile::new_in(server.folder()).unwrap();
+        let log = NamedTempFile::new_in(server.dir()).unwrap();
         let stderr: File = log.reopen().unwrap();
-        let child = Command::new("env")
-            .arg(disposition)
+        let mut env = Command::new("env");
+        env.arg(disposition)
             .arg(migrate.get_program())
             .args(migrate.get_args())
             .env_clear()
             .envs(migrate.get_envs().filter_map(|(name, value)| Some((name, value?))))
-            .current_dir(server.folder())
+            .current_dir(server.dir())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(stderr)
-            .spawn();
-        Migration { process: Background(child.unwrap()), log }
+            .stderr(stderr);
+        Migration { process: Process::spawn(&mut env), log }
     }
 
     /// Returns what the process has written to standard error.
@@ -171,13 +170,13 @@ impl Migration {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
+        self.process.signal(signal);
     }
 
     /// Waits until the process exits with `status` and has printed each of `texts`. Returns the log.
     #[track_caller]
     pub fn exits(mut self, status: i32, texts: &[&str]) -> String {
-        let exit = eventually(|| self.process.0.try_wait().unwrap().ok_or_else(|| self.log()));
+        let exit = eventually(|| self.process.exited().ok_or_else(|| self.log()));
         let log = self.log();
         assert_eq!(exit.code(), Some(status), "{log}");
         for text in texts {

@@ -1,9 +1,9 @@
 //! The recorded phase, and the leases, locks and access control that must outlast a cutover.
 
 use rustix::process::Signal;
+use test_support::http::Client;
 
 use super::clusters::{Clusters, Side};
-use crate::support::http::Client;
 
 /// Grants a lease, and returns its ID in hexadecimal.
 fn grant(side: &Side<'_>, ttl: i64) -> String {

@@ -1,15 +1,11 @@
 //! Moves a cluster to other hosts without a second cluster: Callboard adopts etcd's data in place,
 //! and new members then replace the old ones.
 
-use std::{net::SocketAddr, path::Path, process::Command};
+use std::process::Command;
 
-use crate::{
-    harness::{Background, eventually, output_of},
-    support::{
-        etcd,
-        server::{Server, free_addrs},
-    },
-};
+use test_support::{cluster::Cluster, etcd, process::Process, server::Server};
+
+use crate::harness::{eventually, output_of};
 
 const CALLBOARD: &str = env!("CARGO_BIN_EXE_callboard");
 
@@ -29,37 +25,14 @@ fn retry(member: &Server, line: &str) -> String {
     })
 }
 
-fn prepare(name: &str, [client, peer]: [SocketAddr; 2]) -> Server {
-    Server::of_flags(client, peer, |data_dir| {
-        vec![
-            format!("--name={name}"),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-        ]
-    })
-}
-
-/// Starts Callboard under the name `etcd`, so that it takes etcd's command line.
-fn start_callboard(member: &mut Server, flags: &[&str]) {
-    let link = member.data_dir().with_file_name("etcd");
-    std::os::unix::fs::symlink(Path::new(CALLBOARD), &link).unwrap();
-    member.set_binary(&link);
-    member.spawn_with(flags);
-}
-
 #[test]
 fn adopted_cluster_moves_to_new_members() {
     let Some(etcd) = etcd::binary() else { return };
-    let mut old = [0, 1, 2].map(|at| prepare(&format!("old{at}"), free_addrs()));
-    let mut new = [0, 1, 2].map(|at| prepare(&format!("new{at}"), free_addrs()));
-    let peers = (0..3).map(|at| format!("old{at}=http://{}", old[at].peer_addr()));
-    let cluster = format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(","));
-    for member in &mut old {
-        member.set_binary(&etcd);
-        member.spawn_with(&[&cluster]);
+    let mut old = Cluster::founded_by((0..3).map(|at| Server::named(&format!("old{at}"))));
+    let mut new = [0, 1, 2].map(|at| Server::named(&format!("new{at}")));
+    for member in old.iter_mut() {
+        member.set_command(&etcd, &[]);
+        member.spawn();
     }
     let granted = retry(&old[0], "lease grant 60");
     let lease = granted.split(' ').nth(1).unwrap();
@@ -71,16 +44,17 @@ fn adopted_cluster_moves_to_new_members() {
             serde_json::from_str(&retry(member, "get a --from-key -w json")).unwrap();
         (json["header"]["cluster_id"].take(), json["kvs"].take(), retry(member, "get a --rev=3"))
     };
-    let expected = old.each_ref().map(contents);
+    let expected = [0, 1, 2].map(|at| contents(&old[at]));
 
     old.iter_mut().for_each(Server::kill);
-    for member in &mut old {
-        start_callboard(member, &[&cluster, "--adopt-etcd-data"]);
+    for member in old.iter_mut() {
+        member.set_callboard_as_etcd();
+        member.spawn_with(&["--adopt-etcd-data"]);
     }
     old.iter_mut().for_each(Server::wait_ready);
     let all: Vec<_> = old.iter().chain(&new).collect();
     let mut keep_alive = client(&all, &format!("lease keep-alive {lease}"));
-    let mut holder = Background(keep_alive.stdout(std::process::Stdio::null()).spawn().unwrap());
+    let mut holder = Process::spawn(keep_alive.stdout(std::process::Stdio::null()));
 
     for at in 0..3 {
         let add =
@@ -88,13 +62,14 @@ fn adopted_cluster_moves_to_new_members() {
         let added = retry(&old[at], &add);
         let cluster = added.lines().find_map(|line| line.split_once("_INITIAL_CLUSTER="));
         let cluster = format!("--initial-cluster={}", cluster.expect(&added).1.trim_matches('"'));
-        start_callboard(&mut new[at], &[&cluster, "--initial-cluster-state=existing"]);
+        new[at].set_callboard_as_etcd();
+        new[at].spawn_with(&[&cluster, "--initial-cluster-state=existing"]);
         retry(&old[at], &format!("member promote new{at}"));
         retry(&new[at], &format!("member remove old{at}"));
         old[at].wait_exit();
     }
     assert_eq!(new.each_ref().map(contents), expected);
-    assert_eq!(holder.0.try_wait().unwrap(), None, "the lease's client has given up");
+    assert_eq!(holder.exited(), None, "the lease's client has given up");
     assert!(!retry(&new[0], "member list").contains("old"));
     retry(&new[0], "put a 3");
 }

@@ -8,16 +8,15 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rustix::process::Signal;
+use test_support::{
+    clock::{Deadline, pause},
+    gate,
+    http::{Client, Request},
+    server::Server,
+};
 
 use super::clusters::{Clusters, Migration, Side};
-use crate::{
-    harness::{Server, eventually},
-    support::{
-        clock::{Deadline, pause},
-        gate,
-        http::{Client, Request},
-    },
-};
+use crate::harness::start_cluster;
 
 /// Checks that `target` is past `revision`, and that a watch that resumes from there is told to
 /// read the keys again.
@@ -63,7 +62,7 @@ fn revision_is_raised_after_etcd_has_compacted() {
 
 #[test]
 fn all_members_jump_to_a_revision_of_hundreds_of_millions() {
-    let (source, mut members) = (Server::start(&[]), Server::start_cluster::<3>(&[]));
+    let (source, mut members) = (Server::start(&[]), start_cluster::<3>(&[]));
     let old = Side::of(&source);
     old.raise_revision(900_000_000);
     old.ok("put a 1");
@@ -71,8 +70,7 @@ fn all_members_jump_to_a_revision_of_hundreds_of_millions() {
     let _migration = Migration::start(&members[0], &options).in_sync();
     let mut watch = Side::of(&members[1]).spawn("watch a --rev=2");
     Migration::start(&members[0], &format!("{options} --switch")).exits(0, &[]);
-    let status = eventually(|| watch.0.try_wait().unwrap().ok_or("the watch has not ended"));
-    assert!(!status.success(), "a watch cannot continue across the jump");
+    assert!(!watch.wait_exit().success(), "a watch cannot continue across the jump");
     members[2].restart();
     for member in &members {
         assert_aligned(&Side::of(member), 900_000_001);

@@ -87,7 +87,7 @@ fn passwords_can_be_set_on_a_later_run() {
     // The file is as PowerShell writes it, and changes the password that the command itself uses.
     let text = "\u{feff}given:from:file\r\n\r\nroot:new\r\nnobody:x\r\n";
     let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let directory = clusters.server.folder();
+    let directory = clusters.server.dir();
     fs::write(directory.join("given"), bytes).unwrap();
     let run = clusters.migrate("--user=root:old --passwords=given --new-passwords=made").in_sync();
     assert!(run.log().contains("unknown users in --passwords: nobody"), "{}", run.log());
@@ -121,7 +121,7 @@ fn password_changes_are_copied_at_the_switch_and_block_a_rollback() {
     let rollback = "--reverse --switch --from-user=root:changed --user=root:changed";
     clusters.migrate(rollback).exits(1, &["cannot copy the new or changed passwords", ": ann\n"]);
     assert!(new.accepts_writes("--user=root:changed"));
-    fs::write(clusters.server.folder().join("given"), "ann:latest").unwrap();
+    fs::write(clusters.server.dir().join("given"), "ann:latest").unwrap();
     clusters.migrate(&format!("{rollback} --passwords=given")).exits(0, &[]);
     assert!(can_log_in(&old, "ann:latest"));
 }

@@ -1,13 +1,12 @@
 //! The comparison that `--verify`, `--switch` and `migrate-v2 --verify` share.
 
-use super::clusters::{Clusters, Side};
-use crate::{
-    harness::Server,
-    support::{
-        etcd::Etcd,
-        http::{Client, Request},
-    },
+use test_support::{
+    etcd,
+    http::{Client, Request},
+    server::Server,
 };
+
+use super::clusters::{Clusters, Side};
 
 /// Checks the exit status and the output of both commands that verify.
 #[track_caller]
@@ -24,7 +23,7 @@ fn check(clusters: &Clusters, status: i32, expected: &[&str]) {
 }
 
 fn start_with_v2() -> Option<Clusters> {
-    let etcd = Etcd::start(&["--enable-v2=true", "--bcrypt-cost=4"])?;
+    let etcd = etcd::start(&["--enable-v2=true", "--bcrypt-cost=4"])?;
     Some(Clusters { etcd, server: Server::start(&["--bcrypt-cost=4"]) })
 }
 

@@ -1,15 +1,11 @@
 //! The documented recoveries of a pod whose volume is lost: automatic rejoin, and `callboard member
 //! replace` from a healthy pod. They must work without restarting a healthy member.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader},
-    process::{Child, Stdio},
-    time::Duration,
-};
+use std::time::Duration;
+
+use test_support::{certs, clock::poll, cluster::SETTLE, process::Process};
 
 use super::pods::Pods;
-use crate::support::{certs, clock::poll, cluster::SETTLE};
 
 /// Membership changes are rejected until all members have been connected for several seconds.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -21,8 +17,7 @@ const MANUAL: &str = "--auto-rejoin=false";
 fn an_empty_pod_rejoins_by_itself() {
     let mut pods = Pods::start();
     put(&pods, 0, "initial");
-    pods.processes[0].kill();
-    fs::remove_dir_all(pods.processes[0].data_dir()).unwrap();
+    pods.processes.wipe(0);
     pods.processes[0].restart();
     send_until_ok(&pods, 0, "GET", "/v2/keys/initial?quorum=true", "");
 }
@@ -43,31 +38,29 @@ fn a_crash_looping_pod_rejoins_without_a_change_to_the_stateful_set() {
 #[test]
 fn a_pod_with_cluster_state_existing_rejoins() {
     replace_every_pod(|pods, lost, healthy| {
-        let mut replacement = start_replacement(pods, lost, healthy);
+        let replacement = start_replacement(pods, lost, healthy);
         // The command prints this line once it has added the new member.
-        let mut line = String::new();
-        BufReader::new(replacement.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        let line = replacement.next_line(REPLACE_TIMEOUT).unwrap_or_default();
         assert!(line.contains("callboard serve"), "{line}");
         pods.processes[lost].spawn_with(&["--initial-cluster-state=existing"]);
         replacement
     });
 }
 
-fn start_replacement(pods: &Pods, lost: usize, healthy: usize) -> Child {
+fn start_replacement(pods: &Pods, lost: usize, healthy: usize) -> Process {
     let mut command = pods.exec(healthy);
     command.args(["member", "replace", &format!("callboard-{lost}"), "--yes"]);
-    command.stdout(Stdio::piped()).spawn().unwrap()
+    Process::spawn_piped(&mut command)
 }
 
 /// Wipes each pod's volume in turn, until no original member remains. `recover` gets the lost and a
 /// healthy ordinal; it starts the empty pod and returns the running `member replace`.
-fn replace_every_pod(recover: impl Fn(&mut Pods, usize, usize) -> Child) {
+fn replace_every_pod(recover: impl Fn(&mut Pods, usize, usize) -> Process) {
     let mut pods = Pods::start();
     put(&pods, 0, "initial");
     for lost in 0..3 {
         let healthy = (lost + 1) % 3;
-        pods.processes[lost].kill();
-        fs::remove_dir_all(pods.processes[lost].data_dir()).unwrap();
+        pods.processes.wipe(lost);
         let missed = format!("missed-by-{lost}");
         put(&pods, healthy, &missed);
 
@@ -78,10 +71,8 @@ fn replace_every_pod(recover: impl Fn(&mut Pods, usize, usize) -> Child) {
                 pod.kill(); // resets the handle
                 pod.spawn_with(&[MANUAL]);
             }
-            replacement.try_wait().unwrap()
+            replacement.exited()
         });
-        _ = replacement.kill();
-        replacement.wait().unwrap();
         assert!(status.is_some_and(|status| status.success()), "callboard-{lost}: {status:?}");
 
         // A learner is never ready, so this also shows that the new member was promoted.

@@ -8,8 +8,7 @@ mod queries;
 use std::{fs, path::Path};
 
 use serde_json::Value;
-
-use crate::support::{certs, http::Client};
+use test_support::{certs, http::Client};
 
 const MONITORING: &str = "packaging/monitoring";
 

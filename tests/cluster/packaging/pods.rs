@@ -10,20 +10,20 @@ use std::{
 
 use rustls::ClientConfig;
 use serde_json::Value;
-
-use super::{list, text, yaml};
-use crate::support::{
+use test_support::{
     certs::{self, TestCa, VALID},
-    cluster::FAST,
+    cluster::{Cluster, FAST},
     server::{Server, free_addrs},
 };
+
+use super::{list, text, yaml};
 
 /// Three running pods, with the extra options that some metrics require.
 pub struct Pods {
     secrets: tempfile::TempDir,
     addresses: [Addresses; 3],
     /// Indexed by ordinal, and killed when dropped.
-    pub processes: Vec<Server>,
+    pub processes: Cluster,
 }
 
 #[derive(Clone, Copy)]
@@ -50,16 +50,13 @@ impl Pods {
         });
         let manifest = yaml("packaging/kubernetes/statefulset.yaml");
         let container = &manifest["spec"]["template"]["spec"]["containers"][0];
-        let mut processes: Vec<Server> = (0..3)
-            .map(|pod| {
-                let own = addresses[pod];
-                Server::of_flags(own.metrics, own.peers, |data_dir| {
-                    flags(container, pod, &addresses, secrets.path(), data_dir)
-                })
+        let pods = (0..3).map(|pod| {
+            let own = addresses[pod];
+            Server::of_flags(own.metrics, own.peers, |data_dir| {
+                flags(container, pod, &addresses, secrets.path(), data_dir)
             })
-            .collect();
-        processes.iter_mut().for_each(Server::spawn);
-        processes.iter_mut().for_each(Server::wait_ready);
+        });
+        let processes = Cluster::of(pods).started();
         Pods { secrets, addresses, processes }
     }
 
@@ -135,10 +132,5 @@ fn flags(
         "--metrics=extensive".to_owned(),
         format!("--audit-log={}", data_dir.with_extension("audit").display()),
     ];
-    ["serve".to_owned()]
-        .into_iter()
-        .chain(settings)
-        .chain(for_metrics)
-        .chain(FAST.map(str::to_owned))
-        .collect()
+    settings.chain(for_metrics).chain(FAST.map(str::to_owned)).collect()
 }

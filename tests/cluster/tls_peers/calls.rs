@@ -4,7 +4,6 @@ use std::{
     io::{Read as _, Write as _, copy},
     net::{SocketAddr, TcpListener, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -12,7 +11,7 @@ use std::{
     thread,
 };
 
-use crate::support::{
+use test_support::{
     certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
     cluster::SETTLE,
@@ -26,30 +25,20 @@ use crate::support::{
 fn start_member(dir: &Path, flags: &[&str]) -> (Server, SocketAddr, SocketAddr) {
     let [clients, plain, peer] = free_addrs();
     let path = |name: &str| dir.join(name).display().to_string();
-    let mut server = Server::of_flags(plain, peer, |data_dir| {
-        let own_flags = [
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=https://{clients},http://{plain}"),
-            format!("--advertise-client-urls=https://{clients}"),
-            format!("--listen-peer-urls=https://{peer}"),
-            format!("--initial-advertise-peer-urls=https://{peer}"),
-            format!("--initial-cluster=default=https://{peer}"),
-            format!("--cert-file={}", path("server.crt")),
-            format!("--key-file={}", path("server.key")),
-            format!("--peer-cert-file={}", path("server.crt")),
-            format!("--peer-key-file={}", path("server.key")),
-            format!("--peer-trusted-ca-file={}", path("ca.crt")),
-        ];
-        let requires_certificates = flags.contains(&"--client-cert-auth");
-        let authority =
-            requires_certificates.then(|| format!("--trusted-ca-file={}", path("ca.crt")));
-        let more_flags = flags.iter().map(ToString::to_string);
-        own_flags.into_iter().chain(authority).chain(more_flags).collect()
-    });
-    server.spawn();
-    server.wait_ready();
-    (server, clients, plain)
+    let server = Server::at([plain, peer]).with([
+        format!("--listen-client-urls=https://{clients},http://{plain}"),
+        format!("--advertise-client-urls=https://{clients}"),
+        format!("--listen-peer-urls=https://{peer}"),
+        format!("--initial-advertise-peer-urls=https://{peer}"),
+        format!("--cert-file={}", path("server.crt")),
+        format!("--key-file={}", path("server.key")),
+        format!("--peer-cert-file={}", path("server.crt")),
+        format!("--peer-key-file={}", path("server.key")),
+        format!("--peer-trusted-ca-file={}", path("ca.crt")),
+    ]);
+    let requires_certificates = flags.contains(&"--client-cert-auth");
+    let authority = requires_certificates.then(|| format!("--trusted-ca-file={}", path("ca.crt")));
+    (server.alone().with(authority).with(flags).started(), clients, plain)
 }
 
 fn make_certificates() -> (tempfile::TempDir, TestCa) {
@@ -59,36 +48,6 @@ fn make_certificates() -> (tempfile::TempDir, TestCa) {
     authority.sign(dir.path(), "server", VALID);
     authority.sign(dir.path(), "client", CertificateSpec { name: "client", ..VALID });
     (dir, authority)
-}
-
-/// A process for which the CA file counts as part of the system's trusted authorities. It is killed
-/// when dropped.
-struct TrustingProcess(Child);
-
-impl TrustingProcess {
-    fn spawn(ca: &str, args: &[String]) -> TrustingProcess {
-        let child = Command::new(env!("CARGO_BIN_EXE_callboard"))
-            .args(args)
-            .env("SSL_CERT_FILE", ca)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        TrustingProcess(child.unwrap())
-    }
-}
-
-impl Drop for TrustingProcess {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
-}
-
-fn becomes_ready(address: SocketAddr) -> bool {
-    let ready =
-        || Client::new(address).get("/readyz").ok().filter(|response| response.status() == 200);
-    poll(SETTLE, ready).is_some()
 }
 
 /// Starts an HTTP proxy that only supports CONNECT, and counts the connections.
@@ -150,21 +109,11 @@ fn discovery_works_over_https() {
     let config = certs::client_tls_config(dir.path(), "ca", None);
     assert_eq!(certs::send_request(&config, clients, "POST", "/v3/kv/put", put).unwrap().0, 200);
     for (n, variant) in variants.into_iter().enumerate() {
-        let [http, peer] = free_addrs();
-        let name = format!("m{n}");
-        let own_flags = [
-            "serve".to_owned(),
-            format!("--name={name}"),
-            format!("--data-dir={}", path(&name)),
-            format!("--listen-client-urls=http://{http}"),
-            format!("--advertise-client-urls=http://{http}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-        ];
-        let args: Vec<String> = own_flags.into_iter().chain(variant).collect();
+        let mut member = Server::named(&format!("m{n}")).with(variant);
+        // The CA file counts as part of the system's trusted authorities.
         let ca = if n < 2 { path("ca.crt") } else { String::new() };
-        let _member = TrustingProcess::spawn(&ca, &args);
-        assert!(becomes_ready(http), "way {n}");
+        member.spawn_with_variables(&[("SSL_CERT_FILE", ca)]);
+        member.wait_ready();
     }
     assert!(proxied.load(Ordering::Relaxed) > 0, "a connection went through the proxy");
 }
@@ -184,7 +133,7 @@ fn the_proxy_uses_tls_on_both_sides() {
     };
     let start = |flags: Vec<String>| {
         let args: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Process::spawn(dir.path(), &args)
+        Process::callboard(dir.path(), &args)
     };
     let mut flags = vec![
         "proxy".to_owned(),

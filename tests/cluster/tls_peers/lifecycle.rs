@@ -11,42 +11,41 @@ use std::{
     thread,
 };
 
-use crate::{
-    support::{
-        certs::{self, TestCa, VALID},
-        clock::poll,
-        cluster::{FAST, SETTLE},
-        http::{Client, Request},
-        json::Json,
-        server::{Server, free_addrs},
-    },
-    tls_peers::fixture::{Fixture, Peers, bytes},
+use test_support::{
+    certs::{self, TestCa, VALID},
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    http::{Client, Request},
+    json::Json,
+    server::{Server, free_addrs},
 };
+
+use crate::tls_peers::fixture::{Fixture, Peers, bytes};
 
 #[test]
 fn a_tls_cluster_replaces_a_killed_leader_and_sends_it_a_snapshot() {
     let mut fixture = Fixture::start(Peers::Mutual, &["--snapshot-catchup-entries=10"]);
     for n in 0..3 {
-        fixture.put(n, &format!("/from-n{n}"), "here"); // followers forward it
+        fixture.cluster.put(n, &format!("/from-n{n}"), "here"); // followers forward it
     }
     for n in 0..3 {
         (0..3).for_each(|from| fixture.wait_for_value(n, &format!("/from-n{from}"), "here"));
     }
 
-    let first = fixture.leader_among(&[0, 1, 2]);
-    fixture.member(first).kill();
+    let first = fixture.cluster.leader_among(&[0, 1, 2]);
+    fixture.cluster[first].kill();
     let others: Vec<usize> = (0..3).filter(|&n| n != first).collect();
-    let second = fixture.leader_among(&others);
+    let second = fixture.cluster.leader_among(&others);
     let large = "x".repeat(20_000);
     for n in 0..60 {
-        fixture.put(others[n % 2], &format!("/k{n}"), &large);
+        fixture.cluster.put(others[n % 2], &format!("/k{n}"), &large);
     }
-    fixture.put(second, "/while-it-was-away", "yes");
-    fixture.member(first).restart();
+    fixture.cluster.put(second, "/while-it-was-away", "yes");
+    fixture.cluster[first].restart();
     fixture.wait_for_value(first, "/while-it-was-away", "yes");
-    let log = fixture.member(second).log();
+    let log = fixture.cluster[second].log();
     assert!(log.contains("sent snapshot"), "no snapshot was sent");
-    fixture.put(first, "/after", "it");
+    fixture.cluster.put(first, "/after", "it");
     (0..3).for_each(|n| fixture.wait_for_value(n, "/after", "it"));
 }
 
@@ -57,7 +56,8 @@ fn writer(
     n: usize,
     stop: &Arc<AtomicBool>,
 ) -> thread::JoinHandle<Result<u64, String>> {
-    let (config, ports_of, stop) = (fixture.client(), fixture.clients(n), Arc::clone(stop));
+    let (config, ports_of, stop) =
+        (fixture.client(), fixture.cluster.client(n).addr(), Arc::clone(stop));
     thread::spawn(move || {
         let mut write = 0;
         while !stop.load(Ordering::Relaxed) {
@@ -81,7 +81,7 @@ fn rotations() -> usize {
 #[test]
 fn certificates_can_be_replaced_under_load() {
     let mut fixture = Fixture::start(Peers::Mutual, &[]);
-    let leader = fixture.leader_among(&[0, 1, 2]);
+    let leader = fixture.cluster.leader_among(&[0, 1, 2]);
     let (follower, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
     let stop = Arc::new(AtomicBool::new(false));
     let writers = [leader, follower].map(|n| writer(&fixture, n, &stop));
@@ -99,7 +99,8 @@ fn certificates_can_be_replaced_under_load() {
         });
         let config = certs::client_tls_config(&dir, "ca", Some("n0"));
         for n in 0..3 {
-            let response = certs::send_request(&config, fixture.peers(n), "GET", "/version", "");
+            let response =
+                certs::send_request(&config, fixture.cluster[n].peer_addr(), "GET", "/version", "");
             assert_eq!(response.expect("a connection between new certificates").0, 200);
         }
     }
@@ -108,8 +109,8 @@ fn certificates_can_be_replaced_under_load() {
     });
     fixture.change_certificates(|| set_trusted(&new_authority.pem));
     // A member that starts now knows only the new CA. Connections must work in both directions.
-    fixture.member(restarted).restart();
-    fixture.put(leader, "/after", "all");
+    fixture.cluster[restarted].restart();
+    fixture.cluster.put(leader, "/after", "all");
     fixture.wait_for_value(restarted, "/after", "all");
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
@@ -120,7 +121,7 @@ fn certificates_can_be_replaced_under_load() {
     certs::write_file(&dir, "after.crt", &new_authority.pem);
     let version = |certificate| {
         let config = certs::client_tls_config(&dir, "after", Some(certificate));
-        certs::send_request(&config, fixture.peers(leader), "GET", "/version", "")
+        certs::send_request(&config, fixture.cluster[leader].peer_addr(), "GET", "/version", "")
     };
     assert_eq!(version("n0").unwrap().0, 200);
     assert!(version("old").is_err(), "the old authority is no longer trusted");
@@ -133,21 +134,21 @@ fn auto_tls_certificates_are_generated_once() {
         let reloads = fixture.metric(n, "callboard_tls_reloads_total{of=\"peer-calls\"}");
         assert_eq!(reloads, Some(0), "the certificate exists from the start");
     }
-    fixture.put(0, "/k", "one");
+    fixture.cluster.put(0, "/k", "one");
     let before = bytes(&fixture.own_certificate(0));
     let key = fixture.own_certificate(0).with_file_name("key.pem");
     assert_eq!(std::fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-    let log = fixture.member(0).log();
+    let log = fixture.cluster[0].log();
     assert_eq!(log.matches("certificates are not verified").count(), 1, "one warning");
 
-    let leader = fixture.leader_among(&[0, 1, 2]);
-    fixture.member(leader).kill();
+    let leader = fixture.cluster.leader_among(&[0, 1, 2]);
+    fixture.cluster[leader].kill();
     let others: Vec<usize> = (0..3).filter(|&n| n != leader).collect();
-    fixture.leader_among(&others);
-    fixture.put(others[0], "/k", "two");
-    fixture.member(leader).restart();
+    fixture.cluster.leader_among(&others);
+    fixture.cluster.put(others[0], "/k", "two");
+    fixture.cluster[leader].restart();
     fixture.wait_for_value(leader, "/k", "two");
-    fixture.member(0).restart();
+    fixture.cluster[0].restart();
     assert_eq!(bytes(&fixture.own_certificate(0)), before, "the certificate is kept");
 }
 
@@ -166,23 +167,11 @@ fn a_cluster_can_migrate_from_http_to_https() {
         format!("--peer-trusted-ca-file={}", path("ca.crt")),
     ];
     let ports: [[SocketAddr; 3]; 3] = [free_addrs(), free_addrs(), free_addrs()];
-    let initial_cluster: Vec<String> =
-        (0..3).map(|n| format!("n{n}=http://{}", ports[n][1])).collect();
-    let mut members = ports.map(|[client, plain, _]| {
-        Server::of_flags(client, plain, |data_dir| {
-            let n = ports.iter().position(|ports_of| ports_of[0] == client).unwrap();
-            let own = [
-                "serve".to_owned(),
-                format!("--name=n{n}"),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--initial-advertise-peer-urls=http://{plain}"),
-                format!("--initial-cluster={}", initial_cluster.join(",")),
-            ];
-            own.into_iter().chain(FAST.iter().map(ToString::to_string)).collect()
-        })
-    });
+    let mut members =
+        Cluster::founded_by(ports.iter().enumerate().map(|(n, &[client, plain, _])| {
+            Server::at([client, plain]).with([format!("--name=n{n}")]).with(FAST)
+        }))
+        .started();
     let write = |ports_of: usize, value: &str| {
         let write = poll(SETTLE, || {
             let response = Client::new(ports[ports_of][0]).put("/k", &[("value", value)]).ok()?;
@@ -190,10 +179,6 @@ fn a_cluster_can_migrate_from_http_to_https() {
         });
         assert!(write.is_some(), "n{ports_of} does not accept {value}");
     };
-    for (member, [_, plain, _]) in members.iter_mut().zip(ports) {
-        member.spawn_with(&[&format!("--listen-peer-urls=http://{plain}")]);
-    }
-    members.iter_mut().for_each(Server::wait_ready);
     write(0, "http");
     let restart_with = |member: &mut Server, listen: String, more: &[&str]| {
         assert!(member.terminate().success());

@@ -7,16 +7,15 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    support::{
-        certs::{self, CertificateSpec, TestCa, VALID},
-        clock::poll,
-        cluster::SETTLE,
-        http::{Client, Request},
-        server::{Server, free_addrs},
-    },
-    tls_peers::fixture::{Fixture, Peers},
+use test_support::{
+    certs::{self, CertificateSpec, TestCa, VALID},
+    clock::poll,
+    cluster::SETTLE,
+    http::{Client, Request},
+    server::{Server, free_addrs},
 };
+
+use crate::tls_peers::fixture::{Fixture, Peers};
 
 /// How long a rejected member is watched; long enough for many elections.
 const REJECTED_FOR: Duration = Duration::from_secs(3);
@@ -64,20 +63,21 @@ fn peers_without_a_valid_certificate_are_rejected() {
     ] {
         let config = certs::client_tls_config(&dir, "ca", certificate);
         for route in ROUTES {
-            let response = certs::send_request(&config, fixture.peers(0), "GET", route, "");
+            let response =
+                certs::send_request(&config, fixture.cluster[0].peer_addr(), "GET", route, "");
             assert_eq!(response.is_ok(), is_accepted, "{certificate:?} {route}: {response:?}");
         }
     }
-    let plain = Client::new(fixture.peers(0)).send(&Request::new("GET", "/version"));
+    let plain = Client::new(fixture.cluster[0].peer_addr()).send(&Request::new("GET", "/version"));
     assert!(plain.is_ok_and(|response| response.status() == 400), "plain text at a TLS port");
 
     // A member with such a certificate is rejected and does not disturb the others.
-    let leader = fixture.leader_among(&[0, 1, 2]);
+    let leader = fixture.cluster.leader_among(&[0, 1, 2]);
     let (rejected, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    fixture.member(rejected).kill();
+    fixture.cluster[rejected].kill();
     for (round, name) in ["theirs", "expired", "other-name"].into_iter().enumerate() {
         let rejections = |fixture: &mut Fixture| {
-            fixture.member(leader).log().matches("rejected a peer connection").count()
+            fixture.cluster[leader].log().matches("rejected a peer connection").count()
         };
         let before = rejections(&mut fixture);
         let sign = match name {
@@ -86,14 +86,14 @@ fn peers_without_a_valid_certificate_are_rejected() {
             _ => (&fixture.authority, CertificateSpec { name: "other", ..VALID }),
         };
         sign.0.sign(&dir, &format!("n{rejected}"), sign.1);
-        fixture.member(rejected).spawn();
+        fixture.cluster[rejected].spawn();
         let is_rejected = poll(SETTLE, || (rejections(&mut fixture) > before).then_some(()));
         assert!(is_rejected.is_some(), "{name}: the member is not refused");
         let alert = "remote error: tls: bad certificate";
-        let logged = poll(SETTLE, || fixture.member(rejected).log().contains(alert).then_some(()));
+        let logged = poll(SETTLE, || fixture.cluster[rejected].log().contains(alert).then_some(()));
         assert!(logged.is_some(), "{name}: the member does not log the reason");
         let value = round.to_string();
-        fixture.put(leader, "/goes-on", &value);
+        fixture.cluster.put(leader, "/goes-on", &value);
         fixture.wait_for_value(other, "/goes-on", &value);
         // A member calls its peers before it serves its metrics.
         let serves = poll(SETTLE, || fixture.metric(rejected, "etcd_server_has_leader"));
@@ -104,7 +104,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
         };
         assert_eq!(poll(REJECTED_FOR, is_accepted), None, "{name}");
         if name != "other-name" {
-            fixture.member(rejected).kill();
+            fixture.cluster[rejected].kill();
         }
     }
     // With a good certificate the running member is accepted; no restart is needed.
@@ -117,29 +117,29 @@ fn peers_without_a_valid_certificate_are_rejected() {
 fn a_rejected_member_without_data_does_not_start_a_new_cluster() {
     let mut fixture = Fixture::start(Peers::Mutual, &[]);
     let (dir, other_authority) = (fixture.dir(), TestCa::new("members"));
-    fixture.member(2).kill();
-    std::fs::remove_dir_all(fixture.member(2).data_dir()).unwrap();
+    fixture.cluster[2].kill();
+    std::fs::remove_dir_all(fixture.cluster[2].data_dir()).unwrap();
     let waits = |fixture: &mut Fixture, reason: &str| {
-        let before = fixture.member(2).log().len();
-        fixture.member(2).spawn();
+        let before = fixture.cluster[2].log().len();
+        fixture.cluster[2].spawn();
         let log = poll(SETTLE, || {
-            let log = fixture.member(2).log().split_off(before);
+            let log = fixture.cluster[2].log().split_off(before);
             log.contains("is waiting for these peers").then_some(log)
         });
         assert!(log.as_ref().is_some_and(|log| log.contains(reason)), "{reason}: {log:?}");
-        assert!(!fixture.member(2).data_dir().exists());
+        assert!(!fixture.cluster[2].data_dir().exists());
     };
     other_authority.sign(&dir, "n2", VALID); // the others do not accept it
     waits(&mut fixture, "remote error: tls:");
-    fixture.member(2).kill();
+    fixture.cluster[2].kill();
     fixture.authority.sign(&dir, "n2", VALID);
     certs::write_file(&dir, "ca-n2.crt", &other_authority.pem); // it does not trust the others
     waits(&mut fixture, "certificate");
     // The waiting process picks up the corrected file.
     certs::write_file(&dir, "ca-n2.crt", &fixture.authority.pem);
-    assert!(!fixture.member(2).wait_exit().success());
+    assert!(!fixture.cluster[2].wait_exit().success());
     assert!(
-        fixture.member(2).log().contains("has already been bootstrapped: it has lost its data")
+        fixture.cluster[2].log().contains("has already been bootstrapped: it has lost its data")
     );
 }
 
@@ -150,23 +150,14 @@ fn start_with_http_and_https(dir: &tempfile::TempDir) -> (Server, SocketAddr, So
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "n", VALID);
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let mut server = Server::of_flags(client, plain, |data_dir| {
-        vec![
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{plain},https://{tls}"),
-            format!("--initial-advertise-peer-urls=https://{tls}"),
-            format!("--initial-cluster=default=https://{tls}"),
-            format!("--peer-cert-file={}", path("n.crt")),
-            format!("--peer-key-file={}", path("n.key")),
-            format!("--peer-trusted-ca-file={}", path("ca.crt")),
-        ]
-    });
-    server.spawn();
-    server.wait_ready();
-    (server, plain, tls)
+    let server = Server::at([client, plain]).with([
+        format!("--listen-peer-urls=http://{plain},https://{tls}"),
+        format!("--initial-advertise-peer-urls=https://{tls}"),
+        format!("--peer-cert-file={}", path("n.crt")),
+        format!("--peer-key-file={}", path("n.key")),
+        format!("--peer-trusted-ca-file={}", path("ca.crt")),
+    ]);
+    (server.alone().started(), plain, tls)
 }
 
 #[test]
@@ -232,23 +223,17 @@ fn a_stalled_tls_handshake_times_out() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let [client, peer] = free_addrs();
-    let mut server = Server::of_flags(client, peer, |data_dir| {
-        vec![
-            "serve".to_owned(),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=https://{peer}"),
-            format!("--initial-advertise-peer-urls=https://{peer}"),
-            format!(
-                "--initial-cluster=default=https://{peer},silent=https://{}",
-                silent.local_addr().unwrap()
-            ),
-            format!("--peer-cert-file={}", path("n.crt")),
-            format!("--peer-key-file={}", path("n.key")),
-            format!("--peer-trusted-ca-file={}", path("ca.crt")),
-        ]
-    });
+    let mut server = Server::at([client, peer]).with([
+        format!("--listen-peer-urls=https://{peer}"),
+        format!("--initial-advertise-peer-urls=https://{peer}"),
+        format!(
+            "--initial-cluster=default=https://{peer},silent=https://{}",
+            silent.local_addr().unwrap()
+        ),
+        format!("--peer-cert-file={}", path("n.crt")),
+        format!("--peer-key-file={}", path("n.key")),
+        format!("--peer-trusted-ca-file={}", path("ca.crt")),
+    ]);
     server.spawn();
     let timed_out = || server.log().contains("cannot query a peer").then_some(());
     assert!(poll(SETTLE, timed_out).is_some(), "the connection attempt does not time out");

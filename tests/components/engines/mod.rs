@@ -9,8 +9,7 @@ mod store;
 
 use std::{env, fs};
 
-use crate::support::golden::conversations;
-use crate::support::script::replay;
+use test_support::{golden::conversations, script::replay};
 
 /// Runs the commands of a script with one engine and returns its effects as text.
 trait ScriptRunner: Default {

@@ -16,8 +16,7 @@ use callboard::storage::wal::{
     WalError, WalMeta, WalOptions, WalReplay,
 };
 use callboard::types::{ClusterId, Index, MemberId, Term};
-
-use crate::support::random::Random;
+use test_support::random::Random;
 
 pub const ROOT: &str = "/data";
 pub const SEGMENT_BYTES: u64 = 4096;

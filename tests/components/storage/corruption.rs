@@ -13,8 +13,7 @@ use callboard::storage::snapshot::{SnapshotName, SnapshotReader};
 use callboard::storage::wal::{HardState, WalBatch, WalReplay};
 use callboard::types::{Index, MemberId, Term};
 use proptest::prelude::*;
-
-use crate::support::random::Random;
+use test_support::random::Random;
 
 const SECTOR: usize = 512;
 /// Length of the stamp at the end of each sector of the log.

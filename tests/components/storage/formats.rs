@@ -17,8 +17,7 @@ use callboard::storage::wal::{
     WalReplay,
 };
 use callboard::types::{ClusterId, Index, MemberId, Revision, Term};
-
-use crate::support::golden::{self, check_format, from_hex, to_hex};
+use test_support::golden::{self, check_format, from_hex, to_hex};
 
 /// Returns the length, and the bytes in hex without trailing zeros.
 fn file_to_hex(bytes: &[u8]) -> String {

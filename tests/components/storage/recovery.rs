@@ -13,10 +13,10 @@ use callboard::storage::snapshot::SnapshotMeta;
 use callboard::storage::state_file;
 use callboard::storage::wal::{Entry, EntryType, HardState, SnapshotMark, Wal, WalBatch};
 use callboard::types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos};
+use test_support::random::Random;
 
 use super::common::{Failure, scale, shared, snap_dir, wal_meta};
 use super::start::{self, BatchWriter, snapshot_dir};
-use crate::support::random::Random;
 
 const SNAPSHOTS_KEPT: usize = 2;
 

@@ -7,9 +7,9 @@ mod x509_chains;
 
 use std::{collections::BTreeMap, env};
 
-use x509_chains::{Chain, Feature, Spec, callboard_verdict};
+use test_support::random::Random;
 
-use crate::support::random::Random;
+use x509_chains::{Chain, Feature, Spec, callboard_verdict};
 
 const CHAINS_DEFAULT: u64 = 4000;
 

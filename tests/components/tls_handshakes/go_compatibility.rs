@@ -7,9 +7,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     SanType,
 };
+use test_support::certs::{self, CertificateSpec, VALID};
 
 use super::{CaFixture, dir, handshake_results, key_files::openssl, with_certificate, write};
-use crate::support::certs::{self, CertificateSpec, VALID};
 
 #[tokio::test]
 async fn version_1_and_ca_certificates_are_accepted_as_in_go() {

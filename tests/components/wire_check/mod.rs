@@ -13,8 +13,7 @@ use callboard::wire::check::DropReason;
 use callboard::wire::{Decoder, PeerFrame, encode};
 use member::{CheckResult, Member};
 use raft::StateRole;
-
-use crate::support::random::{self, Random};
+use test_support::random::{self, Random};
 
 fn message_count() -> u64 {
     let count = std::env::var("CALLBOARD_WIRE_MESSAGES").ok();

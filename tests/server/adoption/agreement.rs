@@ -3,13 +3,13 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use test_support::clock::poll;
 
 use super::{
     Member, WAIT,
     cluster::{WAITING, keys, retry, start_cluster},
     workload::{b64, number},
 };
-use crate::support::clock::poll;
 
 pub fn put(member: &Member, key: &str, value: &str) -> Value {
     retry(member, "kv/put", json!({"key": b64(key), "value": b64(value)}))

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    net::SocketAddr,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -11,30 +10,24 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use test_support::{
+    clock::{pause, poll},
+    cluster::Cluster,
+    etcd,
+    http::{Request, StreamingResponse},
+    server::{Server, free_addrs, initial_cluster},
+};
 
 use super::{
     CALLBOARD, Member, WAIT, run,
     workload::{Gateway, b64, number},
 };
-use crate::support::{
-    clock::{pause, poll},
-    etcd,
-    http::{Request, StreamingResponse},
-    server::free_addrs,
-};
 
 pub const WAITING: &str = "waiting for a quorum of the members to switch from etcd";
 
-fn initial_cluster(addrs: &[[SocketAddr; 2]]) -> String {
-    let members = addrs.iter().enumerate().map(|(at, [_, peer])| format!("n{at}=http://{peer}"));
-    format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","))
-}
-
 pub fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
-    let addrs: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
-    let cluster = initial_cluster(&addrs);
-    let flags = [&[&cluster[..]], flags].concat();
-    let members = (0..size).map(|at| Member::new(&format!("n{at}"), addrs[at], &flags));
+    let cluster = Cluster::founded_by((0..size).map(|at| Server::named(&format!("n{at}"))));
+    let members = cluster.into_members().into_iter().map(|server| Member::new(server, flags));
     let mut members: Vec<Member> = members.collect::<Option<_>>()?;
     for member in &mut members {
         member.start_etcd(&[]);
@@ -173,7 +166,8 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
     // The way back.
     let snapshot = data.with_file_name("snapshot.db").display().to_string();
     assert!(run(CALLBOARD, &[&endpoint, "snapshot", "save", &snapshot]).0);
-    let addrs: Vec<_> = members.iter().map(|it| [it.addr(), it.server.peer_addr()]).collect();
+    let cluster =
+        format!("--initial-cluster={}", initial_cluster(members.iter().map(|it| &it.server)));
     for member in &mut members {
         member.server.kill();
     }
@@ -182,7 +176,7 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
         fs::rename(&data, data.with_file_name("adopted")).unwrap();
         let (name, dir) = (format!("--name=n{at}"), format!("--data-dir={}", data.display()));
         let url = format!("--initial-advertise-peer-urls=http://{}", member.server.peer_addr());
-        let args = ["snapshot", "restore", &snapshot, &name, &dir, &url, &initial_cluster(&addrs)];
+        let args = ["snapshot", "restore", &snapshot, &name, &dir, &url, &cluster];
         let (is_restored, output) = run(&etcdutl, &args);
         assert!(is_restored, "{output}");
         member.start_etcd(&[]);
@@ -209,13 +203,12 @@ fn assert_watch_has_no_gap(member: &Member, count: usize) {
 #[test]
 fn a_learner_and_a_member_that_is_far_behind_do_not_decide() {
     let Some(mut members) = start_cluster(3, &["--snapshot-count=10"]) else { return };
-    let learner = free_addrs();
-    let urls = [format!("http://{}", learner[1])];
+    let learner = Server::named("n3");
+    let urls = [learner.peer_url()];
     retry(&members[0], "cluster/member/add", json!({"peerURLs": urls, "isLearner": true}));
-    let mut addrs: Vec<_> = members.iter().map(|it| [it.addr(), it.server.peer_addr()]).collect();
-    addrs.push(learner);
-    let flags = [&initial_cluster(&addrs)[..], "--initial-cluster-state=existing"];
-    members.push(Member::new("n3", learner, &flags).unwrap());
+    let cluster = initial_cluster(members.iter().map(|it| &it.server).chain([&learner]));
+    let flags = [&format!("--initial-cluster={cluster}"), "--initial-cluster-state=existing"];
+    members.push(Member::new(learner, &flags).unwrap());
     let has_learner = |member: &Member| members_of(member).1.as_array().unwrap().len() == 4;
     assert!(poll(WAIT, || members[..3].iter().all(has_learner).then_some(())).is_some());
     members[3].start_etcd(&[]);

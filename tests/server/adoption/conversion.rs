@@ -3,6 +3,7 @@
 use std::fs;
 
 use serde_json::json;
+use test_support::{http::Client, server::Server};
 
 use super::{
     CALLBOARD, Member,
@@ -11,7 +12,6 @@ use super::{
     run,
     workload::{Gateway, b64},
 };
-use crate::support::{http::Client, server::Server};
 
 #[test]
 fn a_v3_role_named_guest_gives_no_anonymous_access() {

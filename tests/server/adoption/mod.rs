@@ -16,12 +16,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
-    clock::poll,
-    etcd,
-    http::Client,
-    server::{Server, free_addrs},
-};
+use test_support::{cluster::FAST, etcd, server::Server};
 
 const WAIT: Duration = Duration::from_secs(60);
 const CALLBOARD: &str = env!("CARGO_BIN_EXE_callboard");
@@ -34,30 +29,15 @@ struct Member {
 
 impl Member {
     /// Prepares a member that is not running. `None` means that the test is to be skipped.
-    fn new(name: &str, [client, peer]: [SocketAddr; 2], flags: &[&str]) -> Option<Member> {
-        let etcd = etcd::binary()?;
-        let server = Server::of_flags(client, peer, |data_dir| {
-            let common = [
-                format!("--name={name}"),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-                "--bcrypt-cost=4".to_owned(),
-            ];
-            let flags = flags.iter().map(|it| it.replace("$DATA", &data_dir.display().to_string()));
-            common.into_iter().chain(flags).collect()
-        });
-        Some(Member { server, etcd })
+    fn new(server: Server, flags: &[&str]) -> Option<Member> {
+        let data_dir = server.data_dir().display().to_string();
+        let flags = flags.iter().map(|flag| flag.replace("$DATA", &data_dir));
+        Some(Member { server: server.with(["--bcrypt-cost=4"]).with(flags), etcd: etcd::binary()? })
     }
 
     /// Starts etcd as the only member of a cluster, and waits until it serves.
     fn single(flags: &[&str]) -> Option<Member> {
-        let addrs = free_addrs();
-        let cluster = format!("--initial-cluster=n1=http://{}", addrs[1]);
-        let timing = ["--heartbeat-interval=20", "--election-timeout=200", &cluster];
-        let mut member = Member::new("n1", addrs, &[&timing, flags].concat())?;
+        let mut member = Member::new(Server::prepare(&FAST), flags)?;
         member.start_etcd(&[]);
         member.wait_serving();
         Some(member)
@@ -68,26 +48,18 @@ impl Member {
     }
 
     fn start_etcd(&mut self, flags: &[&str]) {
-        self.server.set_binary(&self.etcd);
+        self.server.set_command(&self.etcd, &[]);
         self.server.spawn_with(flags);
     }
 
     /// Both programs serve clients once the member has published itself through the log.
     fn wait_serving(&mut self) {
-        let serves = poll(WAIT, || {
-            assert_eq!(self.server.exited(), None, "the member has exited");
-            Client::new(self.addr()).get("/version").ok().filter(|it| it.status() == 200)
-        });
-        assert!(serves.is_some(), "the member does not serve");
+        self.server.wait_for_ok("/version", WAIT);
     }
 
     /// Starts Callboard under the name `etcd`, as in the container image.
     fn start_callboard(&mut self, flags: &[&str]) {
-        let link = self.server.data_dir().with_file_name("etcd");
-        if !link.exists() {
-            std::os::unix::fs::symlink(CALLBOARD, &link).unwrap();
-        }
-        self.server.set_binary(&link);
+        self.server.set_callboard_as_etcd();
         self.server.spawn_with(flags);
     }
 

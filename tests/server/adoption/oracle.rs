@@ -8,12 +8,12 @@ use std::{
 };
 
 use serde_json::json;
+use test_support::{clock::poll, random::Random};
 
 use super::{
     Member, WAIT, run,
     workload::{Gateway, Workload, b64, number, observe},
 };
-use crate::support::{clock::poll, random::Random};
 
 #[test]
 fn an_adoption_equals_a_restart_of_etcd() {

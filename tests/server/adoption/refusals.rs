@@ -3,12 +3,12 @@
 use std::fs;
 
 use serde_json::json;
+use test_support::{http::Client, server::Server};
 
 use super::{
     Member,
     workload::{Gateway, b64},
 };
-use crate::support::{http::Client, server::Server};
 
 impl Member {
     /// Asserts that the check and the adoption both fail for this reason, and change nothing.

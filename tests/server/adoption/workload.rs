@@ -4,8 +4,7 @@ use std::{io, net::SocketAddr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-
-use crate::support::{
+use test_support::{
     http::{Client, Request},
     random::Random,
 };

@@ -9,16 +9,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::support::{
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3lockpb::LockRequest};
+use prost::Message;
+use serde_json::Value;
+use test_support::{
     clock::poll,
     grpc::{Call, Grpc, Status},
     http::{Client, Request, TIMEOUT},
     server::Server,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3lockpb::LockRequest};
-use prost::Message;
-use serde_json::Value;
 
 const FAST_BCRYPT: &str = "--bcrypt-cost=4";
 

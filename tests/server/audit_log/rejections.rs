@@ -2,13 +2,13 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3electionpb::LeaderRequest};
-
-use super::{Fixture, create_users, login, put, start, text, unary};
-use crate::support::{
+use test_support::{
     clock::poll,
     grpc::{ClientOptions, Grpc},
     http::{Request, TIMEOUT},
 };
+
+use super::{Fixture, create_users, login, put, start, text, unary};
 
 #[test]
 fn rejections_of_every_api_are_logged_without_secrets() {

@@ -2,17 +2,18 @@
 
 use std::fs;
 
-use super::{
-    WAIT, backup, endpoint, get, metric, put, start_restored, text, wait_for, wait_for_no_lag,
-    wait_for_problem,
-};
-use crate::support::{
+use test_support::{
     bucket::Bucket,
     clock::poll,
     cluster::Cluster,
     minio::{BUCKET, Minio},
     random::Random,
     server::Server,
+};
+
+use super::{
+    WAIT, backup, endpoint, get, metric, put, start_restored, text, wait_for, wait_for_no_lag,
+    wait_for_problem,
 };
 
 #[test]
@@ -75,7 +76,7 @@ fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
 
 #[test]
 fn bucket_outage_loses_no_changes() {
-    let bucket = Bucket::new();
+    let bucket = Bucket::start();
     let variables = bucket.variables();
     let mut server = Server::prepare(&["--backup-to=s3://b/backups", "--backup-interval=100ms"]);
     server.spawn_with_variables(&variables);
@@ -101,7 +102,7 @@ fn bucket_outage_loses_no_changes() {
 
 #[test]
 fn bucket_prefix_may_contain_characters_that_are_escaped() {
-    let (bucket, target) = (Bucket::new(), "s3://b/etcd~prod");
+    let (bucket, target) = (Bucket::start(), "s3://b/etcd~prod");
     let variables = bucket.variables();
     let mut server = Server::prepare(&[&format!("--backup-to={target}"), "--backup-interval=1h"]);
     server.spawn_with_variables(&variables);
@@ -115,7 +116,7 @@ fn bucket_prefix_may_contain_characters_that_are_escaped() {
 
 #[test]
 fn checksums_can_be_switched_off() {
-    let bucket = Bucket::new();
+    let bucket = Bucket::start();
     bucket.reject_checksums();
     let mut variables = bucket.variables().to_vec();
     variables.push(("AWS_CHECKSUM_ALGORITHM", "sha256".to_owned()));
@@ -131,7 +132,7 @@ fn checksums_can_be_switched_off() {
 
 #[test]
 fn expired_files_are_deleted_one_by_one_and_foreign_objects_are_ignored() {
-    let bucket = Bucket::new();
+    let bucket = Bucket::start();
     let foreign = ["p//a", "p/./b", "p/c&#x1;", "p/d\te", "p/dir/", "p/é ü", "p2/x"];
     for name in foreign {
         bucket.insert(name);
@@ -156,7 +157,7 @@ fn expired_files_are_deleted_one_by_one_and_foreign_objects_are_ignored() {
 
 #[test]
 fn renewed_credentials_are_used_without_a_restart() {
-    let (bucket, dir) = (Bucket::new(), tempfile::tempdir().unwrap());
+    let (bucket, dir) = (Bucket::start(), tempfile::tempdir().unwrap());
     let file = dir.path().join("credentials");
     let renew = |token: &str| {
         let keys = "aws_access_key_id = dummy\naws_secret_access_key = dummy";

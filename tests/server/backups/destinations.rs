@@ -3,15 +3,11 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
+use test_support::{clock::poll, cluster::Cluster, http::Client, server::Server};
+
 use super::{
     WAIT, backup, callboard, endpoint, metric, put, succeed, text, wait_for, wait_for_no_lag,
     wait_for_problem,
-};
-use crate::support::{
-    clock::poll,
-    cluster::Cluster,
-    http::Client,
-    server::{Server, free_addrs},
 };
 
 /// Waits until `doctor` and the dashboard's `/cluster` both report `message`.
@@ -121,22 +117,10 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
 #[test]
 fn files_get_the_group_access_that_the_umask_allows() {
     for (umask, dir_mode, file_mode) in [("007", 0o770, 0o660), ("077", 0o700, 0o600)] {
-        let (dir, [client, peer]) = (tempfile::tempdir().unwrap(), free_addrs());
-        let mut server = Server::of_flags(client, peer, |data_dir| {
-            vec![
-                "-c".to_owned(),
-                format!("umask {umask}; exec \"$0\" serve \"$@\""),
-                env!("CARGO_BIN_EXE_callboard").to_owned(),
-                format!("--data-dir={}", data_dir.display()),
-                format!("--backup-to={}", dir.path().display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-                format!("--initial-cluster=default=http://{peer}"),
-            ]
-        });
-        server.set_binary(Path::new("sh"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = Server::prepare(&[&format!("--backup-to={}", dir.path().display())]);
+        let script = format!("umask {umask}; exec \"$0\" serve \"$@\"");
+        server.set_command("sh", &["-c", &script, env!("CARGO_BIN_EXE_callboard")]);
         server.spawn();
         server.wait_ready();
         wait_for_no_lag(&server);

@@ -2,8 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
+use test_support::server::Server;
+
 use super::{GOLDEN, callboard, endpoint, put, succeed, text};
-use crate::support::server::Server;
 
 #[test]
 fn the_printed_position_restores_the_same_state_after_the_backup_has_grown() {

@@ -8,19 +8,20 @@ use std::{
     thread,
 };
 
-use super::{
-    dns::dig,
-    metric,
-    programs::{Program, WAIT},
-    register, register_many, start_with_dns,
-};
-use crate::support::{
+use test_support::{
     clock::poll,
     http::{Client, Request},
     process::free_addr,
     programs::require,
     recipes::{documented, for_local_dns},
     server::Server,
+};
+
+use super::{
+    dns::dig,
+    metric,
+    programs::{Program, WAIT},
+    register, register_many, start_with_dns,
 };
 
 /// Starts an HTTP server that responds with its own port. Returns the port.

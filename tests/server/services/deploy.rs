@@ -12,18 +12,19 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    consumers::{start_haproxy, start_traefik},
-    programs::{NGINX_ARGUMENTS, Program, WAIT},
-    start_with_dns,
-};
-use crate::support::{
+use test_support::{
     clock::{now, poll},
     http::Client,
     process::free_addr,
     programs::require,
     recipes::{documented, nginx_configuration},
     server::Server,
+};
+
+use super::{
+    consumers::{start_haproxy, start_traefik},
+    programs::{NGINX_ARGUMENTS, Program, WAIT},
+    start_with_dns,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_callboard");

@@ -7,12 +7,12 @@ use std::{
 };
 
 use rustix::process::Signal;
-
-use super::{command, enable_auth, metric, register, start_with_dns, try_command};
-use crate::support::{
+use test_support::{
     clock::poll, cluster::SETTLE, http::TIMEOUT, process::free_addr, programs::require,
     server::Server,
 };
+
+use super::{command, enable_auth, metric, register, start_with_dns, try_command};
 
 /// A query for the A records of `web.service.callboard`.
 const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x09callboard\0\0\x01\0\x01";

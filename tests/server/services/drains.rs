@@ -1,6 +1,7 @@
 //! Drains take instances out of DNS, Traefik and the default lists.
 
 use serde_json::json;
+use test_support::{http::Request, server::Server};
 
 use super::{
     command,
@@ -9,7 +10,6 @@ use super::{
     routes::{as_ann, during_poll},
     send, start_with_dns, try_command,
 };
-use crate::support::{http::Request, server::Server};
 
 fn ids(server: &Server, target: &str) -> String {
     let listed = json(&get(server, target));

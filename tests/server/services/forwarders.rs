@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
+use test_support::{process::free_addr, programs::require, recipes::for_local_dns};
+
 use super::{dns::dig, programs::Program, register, register_many, start_with_dns, try_command};
-use crate::support::{process::free_addr, programs::require, recipes::for_local_dns};
 
 fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
     let mut answers: Vec<String> =

@@ -13,8 +13,7 @@ use std::{net::SocketAddr, process::Command};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;
-
-use crate::support::{
+use test_support::{
     http::{Client, Request, Response},
     process::free_addr,
     server::Server,

@@ -2,16 +2,17 @@
 
 use std::process::Command;
 
-use super::{
-    dns::{NOERROR, SERVFAIL, resolve},
-    get, register, send, start_with_dns, try_command,
-};
-use crate::support::{
+use test_support::{
     clock::poll,
     cluster::{Cluster, FAST, SETTLE},
     http::Request,
     process::free_addr,
     server::{Server, free_addrs},
+};
+
+use super::{
+    dns::{NOERROR, SERVFAIL, resolve},
+    get, register, send, start_with_dns, try_command,
 };
 
 #[test]
@@ -87,17 +88,13 @@ fn a_member_that_has_never_had_data_does_not_serve_an_empty_store() {
     let add = Request::new("POST", "/v3/cluster/member/add")
         .body(format!(r#"{{"peerURLs":["http://{blocked}"],"isLearner":true}}"#));
     poll(SETTLE, || (send(cluster.member(0), &add).status() == 200).then_some(())).unwrap();
-    let mut server = Server::of_flags(client, peer, |data_dir| {
-        let members = cluster.initial_cluster();
-        let flags = format!(
-            "serve --name=new --listen-client-urls=http://{client} --listen-dns={dns} \
-             --advertise-client-urls=http://{client} --listen-peer-urls=http://{peer} \
-             --initial-advertise-peer-urls=http://{blocked} --initial-cluster-state=existing \
-             --initial-cluster={members},new=http://{blocked}"
-        );
-        let data_dir = format!("--data-dir={}", data_dir.display());
-        flags.split(' ').chain(FAST).map(str::to_owned).chain([data_dir]).collect()
-    });
+    let mut server = Server::at([client, peer]).with(FAST).with([
+        "--name=new",
+        &format!("--listen-dns={dns}"),
+        &format!("--initial-advertise-peer-urls=http://{blocked}"),
+        &format!("--initial-cluster={},new=http://{blocked}", cluster.initial_cluster()),
+        "--initial-cluster-state=existing",
+    ]);
     server.spawn();
     server.wait_for_log("serving DNS");
     assert_eq!(resolve(dns), (SERVFAIL, 0));

@@ -2,24 +2,22 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
-    thread,
+    process::Command,
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
-
-use crate::support::{clock::poll, programs::require};
+use test_support::{clock::poll, process::Process, programs::require};
 
 /// The limit for a program to start and to notice a change.
 pub const WAIT: Duration = Duration::from_secs(90);
 
 /// A program that runs in a temporary directory. It is stopped when dropped.
 pub struct Program {
-    child: Child,
+    process: Process,
     directory: TempDir,
 }
 
@@ -34,34 +32,16 @@ impl Program {
         let binary = require(name)?;
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(file), contents).unwrap();
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(directory.path().join("log"))
-            .unwrap();
-        let child = Command::new(binary)
-            .args(
-                arguments
-                    .iter()
-                    .map(|text| text.replace("DIR", directory.path().to_str().unwrap())),
-            )
-            .current_dir(directory.path())
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Some(Program { child, directory })
+        let path = directory.path();
+        let arguments = arguments.iter().map(|text| text.replace("DIR", path.to_str().unwrap()));
+        let mut command = Command::new(binary);
+        command.args(arguments).current_dir(path).env_clear();
+        Some(Program { process: Process::spawn_logged(&mut command, path.join("log")), directory })
     }
 
     /// Waits until the program accepts connections.
     pub fn wait_listening(&mut self, address: SocketAddr) {
-        let connected = poll(WAIT, || {
-            assert_eq!(self.child.try_wait().unwrap(), None, "the program exited");
-            std::net::TcpStream::connect(address).ok()
-        });
-        assert!(connected.is_some(), "the program does not listen on {address}");
+        self.process.wait_until("listening", WAIT, || TcpStream::connect(address).is_ok());
     }
 
     /// Returns the directory in which the program runs.
@@ -73,14 +53,14 @@ impl Program {
     pub fn terminate(&mut self) -> bool {
         let has_exited = self.has_exited();
         if !has_exited {
-            _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+            self.process.signal(Signal::TERM);
         }
         has_exited
     }
 
     /// Whether the program has exited.
     pub fn has_exited(&mut self) -> bool {
-        !matches!(self.child.try_wait(), Ok(None))
+        self.process.exited().is_some()
     }
 }
 
@@ -88,12 +68,6 @@ impl Drop for Program {
     fn drop(&mut self) {
         // SIGKILL alone would leave the program's children running.
         poll(Duration::from_secs(15), || self.terminate().then_some(()));
-        _ = self.child.kill();
-        _ = self.child.wait();
-        if thread::panicking() {
-            let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-            eprintln!("--- log of the program ---\n{log}\n---");
-        }
     }
 }
 

@@ -4,13 +4,13 @@ use std::thread;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
-
-use super::{command, enable_auth, get, json, metric, register, register_many, send, try_command};
-use crate::support::{
+use test_support::{
     clock::poll,
     http::{Request, Response, TIMEOUT},
     server::Server,
 };
+
+use super::{command, enable_auth, get, json, metric, register, register_many, send, try_command};
 
 const HELD: &str = r#"callboard_requests_under_way{class="held"}"#;
 

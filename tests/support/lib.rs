@@ -1,9 +1,5 @@
-//! Shared helpers for tests of real processes: starting a server, sending it requests, and
-//! replaying golden conversations.
-//!
-//! Each directory in `tests/` that has a `main.rs` is a separate test binary and uses only some of
-//! these helpers.
-#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
+//! Helpers for tests and benchmarks: running processes, members and clusters, sending them requests,
+//! and replaying golden conversations.
 
 pub mod bucket;
 pub mod certs;
@@ -20,7 +16,6 @@ pub mod json;
 pub mod links;
 pub mod minio;
 pub mod normal;
-pub mod permissions;
 pub mod process;
 pub mod programs;
 pub mod random;
