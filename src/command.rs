@@ -3,7 +3,7 @@
 //!
 //! The state machine never reads a clock or generates IDs. The proposer supplies all such values,
 //! so that every member computes the same state from the same bytes. Commands are encoded as
-//! MessagePack (see docs/on-disk-format.md).
+//! MessagePack (see docs/internals/on-disk-format.md).
 
 mod hashes;
 mod key_range;

@@ -290,7 +290,7 @@ async fn serve(
     }
     runtime.transfer_leadership(election_timeout).await;
     drop(socket_files); // so that no new clients connect
-    _ = server.send(http::server::Drain).await; // fails if the server has already ended
+    _ = server.send(http::server::Shutdown).await; // fails if the server has already ended
     runtime.stop().await;
     if let Some(audit) = &api.monitoring.audit {
         audit.close();

@@ -11,7 +11,7 @@ use callboard::{
     backup_target::{BackupKey, Keyring},
     storage::{
         backup::{
-            BackupTarget as _, Catalog, DirectoryTarget, FileName, Listing, RestorePoint,
+            BackupCatalog, BackupTarget as _, DirectoryTarget, FileName, Listing, RestorePoint,
             archive::{LogEncoder, decode_full, decode_log, encode_full},
             restore,
         },
@@ -123,5 +123,5 @@ fn restore_from(mut full: &[u8], mut log: &[u8]) {
     target.put(FULL_NAME, &mut full).unwrap();
     target.put(LOG_NAME, &mut log).unwrap();
     let files = [FULL_NAME, LOG_NAME].map(|name| FileName::parse(name).unwrap());
-    _ = restore(&mut target, &Catalog::new(files.into()), RestorePoint::Latest, &disk, root);
+    _ = restore(&mut target, &BackupCatalog::new(files.into()), RestorePoint::Latest, &disk, root);
 }

@@ -7,7 +7,7 @@ use callboard::{
         engine::{DnsEngine, ZoneOptions},
     },
     command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
-    storage::{catalog::Catalog, mvcc::State},
+    storage::{catalog::ServiceCatalog, mvcc::State},
     types::{MemberId, Term, UnixNanos},
 };
 use callboard_common::services::Instance;
@@ -31,7 +31,7 @@ pub fn run(data: &[u8]) {
     for id in 0..16 {
         put(&mut state, format!("/s/many/{id}"), format!("[2001:db8::{id}]:80").as_bytes());
     }
-    let mut catalog = Catalog::new("/s/");
+    let mut catalog = ServiceCatalog::new("/s/");
     catalog.update(&state);
     let options =
         ZoneOptions { domain: "cb".into(), datacenter: "dc1".into(), ..ZoneOptions::default() };

@@ -41,7 +41,7 @@ pub enum Peer {
 
 /// What a member with etcd's data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AdoptionStep {
     /// Query the peers again.
     Wait(Awaited),
     /// Fetch the changes that this member has, and report an [`agreement::compare`] of the result.
@@ -100,10 +100,14 @@ pub fn decide<'a>(
     own: &'a AdoptionReport,
     peers: impl IntoIterator<Item = &'a Peer>,
     is_forced: bool,
-) -> Result<Step, JoinError> {
+) -> Result<AdoptionStep, JoinError> {
     let id = own.log.member;
     if is_forced {
-        return Ok(if own.pledge == Some(id) { Step::Lead } else { Step::Pledge(id) });
+        return Ok(if own.pledge == Some(id) {
+            AdoptionStep::Lead
+        } else {
+            AdoptionStep::Pledge(id)
+        });
     }
     let (mut reports, mut running) = (vec![own], Vec::new());
     for peer in peers {
@@ -118,7 +122,11 @@ pub fn decide<'a>(
     if let Some((member, digest)) = check_running(&own.log, &running)? {
         // A claim must not outlast a crash during the join.
         let must_pledge = own.pledge.is_none_or(|pledge| pledge == id);
-        return Ok(if must_pledge { Step::Pledge(member) } else { Step::Join(digest) });
+        return Ok(if must_pledge {
+            AdoptionStep::Pledge(member)
+        } else {
+            AdoptionStep::Join(digest)
+        });
     }
     let electable = reports.iter().copied().filter(|candidate| {
         let may_vouch = |it: &_| agreement::vouches_for(it, candidate, &reports) != Some(false);
@@ -130,14 +138,14 @@ pub fn decide<'a>(
     // A member serves its changes only until it starts, which a pledge may allow it to.
     let favorite = favorite.map(|it| it.log.member);
     let sources = match step {
-        Step::Pledge(member) => [Some(member), None],
-        Step::Wait(Awaited::Claimant(member)) => [Some(member), favorite],
+        AdoptionStep::Pledge(member) => [Some(member), None],
+        AdoptionStep::Wait(Awaited::Claimant(member)) => [Some(member), favorite],
         _ => [None, None],
     };
     let source = reports[1..].iter().find(|other| {
         sources.contains(&Some(other.log.member)) && agreement::should_catch_up(own, other)
     });
-    Ok(source.map_or(step, |source| Step::CatchUp(source.log.member)))
+    Ok(source.map_or(step, |source| AdoptionStep::CatchUp(source.log.member)))
 }
 
 /// Returns whether the claim of the member `own` would rest on members that cannot compare their data,
@@ -166,7 +174,7 @@ fn elect(
     own: &AdoptionReport,
     reports: &[&AdoptionReport],
     favorite: Option<&AdoptionReport>,
-) -> Step {
+) -> AdoptionStep {
     let id = own.log.member;
     let claimants = reports.iter().copied().filter(|it| it.pledge == Some(it.log.member));
     let vouches = |it: &_| agreement::vouches_for(it, own, reports) == Some(true);
@@ -174,17 +182,21 @@ fn elect(
         (Some(pledge), ..) if pledge != id => {
             let report = reports.iter().find(|it| it.log.member == pledge);
             match report.and_then(|it| it.pledge) {
-                Some(next) if next != pledge && next != id => Step::Pledge(next),
-                _ => Step::Wait(Awaited::Claimant(pledge)),
+                Some(next) if next != pledge && next != id => AdoptionStep::Pledge(next),
+                _ => AdoptionStep::Wait(Awaited::Claimant(pledge)),
             }
         }
-        (Some(_), ..) if has_quorum(&own.log, reports, |it| it.pledge == Some(id)) => Step::Lead,
-        (Some(_), Some(best), _) if best.log.member != id => Step::Pledge(best.log.member),
-        (None, Some(best), _) if best.log.end >= own.log.end => Step::Pledge(best.log.member),
-        (None, _, Some(best)) if best == id && has_quorum(&own.log, reports, vouches) => {
-            Step::Pledge(id)
+        (Some(_), ..) if has_quorum(&own.log, reports, |it| it.pledge == Some(id)) => {
+            AdoptionStep::Lead
         }
-        (.., Some(best)) => Step::Wait(Awaited::Claimant(best)),
+        (Some(_), Some(best), _) if best.log.member != id => AdoptionStep::Pledge(best.log.member),
+        (None, Some(best), _) if best.log.end >= own.log.end => {
+            AdoptionStep::Pledge(best.log.member)
+        }
+        (None, _, Some(best)) if best == id && has_quorum(&own.log, reports, vouches) => {
+            AdoptionStep::Pledge(id)
+        }
+        (.., Some(best)) => AdoptionStep::Wait(Awaited::Claimant(best)),
         (.., None) => {
             let with_quorum = reports.iter().filter(|it| has_quorum(&it.log, reports, |_| true));
             let disputes = with_quorum.flat_map(|it| {
@@ -193,11 +205,11 @@ fn elect(
             });
             let disputed: BTreeSet<MemberId> = disputes.collect();
             if !disputed.is_empty() {
-                return Step::Wait(Awaited::Agreement(disputed));
+                return AdoptionStep::Wait(Awaited::Agreement(disputed));
             }
             let voters = own.log.voter_sets.iter().flatten().copied();
             let is_missing = |id: &MemberId| reports.iter().all(|it| it.log.member != *id);
-            Step::Wait(Awaited::Quorum(voters.filter(is_missing).collect()))
+            AdoptionStep::Wait(Awaited::Quorum(voters.filter(is_missing).collect()))
         }
     }
 }

@@ -141,16 +141,16 @@ async fn next_chunk(
     }
 }
 
-/// Maximum size of an unused body that is drained.
+/// Maximum size of an unused body that is discarded.
 const DISCARD_BYTES_MAX: usize = 256 * 1024;
 
-/// Drains an unused body so that the connection can be reused. An oversized body is not fully
-/// drained, and the connection is closed after the response.
+/// Discards an unused body so that the connection can be reused. An oversized body is not fully
+/// read, and the connection is closed after the response.
 pub async fn discard(mut payload: Payload, declared: Option<u64>) {
     if declared.is_some_and(|len| len > DISCARD_BYTES_MAX as u64) {
         return;
     }
-    let drain = async {
+    let discard = async {
         let mut read_len = 0;
         while let Some(Ok(chunk)) = payload.next().await {
             read_len += chunk.len();
@@ -159,5 +159,5 @@ pub async fn discard(mut payload: Payload, declared: Option<u64>) {
             }
         }
     };
-    _ = timeout(BODY_TIMEOUT, drain).await;
+    _ = timeout(BODY_TIMEOUT, discard).await;
 }

@@ -138,7 +138,7 @@ enum Check {
     /// The member is not a learner.
     NonLearner,
     /// The member is not shutting down.
-    NotDraining,
+    NotStopping,
     /// The member can write to its disk, or is the only voter.
     Disk,
     /// The member is not a leader that cannot commit, and its log agrees with the leader's.
@@ -152,7 +152,7 @@ impl Check {
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
-            Check::NotDraining => "not_draining",
+            Check::NotStopping => "not_draining",
             Check::Disk => "disk",
             Check::Replication => "replication",
         }
@@ -182,7 +182,7 @@ impl Check {
             Check::Disk => availability
                 .is(Unavailable::DiskUnwritable)
                 .then(|| RequestError::Unwritable.to_string()),
-            Check::NotDraining => {
+            Check::NotStopping => {
                 availability.is(Unavailable::Stopping).then(|| "server is shutting down".to_owned())
             }
             Check::Replication => availability
@@ -198,7 +198,7 @@ const READYZ: &[Check] = &[
     Check::SerializableRead,
     Check::LinearizableRead,
     Check::NonLearner,
-    Check::NotDraining,
+    Check::NotStopping,
     Check::Disk,
     Check::Replication,
 ];
@@ -212,7 +212,7 @@ async fn run_checks(api: Api, request: HttpRequest, checks: &[Check]) -> ApiResp
     for check in checks.iter().filter(|check| !excluded.iter().any(|name| name == check.name())) {
         match check.failure(&api).await {
             // These are not listed, because etcd has no such checks.
-            None if matches!(check, Check::NotDraining | Check::Disk | Check::Replication) => {}
+            None if matches!(check, Check::NotStopping | Check::Disk | Check::Replication) => {}
             None => _ = writeln!(lines, "[+]{} ok", check.name()),
             Some(reason) => {
                 failed = true;

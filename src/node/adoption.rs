@@ -12,7 +12,7 @@ use self::late::Scout;
 pub use self::preflight::AdoptionError;
 use super::{RunError, boot, http_setup, ports::Ports};
 use crate::{
-    admission::adoption::{self, Awaited, Peer, Step, agreement},
+    admission::adoption::{self, AdoptionStep, Awaited, Peer, agreement},
     bootstrap::Poller,
     config::Config,
     metrics::Metrics,
@@ -133,7 +133,7 @@ impl Adoption<'_> {
         let (digest, is_source) = loop {
             self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
             match adoption::decide(&own, probe.peers(), is_forced)? {
-                Step::Lead => {
+                AdoptionStep::Lead => {
                     log_comparisons(&own, &own, &probe);
                     let (members, mut digest) = (state.members().to_vec(), data.digest);
                     adoption::publish_supporters(&mut state, &own, probe.peers());
@@ -143,8 +143,8 @@ impl Adoption<'_> {
                     }
                     break (Some(digest), true);
                 }
-                Step::Join(digest) => break (digest, false),
-                Step::CatchUp(member) => {
+                AdoptionStep::Join(digest) => break (digest, false),
+                AdoptionStep::CatchUp(member) => {
                     let (url, other) = probe.waiting(member).expect("the engine has its report");
                     let theirs = other.data.expect("the engine has compared the summaries");
                     let mut result = None;
@@ -155,7 +155,7 @@ impl Adoption<'_> {
                     }
                     own.comparisons.extend(agreement::compare(&own, other, result.as_ref()));
                 }
-                Step::Pledge(member)
+                AdoptionStep::Pledge(member)
                     if (member, own.pledge, is_forced) == (own.log.member, None, false)
                         && adoption::lacks_confirmation(&own, probe.peers())
                         && electable_at.get_or_insert_with(Instant::now).elapsed()
@@ -163,7 +163,7 @@ impl Adoption<'_> {
                 {
                     probe.next().await;
                 }
-                Step::Pledge(member) => {
+                AdoptionStep::Pledge(member) => {
                     files = self.pledge(files, member).await?;
                     own.pledge = Some(member);
                     self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
@@ -179,7 +179,7 @@ impl Adoption<'_> {
                         files = self.prepare(files, &own.log, Some(origin)).await?;
                     }
                 }
-                Step::Wait(awaited) => {
+                AdoptionStep::Wait(awaited) => {
                     self.add_peers(&own, &mut probe);
                     probe.next().await;
                     log_wait(&own, awaited, &probe, &mut logged);
@@ -201,8 +201,8 @@ impl Adoption<'_> {
         let mut own = AdoptionReport { log, pledge: files.pledged(), ..AdoptionReport::default() };
         loop {
             match adoption::decide(&own, scout.running(), false)? {
-                Step::Join(_) => return self.finish(files, &own.log, None, false).await,
-                Step::Pledge(member) => {
+                AdoptionStep::Join(_) => return self.finish(files, &own.log, None, false).await,
+                AdoptionStep::Pledge(member) => {
                     files = self.pledge(files, member).await?;
                     own.pledge = Some(member);
                 }

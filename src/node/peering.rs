@@ -44,7 +44,7 @@ use crate::{
     },
     metrics::Metrics,
     published::PublishedState,
-    service::{ApiContext, drain::DrainSignal},
+    service::{ApiContext, shutdown::ShutdownSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
     tls::Dialer,
     wire,
@@ -240,7 +240,7 @@ impl PeerRuntime {
             contact: Box::new(move |id, urls| to_raft.do_send(UnknownPeerConnected { id, urls })),
             link_changed: Box::new(move |peer, event| links.do_send(LinkChanged(peer, event))),
             source_check: self.origin,
-            drain: DrainSignal::default(),
+            shutdown: ShutdownSignal::default(),
             streams: Streams::default(),
             reverse_streams: self.reverse_streams.clone(),
             rejections: Rejections::default(),
@@ -311,7 +311,7 @@ impl PeerRuntime {
         const RETRY_DELAY: Duration = Duration::from_millis(5);
         self.arbiter.stop();
         if let Some(api) = self.api.get() {
-            api.drain.trigger();
+            api.shutdown.trigger();
             while !api.snapshot.stop() {
                 tokio::time::sleep(RETRY_DELAY).await; // its queue is full
             }

@@ -170,7 +170,7 @@ impl MemberRuntime {
                 start_time: crate::clock::wall_clock(),
                 cluster_state: tokio::sync::Mutex::default(),
             },
-            drain: service::drain::DrainSignal::default(),
+            shutdown: service::shutdown::ShutdownSignal::default(),
             authenticator,
             settings: config.clone(),
             backup: None,

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use crate::{
     config::Config,
     http::cors::Cors,
-    service::drain::DrainSignal,
+    service::shutdown::ShutdownSignal,
     tls::{Dialer, TlsError},
 };
 
@@ -55,7 +55,7 @@ pub struct Proxy {
     pub peers_tls: Arc<Dialer>,
     pub metrics: metrics::ProxyMetrics,
     /// Triggered on proxy shutdown.
-    pub drain: DrainSignal,
+    pub shutdown: ShutdownSignal,
     /// Limits the total size of request bodies. One permit is 1 KiB.
     body_permits: Arc<Semaphore>,
 }
@@ -77,7 +77,7 @@ impl Proxy {
             peers_tls,
             shared_watches: share::SharedWatches::default(),
             metrics: metrics::ProxyMetrics::default(),
-            drain: DrainSignal::default(),
+            shutdown: ShutdownSignal::default(),
             body_permits: Arc::new(Semaphore::new(BODY_BYTES_TOTAL_MAX >> 10)),
         }))
     }

@@ -43,7 +43,7 @@ pub enum MemberSource {
 /// A member's URLs. Both list formats have these fields.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Member {
+struct ListedMember {
     #[serde(default, rename = "peerURLs")]
     peer_urls: Vec<String>,
     #[serde(default, rename = "clientURLs")]
@@ -54,8 +54,8 @@ struct Member {
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum MembersResponse {
-    Bare(Vec<Member>),
-    Named { members: Vec<Member> },
+    Bare(Vec<ListedMember>),
+    Named { members: Vec<ListedMember> },
 }
 
 /// Updates the list at the configured interval. Returns after the first update if the interval is
@@ -145,7 +145,7 @@ async fn list(
     dialer: &Dialer,
     endpoint: &Arc<Endpoint>,
     path: &'static str,
-) -> Option<Vec<Member>> {
+) -> Option<Vec<ListedMember>> {
     let request = UpstreamRequest {
         method: Method::GET,
         target: Uri::from_static(path),
@@ -167,7 +167,7 @@ async fn list(
 }
 
 /// Parses a member list in either format.
-fn members(bytes: &[u8]) -> Option<Vec<Member>> {
+fn members(bytes: &[u8]) -> Option<Vec<ListedMember>> {
     match serde_json::from_slice(bytes).ok()? {
         MembersResponse::Bare(members) | MembersResponse::Named { members } => Some(members),
     }

@@ -67,7 +67,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may be idle between two requests.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long in-flight requests may continue after shutdown begins.
-const DRAIN_SECONDS_MAX: u64 = 10;
+const SHUTDOWN_SECONDS_MAX: u64 = 10;
 /// Maximum number of client connections. Excess connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 50_000;
 
@@ -121,7 +121,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     let mut server = Server::build()
         .workers(workers)
         .max_concurrent_connections(connections_max.div_ceil(workers))
-        .shutdown_timeout(DRAIN_SECONDS_MAX)
+        .shutdown_timeout(SHUTDOWN_SECONDS_MAX)
         .disable_signals();
     for (listener, security) in listen(&config.listen_client_urls, tls.as_ref())? {
         let address = listener.local_addr().map_err(system("listening"))?.to_string();
@@ -143,7 +143,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     };
     info!(signal, "shutting down: rejecting new requests and closing watches");
     crate::systemd::notify(crate::systemd::STOPPING);
-    proxy.drain.trigger();
+    proxy.shutdown.trigger();
     refresh_task.abort();
     handle.stop(true).await;
     if let Ok(Err(error)) = server_task.await {
@@ -210,7 +210,7 @@ fn connection_service(
         .h1_allow_half_closed(true)
         .graceful_shutdown_signal(move || {
             let proxy = Arc::clone(&for_shutdown);
-            async move { proxy.drain.triggered().await }
+            async move { proxy.shutdown.triggered().await }
         })
         .h1(requests);
     let security = security.clone();
@@ -221,7 +221,7 @@ fn connection_service(
             let peer = tcp.remote();
             let accepted = tokio::select! {
                 accepted = accept(tcp, &security, SourceCheck::Any) => accepted,
-                () = proxy.drain.triggered() => return Err(DispatchError::DisconnectTimeout),
+                () = proxy.shutdown.triggered() => return Err(DispatchError::DisconnectTimeout),
             };
             match accepted {
                 Ok(stream) => {
@@ -278,7 +278,7 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
         local::handle(&proxy, &method, request.path())
     };
     if let Some(response) = local_response {
-        // Drain the body so that the connection can be reused.
+        // Discard the body so that the connection can be reused.
         body::discard(payload, body::declared_len(request.head())).await;
         return response;
     }
@@ -412,7 +412,7 @@ fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
             }
         };
         tokio::select! {
-            () = proxy.drain.triggered() => {}
+            () = proxy.shutdown.triggered() => {}
             _ = half_closed => {}
         }
     })

@@ -109,7 +109,7 @@ impl ApiContext {
     pub async fn watches_interrupted(&self) -> RequestError {
         tokio::select! {
             biased;
-            () = self.drain.triggered() => RequestError::Stopped,
+            () = self.shutdown.triggered() => RequestError::Stopped,
             () = self.published.disk.unwritable() => RequestError::Unwritable,
         }
     }

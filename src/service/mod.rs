@@ -34,7 +34,6 @@ pub mod auth;
 pub(crate) mod budget;
 pub mod caller;
 mod consensus;
-pub mod drain;
 pub(crate) mod error;
 pub(crate) mod feed;
 pub mod history_index;
@@ -46,6 +45,7 @@ mod page_cache;
 pub mod quota;
 pub mod rpc_metrics;
 pub(crate) mod shared_future;
+pub mod shutdown;
 pub(crate) mod v2_access;
 pub mod write_turns;
 
@@ -76,7 +76,7 @@ pub struct ApiContext {
     /// The configuration at startup. A reload does not change it.
     pub settings: Config,
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
-    pub drain: drain::DrainSignal,
+    pub shutdown: shutdown::ShutdownSignal,
     /// Requests full backups from `BackupWriter`, if backups are configured.
     pub backup: Option<Sender<TakeFullBackup>>,
     /// Connects to other members.

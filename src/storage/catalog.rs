@@ -18,7 +18,7 @@ use crate::types::{Index, Revision};
 
 /// The instances of all services at one revision.
 #[derive(Clone, Debug)]
-pub struct Catalog {
+pub struct ServiceCatalog {
     prefix: Arc<str>,
     revision: Revision,
     changed_at: Revision,
@@ -51,10 +51,10 @@ pub struct SkippedKey {
     pub error: InstanceError,
 }
 
-impl Catalog {
+impl ServiceCatalog {
     /// Creates an empty catalog that precedes every revision.
-    pub fn new(prefix: &str) -> Catalog {
-        Catalog {
+    pub fn new(prefix: &str) -> ServiceCatalog {
+        ServiceCatalog {
             prefix: normalize_prefix(prefix).into(),
             revision: Revision(0),
             changed_at: Revision(0),
@@ -150,7 +150,7 @@ impl Catalog {
         self.skipped.count(from, to)
     }
 
-    /// Whether [`Catalog::update`] would visit at most `work_max` keys.
+    /// Whether [`ServiceCatalog::update`] would visit at most `work_max` keys.
     pub fn is_update_within(&self, state: &State, work_max: usize) -> bool {
         self.scan_cost(state) <= work_max || self.can_replay(state, work_max)
     }
@@ -306,8 +306,8 @@ mod tests {
     use super::*;
     use crate::storage::test_store::TestStore;
 
-    fn catalog_of(state: &State) -> Catalog {
-        let mut catalog = Catalog::new("/s");
+    fn catalog_of(state: &State) -> ServiceCatalog {
+        let mut catalog = ServiceCatalog::new("/s");
         catalog.update(state);
         catalog
     }
@@ -351,7 +351,7 @@ mod tests {
     proptest! {
         #[test]
         fn incremental_updates_match_a_rebuild(steps in prop::collection::vec((0..8u8, 0..4usize, 0..4u8), 0..80)) {
-            let (mut store, mut catalog) = (TestStore::new(), Catalog::new("/s"));
+            let (mut store, mut catalog) = (TestStore::new(), ServiceCatalog::new("/s"));
             for (action, service, id) in steps {
                 let service = ["a", "b", "_drained/instances/a", "_drained/x"][service];
                 let key = format!("/s/{service}/{id}");

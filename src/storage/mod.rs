@@ -10,7 +10,7 @@
 //! There are two guarantees: data survives a power failure once `sync` has succeeded, and data that
 //! cannot be read back exactly as written always produces an error. No code here uses actors, the
 //! async runtime, sockets or the clock, and only `disk` calls the operating system or spawns
-//! threads. The formats are described in `docs/on-disk-format.md`.
+//! threads. The formats are described in `docs/internals/on-disk-format.md`.
 
 pub mod adoption;
 mod adoption_record;

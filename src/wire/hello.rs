@@ -1,5 +1,5 @@
 //! The peer handshake: the HTTP headers that identify the connecting member, and their validation
-//! by the accepting member. docs/peer-protocol.md describes the full request.
+//! by the accepting member. docs/internals/peer-protocol.md describes the full request.
 
 use super::introduction::Introduction;
 use crate::types::{ClusterId, MemberId};

@@ -1,6 +1,6 @@
 //! Encodes and decodes the `raft` crate's messages as MessagePack.
 //!
-//! A record is an array of fields in the fixed order listed in docs/peer-protocol.md. The crate's
+//! A record is an array of fields in the fixed order listed in docs/internals/peer-protocol.md. The crate's
 //! deprecated fields are omitted, as is snapshot data, which is sent separately. Decoding does not
 //! copy entry data. Decoded messages must pass [`super::check`] before they reach the crate.
 

@@ -2,7 +2,7 @@
 //!
 //! The `raft` crate's messages are encoded here too, so that no peer data reaches a protobuf
 //! parser. After decoding they must pass [`check`], because the crate panics on messages that a
-//! correct member never sends. This module does no I/O. docs/peer-protocol.md describes the format.
+//! correct member never sends. This module does no I/O. docs/internals/peer-protocol.md describes the format.
 
 pub mod adoption;
 pub mod check;

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use callboard::admission::startup::{
-    Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, Step, Wait,
+    Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, StartupStep, Wait,
 };
 use callboard::admission::{Admission, AdmissionError, Applicant};
 use callboard::bootstrap::{Bootstrap, BootstrapError, Rounds, from_dns, resolve, resolve_with};
@@ -61,10 +61,10 @@ fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
     run(async {
         loop {
             let answers = match step {
-                Step::Ask(Ask { wait: Some(Wait::OtherCluster(error)), .. })
-                | Step::Refuse(Refusal::Admission(error)) => return Err(error),
-                Step::Ask(ask) => rounds.ask(&ask, &initial).await,
-                Step::Load(Some(initial)) => return Ok(initial),
+                StartupStep::Ask(Ask { wait: Some(Wait::OtherCluster(error)), .. })
+                | StartupStep::Refuse(Refusal::Admission(error)) => return Err(error),
+                StartupStep::Ask(ask) => rounds.ask(&ask, &initial).await,
+                StartupStep::Load(Some(initial)) => return Ok(initial),
                 step => panic!("{step:?}"),
             };
             let is_same = &|one: &[String], other: &[String]| rounds.are_same(one, other);

@@ -33,7 +33,7 @@ use callboard::{
     },
     metrics::MailboxMetrics as _,
     published::{MemberIdentity, PublishedState},
-    service::drain::DrainSignal,
+    service::shutdown::ShutdownSignal,
     storage::{
         disk::Disk,
         mvcc::{Member, Membership, State},
@@ -134,7 +134,7 @@ fn start_member(
         contact: Box::new(|_, _| {}),
         link_changed: Box::new(|_, _| {}),
         source_check: SourceCheck::Any,
-        drain: DrainSignal::default(),
+        shutdown: ShutdownSignal::default(),
         streams: Streams::default(),
         rejections: Rejections::default(),
         client_api: std::sync::OnceLock::new(),
@@ -293,7 +293,7 @@ async fn a_restarted_peer_is_connected_again() {
     wait_until_connected(&a, 2).await;
     let TestMember { address, api, peers, .. } = b;
     drop(peers);
-    api.drain.trigger();
+    api.shutdown.trigger();
     assert_eq!(timeout(TIMEOUT, a.unreachable_reports.recv()).await.unwrap(), Some(MemberId(2)));
     a.peers.send(MemberId(2), OutboundMessage::Raft(vec![heartbeat(1, 2, 1)])); // dropped without blocking
     let addresses = [(1, a.address), (2, address)];

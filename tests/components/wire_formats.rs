@@ -234,7 +234,7 @@ fn snapshot_data_is_not_sent_in_raft_messages() {
     assert!(read[0].get_snapshot().data.is_empty());
 }
 
-/// Builds a frame by hand, as `docs/peer-protocol.md` describes it.
+/// Builds a frame by hand, as `docs/internals/peer-protocol.md` describes it.
 fn build_frame(kind: u8, version: u8, payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_le_bytes().to_vec();
     bytes.extend([kind, version, 0, 0]);

@@ -1,5 +1,5 @@
 //! Runs the recipes of the manual together, as real processes in network namespaces, injects
-//! faults, and checks what users can observe. Requires root. See docs/simulation.md for usage.
+//! faults, and checks what users can observe. Requires root. See docs/internals/simulation.md for usage.
 //!
 //! The test starts itself again in a `sandbox`, where it runs `members` and their clients:
 //! `history`, `watchers`, `locks`, `services` and `kubernetes`. Each of these modules also has the

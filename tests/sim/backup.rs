@@ -16,7 +16,7 @@ use callboard::actors::backup_writer::jobs::JobRunner;
 use callboard::actors::raft_node::{driver::RaftDriver, wal_entry::to_wal};
 use callboard::storage::backup::restore::{restore, verify_full_backup};
 use callboard::storage::backup::retention::Retention;
-use callboard::storage::backup::{BackupError, BackupTarget, Catalog, Listing, RestorePoint};
+use callboard::storage::backup::{BackupCatalog, BackupError, BackupTarget, Listing, RestorePoint};
 use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::codec;
 use callboard::storage::sim_disk::SimDisk;
@@ -63,7 +63,7 @@ impl Destination {
         (files.is_down, files.loses_responses) = (is_down, loses_responses);
     }
 
-    fn catalog(&mut self, cluster: ClusterId) -> Result<Catalog, BackupError> {
+    fn catalog(&mut self, cluster: ClusterId) -> Result<BackupCatalog, BackupError> {
         Ok(Listing::read(self, cluster, Index(0))?.catalog)
     }
 }

@@ -98,7 +98,7 @@ impl World {
         }
         self.check_healed();
         self.all_agree();
-        self.watchers_are_drained();
+        self.watchers_have_all_events();
         if self.options.planted.is_none() || self.broken.is_none() {
             self.check_history();
         }
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    fn watchers_are_drained(&mut self) {
+    fn watchers_have_all_events(&mut self) {
         for watcher in &self.watchers {
             let next = watches::next(&self.ledger.history, &watcher.pattern, watcher.progress);
             if let Some((record, part)) = next {

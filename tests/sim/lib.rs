@@ -6,7 +6,7 @@
 //! `connections`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and
 //! `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
 //! world for clusters with two histories, and `adoption` a third for a switch from etcd.
-//! See docs/simulation.md for usage.
+//! See docs/internals/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
 pub mod adoption;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use callboard::actors::peer::UploadOutcome;
 use callboard::actors::raft_node::conf_change::conf_state;
 use callboard::actors::raft_node::engine::{RaftEffect, RaftEngine, RaftInput, RaftStartState};
-use callboard::admission::startup::{Answer, Ask, Input, Startup, StartupOptions, Step};
+use callboard::admission::startup::{Answer, Ask, Input, Startup, StartupOptions, StartupStep};
 use callboard::admission::{AdmissionPolicy, Applicant, is_lone_founder};
 use callboard::command::{Command, MemberChange, Proposal, ProposalId};
 use callboard::identity::cluster_id;
@@ -205,7 +205,7 @@ impl Refounding {
             let initial = (0..self.founders.max(m + 1)).map(member).collect();
             let applicant = Applicant { own: member(m), initial, is_new, policy: self.policy };
             let mut startup = Box::new(Startup::new(StartupOptions::default()));
-            let Step::Ask(ask) = startup.next(Input::Discovered(applicant)) else {
+            let StartupStep::Ask(ask) = startup.next(Input::Discovered(applicant)) else {
                 panic!("it asks first")
             };
             self.processes[m] = Process::Waiting(startup, ask);
@@ -306,11 +306,11 @@ impl Refounding {
             is_same,
             has_disk_changed: false,
         }) {
-            Step::Load(Some(initial)) if !initial.founders.is_empty() => {
+            StartupStep::Load(Some(initial)) if !initial.founders.is_empty() => {
                 (State::bootstrap(initial.founders), Roster::founded())
             }
-            Step::Load(_) => (State::new(Vec::new()), Roster::default()),
-            Step::Ask(next) => return *ask = next,
+            StartupStep::Load(_) => (State::new(Vec::new()), Roster::default()),
+            StartupStep::Ask(next) => return *ask = next,
             _ => return self.processes[m] = Process::Down, // its supervisor restarts it
         };
         let disk = SimDisk::new();

@@ -19,7 +19,7 @@ use super::{
     zone::{ZoneName, address_name, host_name},
 };
 use crate::storage::{
-    catalog::{Catalog, is_in_spans},
+    catalog::{ServiceCatalog, is_in_spans},
     mvcc::auth::{AuthState, KeySpan},
 };
 
@@ -61,7 +61,7 @@ type Answers<'a> = Box<dyn Iterator<Item = Answer> + 'a>;
 struct Zone<'a> {
     domain: &'a Name,
     options: &'a ZoneOptions,
-    catalog: &'a Catalog,
+    catalog: &'a ServiceCatalog,
     readable: Vec<KeySpan>,
 }
 
@@ -91,7 +91,7 @@ impl DnsEngine {
     pub fn respond(
         &mut self,
         query: &DnsQuery,
-        catalog: &Catalog,
+        catalog: &ServiceCatalog,
         auth: &AuthState,
         resolve: Resolve<'_>,
     ) -> Option<DnsResponse> {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     command::{KeyRange, Permission},
     storage::{
-        catalog::Catalog,
+        catalog::ServiceCatalog,
         mvcc::{
             State,
             auth::AuthState,
@@ -26,7 +26,7 @@ use crate::{
 
 struct Fixture {
     engine: DnsEngine,
-    catalog: Catalog,
+    catalog: ServiceCatalog,
     auth: AuthState,
 }
 
@@ -44,7 +44,7 @@ impl Fixture {
             let key = format!("/s/{}", key.as_ref());
             state.put_key(KeyRecord::new(key.as_bytes(), value.as_ref().as_bytes(), head));
         }
-        let mut catalog = Catalog::new("/s/");
+        let mut catalog = ServiceCatalog::new("/s/");
         catalog.update(&state);
         Fixture { engine: engine(None), catalog, auth: AuthState::default() }
     }

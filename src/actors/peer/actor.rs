@@ -333,7 +333,7 @@ impl PeerTask {
     ) {
         self.status.sent_bytes.fetch_add(written as u64, Ordering::Relaxed);
         if out.written(written) && std::mem::take(&mut out.overflowed) {
-            let effects = session.handle(start.elapsed(), PeerInput::Drained);
+            let effects = session.handle(start.elapsed(), PeerInput::Flushed);
             self.perform(effects, &mut out.bytes);
         }
     }

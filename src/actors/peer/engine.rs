@@ -64,7 +64,7 @@ pub enum PeerInput {
     /// Messages were dropped because there is no connection or its buffer is full.
     Dropped,
     /// All buffered messages have been written.
-    Drained,
+    Flushed,
     /// The peer responded to a ping.
     Pong {
         /// The nonce of the ping.
@@ -182,7 +182,7 @@ impl PeerSession {
             }
             (PeerInput::Failed(failure), before) => self.failed(now, failure, before),
             (PeerInput::Dropped, _) => self.report_loss().into_iter().collect(),
-            (PeerInput::Drained, Connection::Up { .. }) => {
+            (PeerInput::Flushed, Connection::Up { .. }) => {
                 self.is_loss_reported = false;
                 Vec::new()
             }
@@ -203,7 +203,7 @@ impl PeerSession {
             }
             (PeerInput::Tick, Connection::Up { .. }) => self.tick(now),
             (
-                PeerInput::Tick | PeerInput::Drained | PeerInput::Pong { .. },
+                PeerInput::Tick | PeerInput::Flushed | PeerInput::Pong { .. },
                 Connection::Down { .. },
             ) => Vec::new(),
         }
@@ -426,7 +426,7 @@ mod tests {
         assert_eq!(session.handle(ms(1), PeerInput::Connected), [PeerEffect::Ping { nonce: 1 }]);
         assert_eq!(session.handle(ms(2), PeerInput::Dropped), [PeerEffect::Unreachable]);
         assert_eq!(session.handle(ms(2), PeerInput::Dropped), []);
-        assert_eq!(session.handle(ms(3), PeerInput::Drained), []);
+        assert_eq!(session.handle(ms(3), PeerInput::Flushed), []);
         assert_eq!(session.handle(ms(4), PeerInput::Dropped), [PeerEffect::Unreachable]);
         assert_eq!(
             session.handle(ms(5), PeerInput::Failed(lost())),

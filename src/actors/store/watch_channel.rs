@@ -2,7 +2,7 @@
 //!
 //! This keeps events in order across watches and bounds memory with a single capacity. When the
 //! queue is full, watches that miss an event are unsubscribed and reported to the receiver. The
-//! receiver drains the queue, catches those watches up from history, and resubscribes.
+//! receiver empties the queue, catches those watches up from history, and resubscribes.
 //!
 //! Each revision touches the channels of many streams, so a channel is a single lock around a small
 //! amount of memory, and it caches its waker.

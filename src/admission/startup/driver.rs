@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     contract::{Answer, Ask, InitialMembership, Refusal, StartupOptions},
-    engine::{DiskState, Input, Startup, Step},
+    engine::{DiskState, Input, Startup, StartupStep},
 };
 use crate::{
     admission::{
@@ -77,16 +77,16 @@ pub trait Host {
     /// Completes when the locked directory has been replaced.
     async fn wait_for_disk_change(&mut self);
 
-    /// Executes [`Step::Discover`].
+    /// Executes [`StartupStep::Discover`].
     async fn discover(&mut self, known: Option<Vec<Member>>) -> Result<Applicant, Self::Error>;
 
-    /// Executes [`Step::Ask`]. Peers that do not respond in time are left out.
+    /// Executes [`StartupStep::Ask`]. Peers that do not respond in time are left out.
     async fn ask(&mut self, ask: Ask) -> Result<Vec<(String, Answer)>, Self::Error>;
 
     /// Returns whether two lists of peer URLs name the same addresses.
     fn is_same_address(&self, one: &[String], other: &[String]) -> bool;
 
-    /// Executes [`Step::Load`], while the directory is unlocked.
+    /// Executes [`StartupStep::Load`], while the directory is unlocked.
     async fn load(
         &mut self,
         initial: Option<InitialMembership>,
@@ -102,22 +102,24 @@ pub trait Host {
 
 /// Runs a startup until the member has data that it may serve.
 pub async fn run<H: Host>(host: &mut H, options: StartupOptions) -> Result<H::Data, H::Error> {
-    let (mut startup, mut step) = (Startup::new(options.clone()), Step::Inspect);
+    let (mut startup, mut step) = (Startup::new(options.clone()), StartupStep::Inspect);
     loop {
         step = match step {
-            Step::Inspect => startup.next(Input::Found(inspect(host, &options)?)),
-            Step::Adopt => {
+            StartupStep::Inspect => startup.next(Input::Found(inspect(host, &options)?)),
+            StartupStep::Adopt => {
                 host.adopt().await?;
                 startup.next(Input::Done)
             }
-            Step::Discover(known) => startup.next(Input::Discovered(host.discover(known).await?)),
-            Step::Ask(ask) => {
+            StartupStep::Discover(known) => {
+                startup.next(Input::Discovered(host.discover(known).await?))
+            }
+            StartupStep::Ask(ask) => {
                 let answers = host.ask(ask).await?;
                 let is_same = |one: &[String], other: &[String]| host.is_same_address(one, other);
                 let (now, has_disk_changed) = (host.now(), host.has_disk_changed());
                 startup.next(Input::Answered { answers, now, is_same: &is_same, has_disk_changed })
             }
-            Step::Load(initial) => {
+            StartupStep::Load(initial) => {
                 host.unlock();
                 let state = match host.load(initial).await? {
                     Loaded::Ready(data) => return Ok(data),
@@ -129,23 +131,23 @@ pub async fn run<H: Host>(host: &mut H, options: StartupOptions) -> Result<H::Da
                 };
                 startup.next(Input::Found(state))
             }
-            Step::Hold(reason) => {
+            StartupStep::Hold(reason) => {
                 reason.inspect(|reason| tracing::error!("{reason}"));
                 host.wait_for_disk_change().await;
                 startup.next(Input::Done)
             }
-            Step::Refuse(refusal) => return Err(refusal.into()),
-            Step::RequestRejoin(cause) => {
+            StartupStep::Refuse(refusal) => return Err(refusal.into()),
+            StartupStep::RequestRejoin(cause) => {
                 host.report(startup.rejoin().request(), Progress::Requested(cause));
                 startup.next(Input::Done)
             }
-            Step::Record(successor) => {
+            StartupStep::Record(successor) => {
                 let (disk, dir) = host.lock(true)?.expect("it is created");
                 startup.rejoin().record_agreement(&*disk, dir, successor)?;
                 host.report(startup.rejoin().request(), Progress::Agreed);
                 startup.next(Input::Done)
             }
-            Step::SetAside => {
+            StartupStep::SetAside => {
                 let (disk, dir) = host.lock(true)?.expect("it is created");
                 if startup.rejoin().prepare_directory(&*disk, dir)? > 0 {
                     host.report(startup.rejoin().request(), Progress::MovedAside);
@@ -153,7 +155,7 @@ pub async fn run<H: Host>(host: &mut H, options: StartupOptions) -> Result<H::Da
                 host.report(startup.rejoin().request(), Progress::Joined);
                 startup.next(Input::Done)
             }
-            Step::Abandon(reason) => {
+            StartupStep::Abandon(reason) => {
                 let rejoin = startup.rejoin();
                 host.report(rejoin.request(), Progress::Abandoned(reason));
                 if rejoin.request().successor.is_some() {

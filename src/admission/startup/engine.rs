@@ -44,11 +44,12 @@ pub enum DiskState {
 
 /// The result of a step.
 pub enum Input<'a> {
-    /// The result of [`Step::Inspect`], or of a [`Step::Load`] that has not ended the startup.
+    /// The result of [`StartupStep::Inspect`], or of a [`StartupStep::Load`] that has not ended
+    /// the startup.
     Found(DiskState),
-    /// The result of [`Step::Discover`].
+    /// The result of [`StartupStep::Discover`].
     Discovered(Applicant),
-    /// The result of [`Step::Ask`].
+    /// The result of [`StartupStep::Ask`].
     Answered {
         /// The answers, each with the peer URL that it came from.
         answers: Vec<(String, Answer)>,
@@ -65,7 +66,7 @@ pub enum Input<'a> {
 /// What a starting member does next.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "there is one value at a time")]
-pub enum Step {
+pub enum StartupStep {
     /// Lock the data directory, and find out what it holds.
     Inspect,
     /// Turn etcd's files into a member's.
@@ -92,7 +93,7 @@ pub enum Step {
     Refuse(Refusal),
 }
 
-/// The state of a startup, whose first step is [`Step::Inspect`].
+/// The state of a startup, whose first step is [`StartupStep::Inspect`].
 #[derive(Debug)]
 pub struct Startup {
     options: StartupOptions,
@@ -107,7 +108,7 @@ pub struct Startup {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one value at a time")]
 enum Then {
-    Step(Step),
+    StartupStep(StartupStep),
     /// Send the rejoin request, as it is by then.
     SendRequest,
     /// Forget the rejoin, and collect reports again.
@@ -121,7 +122,7 @@ impl Startup {
             disk: DiskState::Empty,
             admission: None,
             rejoin: None,
-            then: Then::Step(Step::Inspect),
+            then: Then::StartupStep(StartupStep::Inspect),
         }
     }
 
@@ -131,7 +132,7 @@ impl Startup {
     }
 
     /// Returns the step that follows from the result of the last one.
-    pub fn next(&mut self, input: Input<'_>) -> Step {
+    pub fn next(&mut self, input: Input<'_>) -> StartupStep {
         match input {
             Input::Found(disk) => self.found(disk),
             Input::Discovered(applicant) => {
@@ -142,11 +143,12 @@ impl Startup {
                 }
             }
             Input::Answered { has_disk_changed: true, .. } if self.rejoin.is_none() => {
-                Step::Inspect
+                StartupStep::Inspect
             }
-            Input::Answered { has_disk_changed: true, .. } => {
-                self.before(Step::Abandon(RejoinRejection::Superseded), Then::Step(Step::Inspect))
-            }
+            Input::Answered { has_disk_changed: true, .. } => self.before(
+                StartupStep::Abandon(RejoinRejection::Superseded),
+                Then::StartupStep(StartupStep::Inspect),
+            ),
             Input::Answered { answers, now, is_same, .. } => {
                 let (admission, mut replies) = (self.admission(), Vec::new());
                 for (url, answer) in answers {
@@ -161,52 +163,54 @@ impl Startup {
                     None => self.admit(now, is_same),
                 }
             }
-            Input::Done => match mem::replace(&mut self.then, Then::Step(Step::Inspect)) {
-                Then::Step(step) => step,
-                Then::SendRequest => self.ask(None),
-                Then::StartOver(reason) => {
-                    self.rejoin = None;
-                    self.ask(Some(Wait::Leader(WaitReason::Rejected(reason))))
+            Input::Done => {
+                match mem::replace(&mut self.then, Then::StartupStep(StartupStep::Inspect)) {
+                    Then::StartupStep(step) => step,
+                    Then::SendRequest => self.ask(None),
+                    Then::StartOver(reason) => {
+                        self.rejoin = None;
+                        self.ask(Some(Wait::Leader(WaitReason::Rejected(reason))))
+                    }
                 }
-            },
+            }
         }
     }
 
-    fn found(&mut self, disk: DiskState) -> Step {
+    fn found(&mut self, disk: DiskState) -> StartupStep {
         (self.admission, self.rejoin, self.disk) = (None, None, disk);
         let StartupOptions { may_rejoin, is_forced, process, .. } = self.options;
         match &mut self.disk {
-            DiskState::Empty => Step::Discover(None),
-            DiskState::Etcd => Step::Adopt,
-            DiskState::Member => Step::Load(None),
+            DiskState::Empty => StartupStep::Discover(None),
+            DiskState::Etcd => StartupStep::Adopt,
+            DiskState::Member => StartupStep::Load(None),
             DiskState::Unusable { cause, .. } if is_forced => {
-                Step::Refuse(Refusal::Unusable { cause: cause.clone(), reason: None })
+                StartupStep::Refuse(Refusal::Unusable { cause: cause.clone(), reason: None })
             }
             DiskState::Unusable { .. } if !may_rejoin => self.keep_files(NotReplaced::Disabled),
             DiskState::Unusable { is_failing: true, .. } => {
                 self.keep_files(NotReplaced::FailingDisk)
             }
-            DiskState::Unusable { known, .. } => {
-                Step::Discover(Some(known.clone().map(|(_, members)| members).unwrap_or_default()))
-            }
-            DiskState::Superseded(_) if !may_rejoin => Step::Hold(None),
+            DiskState::Unusable { known, .. } => StartupStep::Discover(Some(
+                known.clone().map(|(_, members)| members).unwrap_or_default(),
+            )),
+            DiskState::Superseded(_) if !may_rejoin => StartupStep::Hold(None),
             DiskState::Superseded(Caller { member, peer_urls, .. }) => {
                 let caller =
                     Member { id: *member, peer_urls: peer_urls.clone(), ..Member::default() };
-                Step::Discover(Some(vec![caller]))
+                StartupStep::Discover(Some(vec![caller]))
             }
             DiskState::Rejoining(rejoin, roster) => {
                 rejoin.identify(process, roster.clone());
                 let rejoin = self.rejoin.insert(Rejoin::clone(rejoin));
                 let peer =
                     |url: &String| Member { peer_urls: vec![url.clone()], ..Member::default() };
-                Step::Discover(Some(rejoin.peer_urls().iter().map(peer).collect()))
+                StartupStep::Discover(Some(rejoin.peer_urls().iter().map(peer).collect()))
             }
         }
     }
 
     /// Decides on the peers' reports.
-    fn admit(&mut self, now: Duration, is_same: IsSameAddress<'_>) -> Step {
+    fn admit(&mut self, now: Duration, is_same: IsSameAddress<'_>) -> StartupStep {
         let decision = self.admission().decide(now, is_same);
         let admission = self.admission.as_ref().expect("it has just decided");
         let (cause, corrupt_at, cluster, roster) = match &self.disk {
@@ -238,33 +242,33 @@ impl Startup {
             _ if !is_empty => self.keep_files(NotReplaced::Unknown),
             Ok(Decision::Found) => {
                 if let Some(path) = &self.options.adopts_from {
-                    return Step::Refuse(Refusal::NothingToAdopt(path.clone()));
+                    return StartupStep::Refuse(Refusal::NothingToAdopt(path.clone()));
                 }
                 let Applicant { own, initial, .. } = admission.applicant();
                 let (cluster, founders) = (admission.new_cluster_id(), initial.clone());
-                Step::Load(Some(InitialMembership { cluster, own: own.id, founders }))
+                StartupStep::Load(Some(InitialMembership { cluster, own: own.id, founders }))
             }
             Ok(Decision::Join { own, cluster }) => join(cluster, own),
             Err(error) if admission.may_pass(&error) => self.ask(Some(Wait::OtherCluster(error))),
-            Err(error) => Step::Refuse(Refusal::Admission(error)),
+            Err(error) => StartupStep::Refuse(Refusal::Admission(error)),
         }
     }
 
-    fn request_rejoin(&mut self, cause: &'static str) -> Step {
-        self.before(Step::RequestRejoin(cause), Then::SendRequest)
+    fn request_rejoin(&mut self, cause: &'static str) -> StartupStep {
+        self.before(StartupStep::RequestRejoin(cause), Then::SendRequest)
     }
 
     /// Decides on the replies to a rejoin request.
-    fn continue_rejoin(&mut self, replies: Vec<Reply>) -> Step {
+    fn continue_rejoin(&mut self, replies: Vec<Reply>) -> StartupStep {
         let (rejoin, admission) =
             self.rejoin.as_mut().zip(self.admission.as_ref()).expect("a request was sent");
         let reason = match rejoin.decide(replies) {
             RejoinStep::Record(successor) => {
-                return self.before(Step::Record(successor), Then::SendRequest);
+                return self.before(StartupStep::Record(successor), Then::SendRequest);
             }
             RejoinStep::Join(own) => {
                 let load = join(rejoin.request().cluster, own);
-                return self.before(Step::SetAside, Then::Step(load));
+                return self.before(StartupStep::SetAside, Then::StartupStep(load));
             }
             RejoinStep::Wait(_) if rejoin.is_obsolete(admission) => RejoinRejection::Superseded,
             RejoinStep::Wait(reason) => return self.ask(Some(Wait::Leader(reason))),
@@ -273,34 +277,35 @@ impl Startup {
         let then = match self.disk {
             // An operator may have added a replacement, which the next round finds.
             DiskState::Empty if reason == RejoinRejection::Superseded => Then::StartOver(reason),
-            DiskState::Empty => Then::Step(Step::Refuse(Refusal::Rejected(reason))),
-            DiskState::Rejoining(..) => Then::Step(Step::Inspect),
-            _ => Then::Step(self.keep_files(NotReplaced::Rejected(reason))),
+            DiskState::Empty => Then::StartupStep(StartupStep::Refuse(Refusal::Rejected(reason))),
+            DiskState::Rejoining(..) => Then::StartupStep(StartupStep::Inspect),
+            _ => Then::StartupStep(self.keep_files(NotReplaced::Rejected(reason))),
         };
-        self.before(Step::Abandon(reason), then)
+        self.before(StartupStep::Abandon(reason), then)
     }
 
     /// Returns the step for files that can neither be served nor replaced.
-    fn keep_files(&self, reason: NotReplaced) -> Step {
+    fn keep_files(&self, reason: NotReplaced) -> StartupStep {
         match &self.disk {
-            DiskState::Unusable { cause, .. } => {
-                Step::Refuse(Refusal::Unusable { cause: cause.clone(), reason: Some(reason) })
-            }
-            _ => Step::Hold(Some(reason)),
+            DiskState::Unusable { cause, .. } => StartupStep::Refuse(Refusal::Unusable {
+                cause: cause.clone(),
+                reason: Some(reason),
+            }),
+            _ => StartupStep::Hold(Some(reason)),
         }
     }
 
-    fn ask(&self, wait: Option<Wait>) -> Step {
+    fn ask(&self, wait: Option<Wait>) -> StartupStep {
         let admission = self.admission.as_ref().expect("the members are discovered first");
         let mut urls = admission.peer_urls();
         urls.extend(self.rejoin.iter().flat_map(|rejoin| rejoin.peer_urls().iter().cloned()));
         // A member that has been part of a cluster must not help to found another.
         let is_new = matches!(self.disk, DiskState::Empty) && self.rejoin.is_none();
         let rejoin = self.rejoin.as_ref().map(|rejoin| rejoin.request().clone());
-        Step::Ask(Ask { urls, rejoin, report: is_new.then(|| admission.own_report()), wait })
+        StartupStep::Ask(Ask { urls, rejoin, report: is_new.then(|| admission.own_report()), wait })
     }
 
-    fn before(&mut self, first: Step, then: Then) -> Step {
+    fn before(&mut self, first: StartupStep, then: Then) -> StartupStep {
         self.then = then;
         first
     }
@@ -310,6 +315,6 @@ impl Startup {
     }
 }
 
-fn join(cluster: ClusterId, own: MemberId) -> Step {
-    Step::Load(Some(InitialMembership { cluster, own, founders: Vec::new() }))
+fn join(cluster: ClusterId, own: MemberId) -> StartupStep {
+    StartupStep::Load(Some(InitialMembership { cluster, own, founders: Vec::new() }))
 }

@@ -12,5 +12,5 @@ mod tests;
 pub use self::{
     contract::{Answer, Ask, InitialMembership, NotReplaced, Refusal, StartupOptions, Wait},
     driver::{Directory, Host, Loaded, Progress, run},
-    engine::{DiskState, Input, Startup, Step},
+    engine::{DiskState, Input, Startup, StartupStep},
 };

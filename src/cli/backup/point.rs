@@ -4,7 +4,7 @@ use callboard_ctl::keys::revision_times;
 
 use super::error::CommandError;
 use crate::{
-    storage::backup::{BackupError, Catalog, Chain, FileName, RestorePoint, Shortfall},
+    storage::backup::{BackupCatalog, BackupError, Chain, FileName, RestorePoint, Shortfall},
     types::UnixNanos,
 };
 
@@ -20,7 +20,7 @@ pub(super) struct Warning {
 
 /// Returns the chain that restores `point`, and a warning if the result may be an earlier state.
 pub(super) fn resolve(
-    catalog: &Catalog,
+    catalog: &BackupCatalog,
     point: RestorePoint,
 ) -> Result<(&Chain, Option<Warning>), CommandError> {
     let (chain, shortfall) = catalog.resolve(point).map_err(|error| match error {
@@ -56,7 +56,7 @@ pub(super) fn resolve(
     Ok((chain, text.map(|text| Warning { text, after_end, has_keys })))
 }
 
-fn out_of_range(catalog: &Catalog, point: RestorePoint) -> CommandError {
+fn out_of_range(catalog: &BackupCatalog, point: RestorePoint) -> CommandError {
     let bound = |file: &FileName| match point {
         RestorePoint::Time(_) => format_time(file.time),
         RestorePoint::Position(_) => file.position().to_string(),

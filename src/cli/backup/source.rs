@@ -12,7 +12,7 @@ use crate::{
     backup_target::{BackupKey, Destination, Encryption, Keyring},
     storage::{
         backup::{
-            BackupError, BackupTarget, Catalog, FileName, Listing, RestorePoint, Restored,
+            BackupCatalog, BackupError, BackupTarget, FileName, Listing, RestorePoint, Restored,
             check_key,
             restore::{restore, verify_full_backup},
         },
@@ -28,7 +28,7 @@ pub(super) struct Source {
     /// Reads the files as they are stored.
     stored: Box<dyn BackupTarget>,
     has_key: bool,
-    catalogs: BTreeMap<ClusterId, Catalog>,
+    catalogs: BTreeMap<ClusterId, BackupCatalog>,
     disk: Arc<dyn Disk>,
 }
 
@@ -86,7 +86,7 @@ impl Source {
     }
 
     /// Returns the catalog of the selected cluster.
-    pub(super) fn catalog(&self) -> Result<Catalog, CommandError> {
+    pub(super) fn catalog(&self) -> Result<BackupCatalog, CommandError> {
         let mut catalogs = self.catalogs.values();
         if let (Some(catalog), None) = (catalogs.next(), catalogs.next()) {
             return Ok(catalog.clone());

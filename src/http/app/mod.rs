@@ -23,7 +23,10 @@ use super::{
     activity, api_set::ApiSet, cluster, cors::Cors, gateway, log_level, metrics_route, probes,
     response, rest, routing::Api, services, ui, v2,
 };
-use crate::service::{ApiConfig, ApiContext, Dashboard};
+use crate::{
+    config::{Config, Dashboard},
+    service::ApiContext,
+};
 
 /// Builds the application of a listener, for one worker.
 pub(super) fn app(
@@ -62,7 +65,7 @@ pub struct Parts {
 }
 
 impl Parts {
-    fn of(apis: ApiSet, settings: &ApiConfig) -> Parts {
+    fn of(apis: ApiSet, settings: &Config) -> Parts {
         let is_for_clients = apis != ApiSet::Probes;
         let dashboard = match settings.dashboard {
             Dashboard::Off => false,

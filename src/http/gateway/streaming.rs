@@ -174,7 +174,7 @@ async fn cancelled(
         }
     };
     tokio::select! {
-        () = api.drain.triggered() => RpcError::Stopped,
+        () = api.shutdown.triggered() => RpcError::Stopped,
         () = api.leader_lost(), if needs_leader => RpcError::NoLeader,
         () = deadline_passed => RpcError::DeadlineExceeded,
     }

@@ -30,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNKNOWN: RpcError = RpcError::new(Code::NotFound, "unknown service");
 
 fn status(api: &ApiContext) -> ServingStatus {
-    let draining = api.published.availability().is(Unavailable::Stopping);
-    if draining { ServingStatus::NotServing } else { ServingStatus::Serving }
+    let stopping = api.published.availability().is(Unavailable::Stopping);
+    if stopping { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
 fn response(status: ServingStatus) -> Bytes {

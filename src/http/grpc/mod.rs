@@ -83,8 +83,8 @@ impl GrpcContext {
     }
 
     /// Completes when the member begins to shut down.
-    pub async fn drained(&self) {
-        self.api.drain.triggered().await;
+    pub async fn stopping(&self) {
+        self.api.shutdown.triggered().await;
     }
 
     /// The table of the member's clients.

@@ -68,7 +68,7 @@ pub async fn serve<S>(
     activity.is_h2_ready.set(true);
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => handshake,
-        () = context.drained() => return,
+        () = context.stopping() => return,
     };
     let Ok(Ok(connection)) = handshake else { return }; // not an HTTP/2 client, or too slow
     accept_requests(
@@ -115,13 +115,13 @@ async fn accept_requests<S>(
 {
     let settings = &context.api.settings;
     let mut keepalive = Keepalive::new(connection.ping_pong(), Rc::clone(&activity), settings);
-    let mut drained = pin!(context.drained());
-    let mut is_draining = false;
+    let mut stopping = pin!(context.stopping());
+    let mut is_stopping = false;
     from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
     let (mut client_version, mut waiting_bodies) = (None, 0);
     poll_fn(|cx| {
-        if !is_draining && drained.as_mut().poll(cx).is_ready() {
-            is_draining = true;
+        if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
+            is_stopping = true;
             connection.graceful_shutdown();
         }
         if keepalive.poll(cx).is_ready() {

@@ -165,7 +165,7 @@ struct CancelConditions {
     /// Tracks resets by the client. h2 uses the same waker for flow control, so sending wakes it as
     /// well.
     reset_wakes: WakeTracker,
-    drained: Pin<Box<dyn Future<Output = ()>>>,
+    stopping: Pin<Box<dyn Future<Output = ()>>>,
     deadline: Option<Pin<Box<Sleep>>>,
     /// Set if the client requires a leader (`hasleader` metadata).
     leader_lost: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -173,12 +173,12 @@ struct CancelConditions {
 
 impl CancelConditions {
     fn new(api: &Arc<ApiContext>, metadata: &Metadata) -> CancelConditions {
-        let (drain_api, leader_api) = (Arc::clone(api), Arc::clone(api));
+        let (shutdown_api, leader_api) = (Arc::clone(api), Arc::clone(api));
         let no_leader = async move { leader_api.leader_lost().await };
         CancelConditions {
             wakes: WakeTracker::default(),
             reset_wakes: WakeTracker::default(),
-            drained: Box::pin(async move { drain_api.drain.triggered().await }),
+            stopping: Box::pin(async move { shutdown_api.shutdown.triggered().await }),
             deadline: metadata.timeout.map(|timeout| Box::pin(sleep(timeout))),
             leader_lost: metadata.caller.has_leader.then(|| Box::pin(no_leader) as _),
         }
@@ -187,7 +187,7 @@ impl CancelConditions {
     fn poll(&mut self, cx: &Context<'_>) -> Poll<RpcError> {
         let Some(mut cx) = self.wakes.take_woken(cx) else { return Poll::Pending };
         let cx = &mut cx;
-        if self.drained.as_mut().poll(cx).is_ready() {
+        if self.stopping.as_mut().poll(cx).is_ready() {
             return Poll::Ready(RpcError::Stopped);
         }
         if let Some(deadline) = &mut self.deadline

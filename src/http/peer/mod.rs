@@ -42,7 +42,7 @@ use crate::{
     },
     http::server::accept::SourceCheck,
     published::PublishedState,
-    service::{ApiContext, drain::DrainSignal},
+    service::{ApiContext, shutdown::ShutdownSignal},
     types::MemberId,
     wire::{PeerStanding, introduction::Introduction},
 };
@@ -76,7 +76,7 @@ pub struct PeerApiContext {
     /// Whether a peer's certificate must match its address.
     pub source_check: SourceCheck,
     /// Closes all streams at shutdown.
-    pub drain: DrainSignal,
+    pub shutdown: ShutdownSignal,
     /// Each peer's stream. A new stream replaces the previous one.
     pub streams: Streams,
     /// Takes the streams on which this member sends to peers that it cannot reach.

@@ -27,7 +27,7 @@ pub fn start(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, requires_tls: bool) 
         loop {
             tokio::select! {
                 () = sleep(INTERVAL) => {}
-                () = api.drain.triggered() => break,
+                () = api.shutdown.triggered() => break,
             }
             tasks.retain(|_, task| !task.is_finished());
             let membership = Arc::clone(api.published.state.load().membership());

@@ -73,7 +73,7 @@ pub fn serve(api: &Arc<PeerApiContext>, listening: BoundListener) -> io::Result<
     let listener = tokio::net::TcpListener::from_std(socket)?;
     let (tls, plain) = (security.is_tls(), security.is_plain());
     info!(address = %listener.local_addr()?, tls, plain, "serving peers");
-    accept_until_drained(api, listener, security);
+    accept_until_shutdown(api, listener, security);
     Ok(())
 }
 
@@ -84,11 +84,11 @@ pub fn serve_local(api: &Arc<PeerApiContext>, listener: BoundUnixListener) -> io
     let listener = tokio::net::UnixListener::from_std(socket)?;
     let (tls, plain) = (security.is_tls(), security.is_plain());
     info!(address = %path.display(), tls, plain, "serving peers");
-    accept_until_drained(api, listener, security);
+    accept_until_shutdown(api, listener, security);
     Ok(())
 }
 
-fn accept_until_drained<L: Listener + 'static>(
+fn accept_until_shutdown<L: Listener + 'static>(
     api: &Arc<PeerApiContext>,
     listener: L,
     security: Security,
@@ -97,7 +97,7 @@ fn accept_until_drained<L: Listener + 'static>(
     actix::spawn(async move {
         tokio::select! {
             () = accept_all(&listener, &security, &api) => {}
-            () = api.drain.triggered() => {}
+            () = api.shutdown.triggered() => {}
         }
     });
 }
@@ -121,7 +121,7 @@ async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<Pe
                     socket.set_nodelay();
                     tokio::select! {
                         () = serve_connection(socket, &security, &api, (handshake_permit, &limits)) => {}
-                        () = api.drain.triggered() => {}
+                        () = api.shutdown.triggered() => {}
                     }
                 });
             }

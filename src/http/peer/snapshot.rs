@@ -1,5 +1,5 @@
 //! Receives snapshots from peers at `/raft/snapshot/<term>-<index>`. GET returns how much of the
-//! file has been received, and POST uploads the rest. See docs/peer-protocol.md for the protocol.
+//! file has been received, and POST uploads the rest. See docs/internals/peer-protocol.md for the protocol.
 
 use std::{fmt::Display, time::Duration};
 

@@ -85,13 +85,13 @@ impl RestRequest {
         let (mut responses, requests) = self.watch(since, list, encode)?;
         let created = tokio::select! {
             created = next_text(&mut responses) => created?,
-            () = self.api.drain.triggered() => return Err(RpcError::Stopped.into()),
+            () = self.api.shutdown.triggered() => return Err(RpcError::Stopped.into()),
         };
         let mut keep_alive = interval(KEEP_ALIVE_INTERVAL);
         keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         keep_alive.reset();
         let api = Arc::clone(&self.api);
-        let shutdown = Box::pin(async move { api.drain.triggered().await });
+        let shutdown = Box::pin(async move { api.shutdown.triggered().await });
         let sse_stream = SseStream { responses: Some(responses), requests, keep_alive, shutdown };
         let later = stream::unfold(sse_stream, async |mut sse_stream| {
             Some((sse_stream.next().await?, sse_stream))

@@ -228,14 +228,14 @@ async fn respond_tls_required<S: Socket>(mut socket: S) {
     }
 }
 
-/// Closes a connection after its last message has been sent. Drains input briefly first, because
+/// Closes a connection after its last message has been sent. Discards input briefly first, because
 /// closing a socket with unread data resets the connection and the client would lose the message.
 async fn close<S: Socket>(mut socket: S) {
     const TIMEOUT: Duration = Duration::from_millis(500);
     const READ_MAX: u64 = 64 * 1024;
-    let drain = async {
+    let discard = async {
         socket.shutdown().await?;
         tokio::io::copy(&mut (&mut socket).take(READ_MAX), &mut tokio::io::sink()).await
     };
-    _ = timeout(TIMEOUT, drain).await;
+    _ = timeout(TIMEOUT, discard).await;
 }

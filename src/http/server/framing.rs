@@ -45,7 +45,7 @@ enum ParserState {
 
 /// The next step in processing the input.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum FramingStep {
     /// Pass this many bytes to the parser unchanged.
     Pass(usize),
     /// Replace this many bytes with the given ones.
@@ -121,7 +121,7 @@ impl RequestRewriter {
 
     /// Decides how to handle the next bytes and advances past them. After `Incomplete` or `Wait`,
     /// the same bytes must be passed again. `answered` is the number of responses so far.
-    pub fn next(&mut self, bytes: &[u8], answered: u64) -> Step {
+    pub fn next(&mut self, bytes: &[u8], answered: u64) -> FramingStep {
         match self.state {
             ParserState::Head => self.head(bytes, answered),
             ParserState::Body(left) => {
@@ -131,7 +131,7 @@ impl RequestRewriter {
                 } else {
                     ParserState::Body(left - consumed)
                 };
-                Step::Pass(consumed as usize)
+                FramingStep::Pass(consumed as usize)
             }
             ParserState::Chunk(left) => {
                 let consumed = left.min(bytes.len() as u64);
@@ -140,7 +140,7 @@ impl RequestRewriter {
                 } else {
                     ParserState::Chunk(left - consumed)
                 };
-                Step::Pass(consumed as usize)
+                FramingStep::Pass(consumed as usize)
             }
             ParserState::ChunkSize | ParserState::Trailer => {
                 let Some(end) = bytes.iter().position(|&b| b == b'\n') else {
@@ -149,7 +149,7 @@ impl RequestRewriter {
                     return if is_broken || bytes.len() > LINE_BYTES_MAX {
                         self.stop_following(bytes)
                     } else {
-                        Step::Incomplete
+                        FramingStep::Incomplete
                     };
                 };
                 let line = without_return(&bytes[..end]);
@@ -158,10 +158,10 @@ impl RequestRewriter {
                     _ if line.is_empty() => self.state_after_request(),
                     state => state,
                 };
-                Step::Pass(end + 1)
+                FramingStep::Pass(end + 1)
             }
-            ParserState::End => Step::Skip(bytes.len()),
-            ParserState::Lost => Step::Pass(bytes.len()),
+            ParserState::End => FramingStep::Skip(bytes.len()),
+            ParserState::Lost => FramingStep::Pass(bytes.len()),
         }
     }
 
@@ -170,15 +170,15 @@ impl RequestRewriter {
         if self.kind.is_last { ParserState::End } else { ParserState::Head }
     }
 
-    fn stop_following(&mut self, bytes: &[u8]) -> Step {
+    fn stop_following(&mut self, bytes: &[u8]) -> FramingStep {
         self.state = ParserState::Lost;
-        Step::Pass(bytes.len())
+        FramingStep::Pass(bytes.len())
     }
 
-    fn head(&mut self, bytes: &[u8], answered: u64) -> Step {
+    fn head(&mut self, bytes: &[u8], answered: u64) -> FramingStep {
         let empty = bytes.iter().take_while(|b| matches!(b, b'\r' | b'\n')).count();
         if empty > 0 {
-            return Step::Skip(empty);
+            return FramingStep::Skip(empty);
         }
         let is_resumed = self.searched > 0;
         let parsed = if is_resumed && !has_empty_line(&bytes[self.searched.saturating_sub(3)..]) {
@@ -193,7 +193,7 @@ impl RequestRewriter {
             return if is_too_long || !is_http {
                 self.stop_following(bytes)
             } else {
-                Step::Incomplete
+                FramingStep::Incomplete
             };
         };
         self.searched = 0;
@@ -211,12 +211,12 @@ impl RequestRewriter {
     }
 
     /// Passes a head to the parser, unless it must wait. `len` is its length as received.
-    fn pass_head(&mut self, head: &Head, bytes: &[u8], len: usize, answered: u64) -> Step {
+    fn pass_head(&mut self, head: &Head, bytes: &[u8], len: usize, answered: u64) -> FramingStep {
         let has_body = !matches!(head.length, Length::Absent | Length::Bytes(0));
         let is_websocket = head.is_websocket;
         let must_wait = head.kind != self.kind || has_body || is_websocket;
         if must_wait && answered < self.begun {
-            return Step::Wait;
+            return FramingStep::Wait;
         }
         self.begun += 1;
         self.kind = head.kind;
@@ -231,9 +231,9 @@ impl RequestRewriter {
         let is_rejected = matches!(head.length, Length::Bytes(len) if len > self.body_bytes_max);
         let drops_expect = head.is_expecting && (!has_body || is_rejected);
         if head.needs_rewrite || drops_expect || len != head.len {
-            return Step::Replace(len, head.rewrite(&bytes[..head.len], drops_expect));
+            return FramingStep::Replace(len, head.rewrite(&bytes[..head.len], drops_expect));
         }
-        Step::Pass(len)
+        FramingStep::Pass(len)
     }
 }
 
@@ -272,11 +272,11 @@ mod tests {
             held.extend_from_slice(chunk);
             while !held.is_empty() {
                 let (consumed, new_bytes) = match rewriter.next(&held, rewriter.begun) {
-                    Step::Pass(len) => (len, held[..len].to_vec()),
-                    Step::Replace(len, new_bytes) => (len, new_bytes),
-                    Step::Skip(len) => (len, Vec::new()),
-                    Step::Incomplete => break,
-                    Step::Wait => panic!("all requests have been answered"),
+                    FramingStep::Pass(len) => (len, held[..len].to_vec()),
+                    FramingStep::Replace(len, new_bytes) => (len, new_bytes),
+                    FramingStep::Skip(len) => (len, Vec::new()),
+                    FramingStep::Incomplete => break,
+                    FramingStep::Wait => panic!("all requests have been answered"),
                 };
                 held.drain(..consumed);
                 out.extend(new_bytes);
@@ -360,7 +360,7 @@ mod tests {
     fn plain_requests_are_not_copied() {
         let mut rewriter = RequestRewriter::new(100);
         let get = b"GET /a%20b HTTP/1.1\r\nHost: x\r\n\r\n";
-        assert_eq!(rewriter.next(get, 0), Step::Pass(get.len()));
+        assert_eq!(rewriter.next(get, 0), FramingStep::Pass(get.len()));
         assert_eq!(rewriter.state, ParserState::Head);
     }
 
@@ -378,10 +378,10 @@ mod tests {
             ("GET /v3/watch HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n", true),
         ] {
             let mut rewriter = RequestRewriter::new(100);
-            assert_eq!(rewriter.next(PLAIN.as_bytes(), 0), Step::Pass(PLAIN.len()));
-            assert_eq!(rewriter.next(next.as_bytes(), 0) == Step::Wait, must_wait, "{next}");
+            assert_eq!(rewriter.next(PLAIN.as_bytes(), 0), FramingStep::Pass(PLAIN.len()));
+            assert_eq!(rewriter.next(next.as_bytes(), 0) == FramingStep::Wait, must_wait, "{next}");
             if must_wait {
-                assert_ne!(rewriter.next(next.as_bytes(), 1), Step::Wait, "{next}");
+                assert_ne!(rewriter.next(next.as_bytes(), 1), FramingStep::Wait, "{next}");
             }
         }
     }

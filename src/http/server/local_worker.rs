@@ -43,7 +43,7 @@ impl LocalWorker {
             };
             tokio::select! {
                 () = accept(listener, permits, Rc::new(service)) => {}
-                () = api.drain.triggered() => {}
+                () = api.shutdown.triggered() => {}
             }
         });
     }

@@ -1,6 +1,6 @@
 //! The `HttpServer` actor, which owns the client listeners and their worker threads.
 //!
-//! The node sends it [`Start`] and [`Drain`]. Its workers send proposals, reads and watch
+//! The node sends it [`Start`] and [`Shutdown`]. Its workers send proposals, reads and watch
 //! subscriptions to the other actors.
 //!
 //! Limits: 30 seconds and 128 KiB for a request head, an idle connection timeout, and a maximum
@@ -68,8 +68,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTIONS_MAX: usize = 1_000_000;
 /// How long closing a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long in-flight requests may continue after [`Drain`].
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long in-flight requests may continue after [`Shutdown`].
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of a listener's accept queue.
 const BACKLOG: i32 = 4096;
 
@@ -151,10 +151,10 @@ impl BoundListener {
 
 /// Shuts the server down gracefully: stops accepting connections, completes in-flight requests, and
 /// ends long polls with an empty body. The reply is sent when all connections are closed, or after
-/// [`DRAIN_TIMEOUT`].
+/// [`SHUTDOWN_TIMEOUT`].
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
-pub struct Drain;
+pub struct Shutdown;
 
 /// Changes the connection limits of all listeners. Open connections stay open.
 #[derive(Clone, Copy, Debug, Message)]
@@ -239,7 +239,7 @@ impl Handler<Start> for HttpServer {
         let mut server = Server::build()
             .workers(workers)
             .max_concurrent_connections(total.div_ceil(workers))
-            .shutdown_timeout(DRAIN_TIMEOUT.as_secs())
+            .shutdown_timeout(SHUTDOWN_TIMEOUT.as_secs())
             .disable_signals();
         for (listener, config) in listeners {
             let (name, api) = (listener.local_addr()?.to_string(), Arc::clone(&self.api));
@@ -325,7 +325,7 @@ fn connections<C: Connection>(
                 .h1_allow_half_closed(true)
                 .graceful_shutdown_signal(move || {
                     let api = Arc::clone(&stopping);
-                    async move { api.drain.triggered().await }
+                    async move { api.shutdown.triggered().await }
                 })
                 .h1(app());
             let http = Rc::new(http1.new_service(()).await?);
@@ -368,7 +368,7 @@ where
     let peer = socket.remote();
     let accepted = tokio::select! {
         accepted = accept(socket, &security, SourceCheck::Any) => accepted,
-        () = grpc.drained() => return Ok(()),
+        () = grpc.stopping() => return Ok(()),
     };
     match accepted {
         Ok(stream) => serve(stream, peer, http, grpc).await,
@@ -404,7 +404,7 @@ where
     let tracked = TrackedConnection::open(grpc.clients(), peer);
     let detected = tokio::select! {
         detected = tokio::time::timeout(HEAD_TIMEOUT, protocol::read(io)) => detected,
-        () = grpc.drained() => return Ok(()),
+        () = grpc.stopping() => return Ok(()),
     };
     if matches!(&detected, Ok(Ok((_, io))) if io.first_byte() == Some(TLS_HANDSHAKE)) {
         log_rejection(&AcceptError::UnexpectedTls, peer, &grpc); // the parser then responds with status 400
@@ -436,18 +436,18 @@ where
     Ok(())
 }
 
-impl Handler<Drain> for HttpServer {
+impl Handler<Shutdown> for HttpServer {
     type Result = ResponseFuture<()>;
 
-    fn handle(&mut self, _: Drain, _ctx: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, _: Shutdown, _ctx: &mut Context<Self>) -> Self::Result {
         self.api.published.obstacles.is_stopping.store(true, Ordering::Release);
-        self.api.drain.trigger();
+        self.api.shutdown.trigger();
         let running = self.running.take();
         Box::pin(async move {
             match running {
                 Some(ConnectionWorkers::Workers(handle)) => handle.stop(true).await,
                 Some(ConnectionWorkers::Local(local_worker)) => {
-                    local_worker.wait_until_closed(DRAIN_TIMEOUT).await;
+                    local_worker.wait_until_closed(SHUTDOWN_TIMEOUT).await;
                 }
                 None => {}
             }

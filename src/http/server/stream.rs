@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::http::{
     connection::ConnectionState,
-    server::framing::{RequestRewriter, Step},
+    server::framing::{FramingStep, RequestRewriter},
     stall::StallTimer,
 };
 
@@ -31,7 +31,7 @@ use crate::http::{
 const AHEAD_BYTES_MAX: usize = 64 * 1024;
 /// The size of a read that does not go directly to the parser.
 const READ_BYTES: usize = 4096;
-/// Timeout for draining an unused body.
+/// Timeout for discarding an unused body.
 const UNWANTED_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a finished connection with unread data lingers. Closing it causes a reset, and the
 /// client may not have read its response yet.
@@ -108,15 +108,15 @@ impl<S> ClientStream<S> {
     }
 
     /// Applies a step to the bytes in `pending`.
-    fn apply(&mut self, step: Step) {
+    fn apply(&mut self, step: FramingStep) {
         match step {
-            Step::Pass(len) => self.ready = self.pending.split_to(len).freeze(),
-            Step::Replace(len, new_bytes) => {
+            FramingStep::Pass(len) => self.ready = self.pending.split_to(len).freeze(),
+            FramingStep::Replace(len, new_bytes) => {
                 self.pending.advance(len);
                 self.ready = Bytes::from(new_bytes);
             }
-            Step::Skip(len) => self.pending.advance(len),
-            Step::Incomplete | Step::Wait => {}
+            FramingStep::Skip(len) => self.pending.advance(len),
+            FramingStep::Incomplete | FramingStep::Wait => {}
         }
         if self.pending.is_empty() {
             self.pending = BytesMut::new(); // idle connections hold no buffer
@@ -209,7 +209,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
             let mut at = before;
             while at < buf.filled().len() {
                 match self.rewriter.next(&buf.filled()[at..], self.state.answered()) {
-                    Step::Pass(len) => at += len,
+                    FramingStep::Pass(len) => at += len,
                     step => {
                         self.pending.extend_from_slice(&buf.filled()[at..]);
                         buf.set_filled(at);
@@ -237,8 +237,8 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
                     self.rewriter.end();
                 }
                 match self.rewriter.next(&self.pending, self.state.answered()) {
-                    Step::Incomplete => {}
-                    Step::Wait => must_wait = true,
+                    FramingStep::Incomplete => {}
+                    FramingStep::Wait => must_wait = true,
                     step => {
                         self.apply(step);
                         continue;

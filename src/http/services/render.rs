@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::query::{Format, Selection, is_traefik_name};
 use crate::storage::{
-    catalog::{Catalog, Registration, is_in_spans},
+    catalog::{Registration, ServiceCatalog, is_in_spans},
     mvcc::auth::KeySpan,
 };
 
@@ -83,7 +83,7 @@ struct TargetGroupJson {
 }
 
 /// Encodes the selected instances that lie in `readable`.
-pub fn render(catalog: &Catalog, readable: &[KeySpan], selection: &Selection) -> Rendered {
+pub fn render(catalog: &ServiceCatalog, readable: &[KeySpan], selection: &Selection) -> Rendered {
     let mut selected: Vec<&Registration> = selection
         .names()
         .flat_map(|name| catalog.instances(name))
@@ -127,7 +127,10 @@ pub fn render(catalog: &Catalog, readable: &[KeySpan], selection: &Selection) ->
     Rendered { body, etag }
 }
 
-fn instance_json<'a>(catalog: &'a Catalog, registration: &'a Registration) -> InstanceJson<'a> {
+fn instance_json<'a>(
+    catalog: &'a ServiceCatalog,
+    registration: &'a Registration,
+) -> InstanceJson<'a> {
     let Instance { host, port, scheme, weight, tags, meta } = &registration.instance;
     InstanceJson {
         id: &registration.id,
@@ -141,7 +144,7 @@ fn instance_json<'a>(catalog: &'a Catalog, registration: &'a Registration) -> In
     }
 }
 
-fn skipped<'a>(catalog: &'a Catalog, readable: &[KeySpan]) -> Option<SkippedJson<'a>> {
+fn skipped<'a>(catalog: &'a ServiceCatalog, readable: &[KeySpan]) -> Option<SkippedJson<'a>> {
     let count = readable.iter().map(|span| catalog.skipped_count(span)).sum();
     let keys = readable.iter().flat_map(|span| catalog.skipped_in(span)).take(SKIPPED_KEYS_MAX);
     let keys = keys.map(|skipped| SkippedKeyJson {
@@ -151,7 +154,7 @@ fn skipped<'a>(catalog: &'a Catalog, readable: &[KeySpan]) -> Option<SkippedJson
     (count > 0).then(|| SkippedJson { count, keys: keys.collect() })
 }
 
-fn target_group(catalog: &Catalog, registration: &Registration) -> TargetGroupJson {
+fn target_group(catalog: &ServiceCatalog, registration: &Registration) -> TargetGroupJson {
     let instance = &registration.instance;
     let mut labels = BTreeMap::new();
     let mut add = |name: &str, value: String| {
@@ -183,7 +186,7 @@ fn target_group(catalog: &Catalog, registration: &Registration) -> TargetGroupJs
 /// Traefik disables a router whose service is undefined, and sends its requests to other routers.
 /// Services that the request names are therefore defined even without instances.
 fn traefik_configuration<'a>(
-    catalog: &Catalog,
+    catalog: &ServiceCatalog,
     selection: &Selection,
     registered: impl Iterator<Item = &'a [&'a Registration]>,
 ) -> Value {

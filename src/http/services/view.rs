@@ -53,7 +53,7 @@ thread_local! {
 #[derive(Clone)]
 pub struct View {
     pub revision: Revision,
-    /// [`crate::storage::catalog::Catalog::changed_at`] at that revision.
+    /// [`crate::storage::catalog::ServiceCatalog::changed_at`] at that revision.
     pub changed_at: Revision,
     /// The entity tag, without quotes.
     pub etag: Rc<str>,

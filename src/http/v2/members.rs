@@ -82,30 +82,23 @@ async fn update(
     credentials: Credentials,
     body: RequestBody,
 ) -> ApiResponse {
-    let id = match member_id(&request) {
-        Ok(id) => id,
-        Err(response) => return with_cluster_id(&api, response),
-    };
+    let id = request.match_info().query("id").as_bytes();
+    let Some(id) = parse_id(id) else { return with_cluster_id(&api, invalid_id(id)) };
     let update = |new: MemberChangeRequest| MemberChange::Update { id, peer_urls: new.peer_urls };
     change_with_body(&api, &request, &credentials, body, update).await
 }
 
 async fn remove(api: Api, request: HttpRequest, credentials: Credentials) -> ApiResponse {
-    let id = match member_id(&request) {
-        Ok(id) => id,
-        Err(response) => return with_cluster_id(&api, response),
-    };
+    let id = request.match_info().query("id").as_bytes();
+    let Some(id) = parse_id(id) else { return with_cluster_id(&api, invalid_id(id)) };
     if let Err(error) = credentials.authorize_root(&api).await {
         return unauthorized(error);
     }
     with_cluster_id(&api, change(&api, &credentials, MemberChange::Remove { id }).await)
 }
 
-fn member_id(request: &HttpRequest) -> Result<MemberId, ApiResponse> {
-    match request.match_info().query("id").as_bytes() {
-        b"" => Err(response::method_not_allowed(None)),
-        id => parse_id(id).ok_or_else(|| no_such_member(id)),
-    }
+fn invalid_id(id: &[u8]) -> ApiResponse {
+    if id.is_empty() { response::method_not_allowed(None) } else { no_such_member(id) }
 }
 
 async fn change_with_body(
@@ -121,8 +114,8 @@ async fn change_with_body(
         return unauthorized(error);
     }
     let parsed = body.map_err(|error| error.to_string()).and_then(|body| parse(&body));
-    let response = match (check_content_type(request.headers().get(header::CONTENT_TYPE)), parsed) {
-        (Err(response), _) => response,
+    let response = match (content_type_error(request.headers().get(header::CONTENT_TYPE)), parsed) {
+        (Some(response), _) => response,
         (_, Err(error)) => response::message(StatusCode::BAD_REQUEST, error.as_bytes()),
         (_, Ok(parsed)) => change(api, credentials, to_change(parsed)).await,
     };
@@ -284,17 +277,17 @@ fn error_response(change: &MemberChange, error: MemberChangeError<V2AccessError>
     }
 }
 
-fn check_content_type(value: Option<&header::HeaderValue>) -> Result<(), ApiResponse> {
+fn content_type_error(value: Option<&header::HeaderValue>) -> Option<ApiResponse> {
     let value = value.map_or(&b""[..], header::HeaderValue::as_bytes);
     let kind = match value.iter().position(|&b| b == b';') {
         Some(end) => value[..end].trim_ascii().to_ascii_lowercase(),
         None => value.to_vec(),
     };
     if kind == b"application/json" {
-        return Ok(());
+        return None;
     }
     let text = [b"Bad Content-Type ", &kind[..], b", accept application/json"].concat();
-    Err(response::message(StatusCode::UNSUPPORTED_MEDIA_TYPE, &text))
+    Some(response::message(StatusCode::UNSUPPORTED_MEDIA_TYPE, &text))
 }
 
 #[derive(Deserialize)]

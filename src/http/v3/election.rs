@@ -247,7 +247,7 @@ impl ObservedElection {
             match (&self.leader, &change.after) {
                 (Some(leader), after) if leader.as_ref() == change.key() => match after {
                     Some(proclaimed) => {
-                        self.unsent.push_back((record.revision, proclaimed.clone()))
+                        self.unsent.push_back((record.revision, proclaimed.clone()));
                     }
                     None => return self.report_current_leader(state),
                 },

@@ -47,7 +47,7 @@ pub fn log(
         range_end: &range_end,
         request_bytes,
         response_bytes: response_bytes as u64,
-        error: result.as_ref().err().map(|error| error.message()),
+        error: result.as_ref().err().map(RpcError::message),
     });
 }
 

@@ -30,7 +30,7 @@ pub enum Shortfall {
 
 /// The backup files of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Catalog {
+pub struct BackupCatalog {
     /// The full backups, each with the log files that follow it, oldest first.
     pub chains: Vec<Chain>,
     /// All files, sorted.
@@ -77,15 +77,15 @@ impl Chain {
     }
 }
 
-impl Catalog {
+impl BackupCatalog {
     /// Builds the chains from the files of one cluster.
-    pub fn new(mut files: Vec<FileName>) -> Catalog {
+    pub fn new(mut files: Vec<FileName>) -> BackupCatalog {
         files.sort_unstable();
         let mut logs: Vec<&FileName> = files.iter().filter(|name| !name.is_full()).collect();
         logs.sort_by_key(|name| name.first);
         let fulls = files.iter().filter(|name| name.is_full());
         let chains = fulls.map(|full| Chain { full: *full, logs: logs_after(&logs, full) });
-        Catalog { chains: chains.collect(), last_written: files.last().copied(), files }
+        BackupCatalog { chains: chains.collect(), last_written: files.last().copied(), files }
     }
 
     /// Returns the chains that cover `point`, starting with the cheapest to restore.
@@ -183,8 +183,8 @@ mod tests {
         }
     }
 
-    fn catalog(text: &str) -> Catalog {
-        Catalog::new(text.split_whitespace().map(file).collect())
+    fn catalog(text: &str) -> BackupCatalog {
+        BackupCatalog::new(text.split_whitespace().map(file).collect())
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn full_backup_is_found_by_its_displayed_time() {
         let backup = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
-        let catalog = Catalog::new(vec![backup, file("20")]);
+        let catalog = BackupCatalog::new(vec![backup, file("20")]);
         let resolve = |nanos| catalog.resolve(RestorePoint::Time(UnixNanos(nanos)));
         assert_eq!(resolve(3_000_000_000).unwrap().0.full, backup);
         assert!(resolve(2_999_000_000).is_err());

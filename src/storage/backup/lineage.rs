@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use super::{
-    BackupError, BackupTarget, Catalog, FileName, Listing, archive::decode_log, check_key,
+    BackupCatalog, BackupError, BackupTarget, FileName, Listing, archive::decode_log, check_key,
     restore::load_full,
 };
 use crate::{
@@ -84,7 +84,7 @@ pub fn compare(
 /// is a log file.
 fn read_end(
     target: &mut dyn BackupTarget,
-    catalog: &Catalog,
+    catalog: &BackupCatalog,
     end: &FileName,
 ) -> Result<Option<Entry>, BackupError> {
     if let Some(chain) =
@@ -125,7 +125,7 @@ struct Span<'a> {
 }
 
 /// Returns the log files that create revisions, chain by chain.
-fn spans(catalog: &Catalog) -> impl Iterator<Item = Span<'_>> {
+fn spans(catalog: &BackupCatalog) -> impl Iterator<Item = Span<'_>> {
     catalog.chains.iter().flat_map(|chain| {
         let pairs = std::iter::once(&chain.full).chain(&chain.logs).zip(&chain.logs);
         let pairs = pairs.filter(|(previous, file)| previous.revision < file.revision);
@@ -183,7 +183,7 @@ fn has_same_last_change<M>(
 /// Returns whether the cluster and the backup have any change in common.
 fn shares_history(
     target: &mut dyn BackupTarget,
-    catalog: &Catalog,
+    catalog: &BackupCatalog,
     state: &State,
 ) -> Result<bool, BackupError> {
     if catalog.chains.iter().any(|chain| was_at(state, &chain.full) == Some(true)) {

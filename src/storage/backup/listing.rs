@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{BackupError, BackupTarget, Catalog, FileName, archive::FILE_BYTES_MIN};
+use super::{BackupCatalog, BackupError, BackupTarget, FileName, archive::FILE_BYTES_MIN};
 use crate::types::{ClusterId, Index};
 
 /// The files of one cluster in a destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The full backups and log files.
-    pub catalog: Catalog,
+    pub catalog: BackupCatalog,
     /// The names of all other files, which include the markers and the files of the wrong size.
     pub markers: BTreeSet<String>,
 }
@@ -28,7 +28,7 @@ impl Listing {
     }
 
     /// Groups names and sizes by cluster. Omits clusters that have no usable file.
-    pub fn by_cluster(stored: Vec<(String, u64)>) -> BTreeMap<ClusterId, Catalog> {
+    pub fn by_cluster(stored: Vec<(String, u64)>) -> BTreeMap<ClusterId, BackupCatalog> {
         let mut clusters: BTreeMap<ClusterId, Vec<_>> = BTreeMap::new();
         for (name, bytes) in stored {
             if let Some(file) = FileName::of_marker(&name) {
@@ -55,7 +55,7 @@ impl Listing {
                 files.push(file);
             }
         }
-        let mut catalog = Catalog::new(files);
+        let mut catalog = BackupCatalog::new(files);
         // The leader has not yet repaired the loss of a file that is newer than all others.
         let newest = catalog.files.iter().map(|file| file.time).max();
         let recorded = markers.iter().filter_map(|name| FileName::of_marker(name));

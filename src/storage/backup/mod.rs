@@ -2,7 +2,7 @@
 //! them. Any point in time since the oldest full backup can be restored.
 //!
 //! A backup has one directory per cluster. Files are written once, and appear under their final
-//! name atomically. A file's name describes its content ([`FileName`]), so [`Catalog`] can plan any
+//! name atomically. A file's name describes its content ([`FileName`]), so [`BackupCatalog`] can plan any
 //! restore without reading a file. Successive leaders may archive the same entries twice, which is
 //! harmless because committed entries never change.
 //!
@@ -22,7 +22,7 @@ mod timeline;
 use std::io::{self, Read};
 
 pub use self::{
-    catalog::{Catalog, Chain, RestorePoint, Shortfall},
+    catalog::{BackupCatalog, Chain, RestorePoint, Shortfall},
     directory::{DirectoryTarget, FileReader},
     listing::Listing,
     name::{FileName, LogPosition},

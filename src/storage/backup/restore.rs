@@ -3,7 +3,7 @@
 use std::{io::Read as _, path::Path, sync::Arc};
 
 use super::{
-    BackupError, BackupTarget, Catalog, Chain, FileName, LogPosition, RestorePoint,
+    BackupCatalog, BackupError, BackupTarget, Chain, FileName, LogPosition, RestorePoint,
     archive::{decode_full, decode_log},
     timeline::Timeline,
 };
@@ -44,7 +44,7 @@ pub struct Restored {
 /// unreadable, falls back to an earlier one whose chain also covers `point`.
 pub fn restore(
     target: &mut dyn BackupTarget,
-    catalog: &Catalog,
+    catalog: &BackupCatalog,
     point: RestorePoint,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
@@ -88,7 +88,7 @@ pub fn restore(
 /// If no chain leads to it, only checks that it can be loaded.
 pub fn verify_full_backup(
     target: &mut dyn BackupTarget,
-    catalog: &Catalog,
+    catalog: &BackupCatalog,
     backup: &FileName,
     disk: &Arc<dyn Disk>,
     scratch: &Path,

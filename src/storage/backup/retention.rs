@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Catalog, FileName};
+use super::{BackupCatalog, FileName};
 use crate::types::UnixNanos;
 
 /// The retention policy, as set by `--backup-keep`.
@@ -18,7 +18,7 @@ pub struct Retention {
 impl Retention {
     /// Returns the files that are no longer needed at `now`. The latest full backup and all later
     /// files are always kept.
-    pub fn expired(&self, catalog: &Catalog, now: UnixNanos) -> Vec<FileName> {
+    pub fn expired(&self, catalog: &BackupCatalog, now: UnixNanos) -> Vec<FileName> {
         let age = |name: &FileName| Duration::from_nanos(now.0.saturating_sub(name.time.0));
         let fulls = || catalog.chains.iter().map(|chain| &chain.full);
         // The full backup that precedes the start of the recovery window.
@@ -74,7 +74,7 @@ mod tests {
             .flat_map(|hour| [Some(file(hour, false)), (hour % 4 == 0).then(|| file(hour, true))])
             .flatten()
             .collect();
-        let catalog = Catalog::new(files.clone());
+        let catalog = BackupCatalog::new(files.clone());
         let expired = retention.expired(&catalog, UnixNanos(60 * HOUR));
         let kept: Vec<&FileName> = files.iter().filter(|name| !expired.contains(name)).collect();
         let fulls = kept.iter().filter(|name| name.is_full()).map(|name| name.revision.0);
@@ -87,9 +87,9 @@ mod tests {
     fn latest_full_backup_is_kept_regardless_of_age() {
         let retention =
             Retention { recovery_window: Duration::from_hours(1), full_backups: Vec::new() };
-        let catalog = Catalog::new(vec![file(1, true), file(2, true), file(3, false)]);
+        let catalog = BackupCatalog::new(vec![file(1, true), file(2, true), file(3, false)]);
         let expired = retention.expired(&catalog, UnixNanos(1000 * HOUR));
         assert_eq!(expired, [file(1, true)]);
-        assert_eq!(retention.expired(&Catalog::default(), UnixNanos(5)), []);
+        assert_eq!(retention.expired(&BackupCatalog::default(), UnixNanos(5)), []);
     }
 }

@@ -4,7 +4,7 @@
 //! head, the leases, the directory markers, the compacted revision, the revisions in the history,
 //! the keys, and one tail with record counts. A key version that is part of the history is written
 //! only there; other records refer to it by its revision and its position among that revision's
-//! changes. See docs/on-disk-format.md for the layout.
+//! changes. See docs/internals/on-disk-format.md for the layout.
 
 mod delta;
 mod extras;

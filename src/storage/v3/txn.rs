@@ -64,10 +64,10 @@ pub fn has_put(txn: &V3Txn) -> bool {
 /// The branch that a transaction executes, including those of its nested transactions.
 struct Branch<'a> {
     succeeded: bool,
-    ops: Vec<Step<'a>>,
+    ops: Vec<TxnStep<'a>>,
 }
 
-enum Step<'a> {
+enum TxnStep<'a> {
     Range(&'a V3Range),
     Put(&'a V3Put),
     DeleteRange(&'a V3DeleteRange),
@@ -79,10 +79,10 @@ impl<'a> Branch<'a> {
         let succeeded = txn.compare.iter().all(|compare| evaluate_compare(state, compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let ops = ops.iter().map(|op| match op {
-            V3RequestOp::Range(query) => Step::Range(query),
-            V3RequestOp::Put(put) => Step::Put(put),
-            V3RequestOp::DeleteRange(delete) => Step::DeleteRange(delete),
-            V3RequestOp::Txn(inner) => Step::Txn(Branch::select(state, inner)),
+            V3RequestOp::Range(query) => TxnStep::Range(query),
+            V3RequestOp::Put(put) => TxnStep::Put(put),
+            V3RequestOp::DeleteRange(delete) => TxnStep::DeleteRange(delete),
+            V3RequestOp::Txn(inner) => TxnStep::Txn(Branch::select(state, inner)),
         });
         Branch { succeeded, ops: ops.collect() }
     }
@@ -90,10 +90,10 @@ impl<'a> Branch<'a> {
     /// Checks that all operations can be executed, before anything is changed.
     fn check(&self, state: &State) -> Result<(), V3Error> {
         self.ops.iter().try_for_each(|step| match step {
-            Step::Range(query) => check_range(state, query),
-            Step::Put(put) => check_put(state, put),
-            Step::DeleteRange(_) => Ok(()),
-            Step::Txn(inner) => inner.check(state),
+            TxnStep::Range(query) => check_range(state, query),
+            TxnStep::Put(put) => check_put(state, put),
+            TxnStep::DeleteRange(_) => Ok(()),
+            TxnStep::Txn(inner) => inner.check(state),
         })
     }
 
@@ -101,9 +101,9 @@ impl<'a> Branch<'a> {
     /// state from before the transaction.
     fn reads_past(&self) -> bool {
         self.ops.iter().any(|step| match step {
-            Step::Range(query) => query.revision > 0,
-            Step::Txn(inner) => inner.reads_past(),
-            Step::Put(_) | Step::DeleteRange(_) => false,
+            TxnStep::Range(query) => query.revision > 0,
+            TxnStep::Txn(inner) => inner.reads_past(),
+            TxnStep::Put(_) | TxnStep::DeleteRange(_) => false,
         })
     }
 }
@@ -117,9 +117,9 @@ pub fn read_txn(state: &State, txn: &V3Txn) -> Result<TxnOutcome, V3Error> {
 
 fn read(state: &State, branch: &Branch<'_>) -> Result<TxnOutcome, V3Error> {
     let responses = branch.ops.iter().filter_map(|step| match step {
-        Step::Range(query) => Some(range(state, query).map(OpOutcome::Range)),
-        Step::Txn(inner) => Some(read(state, inner).map(OpOutcome::Txn)),
-        Step::Put(_) | Step::DeleteRange(_) => None, // absent from a read-only transaction
+        TxnStep::Range(query) => Some(range(state, query).map(OpOutcome::Range)),
+        TxnStep::Txn(inner) => Some(read(state, inner).map(OpOutcome::Txn)),
+        TxnStep::Put(_) | TxnStep::DeleteRange(_) => None, // absent from a read-only transaction
     });
     Ok(TxnOutcome { succeeded: branch.succeeded, responses: responses.collect::<Result<_, _>>()? })
 }
@@ -140,22 +140,22 @@ fn write(
     let mut responses = Vec::with_capacity(branch.ops.len());
     for step in &branch.ops {
         responses.push(match step {
-            Step::Range(query) => {
+            TxnStep::Range(query) => {
                 let has_revision = query.revision > 0;
                 let state = before.filter(|_| has_revision).unwrap_or(writer.state());
                 let mut outcome = range(state, query)?;
                 outcome.revision = writer.revision();
                 OpOutcome::Range(outcome)
             }
-            Step::Put(put) => {
+            TxnStep::Put(put) => {
                 let prev = writer.put(put);
                 OpOutcome::Put(writer.revision(), prev)
             }
-            Step::DeleteRange(delete) => {
+            TxnStep::DeleteRange(delete) => {
                 let (deleted, prev) = writer.delete_range(delete);
                 OpOutcome::DeleteRange(writer.revision(), deleted, prev)
             }
-            Step::Txn(inner) => OpOutcome::Txn(write(writer, inner, before)?),
+            TxnStep::Txn(inner) => OpOutcome::Txn(write(writer, inner, before)?),
         });
     }
     Ok(TxnOutcome { succeeded: branch.succeeded, responses })

@@ -29,7 +29,7 @@ const REFLECTION: [&str; 2] = [
 
 /// On SIGTERM streams end with an error, connections are closed without one, and the process exits.
 #[test]
-fn draining_ends_streams_and_connections() {
+fn shutdown_ends_streams_and_connections() {
     for workers in ["1", "2"] {
         let mut server = Server::start(&[&format!("--http-workers={workers}")]);
         let mut grpc = Grpc::connect(server.client_addr());

@@ -33,16 +33,16 @@ use callboard::{
     config::{Config, MemoryTable},
     http::{
         grpc::methods::Method,
-        server::{BoundListener, Drain, HttpServer, Start},
+        server::{BoundListener, HttpServer, Shutdown, Start},
     },
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
     service::{
         ApiContext, Monitoring, RaftNodeHandle, StoreHandle,
         auth::{Authenticator, Tokens},
-        drain::DrainSignal,
         quota::Quota,
         rpc_metrics::GrpcMetrics,
+        shutdown::ShutdownSignal,
     },
     storage::{
         mvcc::{Member as ClusterMember, State},
@@ -233,7 +233,7 @@ impl Member {
             limits: callboard::service::limits::Limits::new(&settings, MemoryTable::default()),
             authenticator: Authenticator::new(Tokens::Simple { ttl: Duration::from_secs(300) }, 4),
             settings,
-            drain: DrainSignal::default(),
+            shutdown: ShutdownSignal::default(),
             backup: None,
             peer_dialer: callboard::tls::Dialer::with_system_roots(),
         });
@@ -257,8 +257,8 @@ impl Member {
         reply.await.expect("a reply").expect("the command is applied");
     }
 
-    pub async fn drain(&self) {
-        self.http.send(Drain).await.expect("an actor");
+    pub async fn shut_down(&self) {
+        self.http.send(Shutdown).await.expect("an actor");
     }
 
     /// Waits until there are `count` watchers.

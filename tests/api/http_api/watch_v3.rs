@@ -379,7 +379,7 @@ async fn a_watch_starts_from_the_history_until_it_is_compacted() {
         client.put("b", value).await;
     }
     assert_responses!(client, ["5 @9 +b=9@9"]);
-    member.drain().await;
+    member.shut_down().await;
     let end = client.responses.recv().await;
     assert_eq!(end.map(|response| response.map(drop)), Some(Err(RpcError::Stopped)));
     assert!(client.responses.recv().await.is_none());

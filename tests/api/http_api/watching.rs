@@ -134,7 +134,7 @@ async fn a_shutdown_ends_open_watches_with_an_empty_body() {
     let mut idle = Client::connect(member.clients).await;
     idle.request("GET", "/v2/keys", "").await;
     member.wait_for_watchers(2).await;
-    member.drain().await;
+    member.shut_down().await;
     assert_eq!(poll.read_chunk().await, None);
     assert_eq!(stream.read_chunk().await, None);
     assert!(poll.is_closed().await && stream.is_closed().await && idle.is_closed().await);

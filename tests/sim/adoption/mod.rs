@@ -11,7 +11,7 @@ use std::{
 };
 
 use callboard::{
-    admission::adoption::{self, Awaited, Peer, Step, agreement},
+    admission::adoption::{self, AdoptionStep, Awaited, Peer, agreement},
     storage::{
         adoption::{EtcdFiles, etcd_dirs, revert},
         aside::AsideNumber,
@@ -246,12 +246,12 @@ impl World<'_> {
         let step = adoption::decide(own, peers.values(), false);
         let step = step.map_err(|error| format!("member {id} is rejected: {error}"))?;
         match step {
-            Step::Wait(_) => return Ok(()),
-            Step::CatchUp(other) => {
+            AdoptionStep::Wait(_) => return Ok(()),
+            AdoptionStep::CatchUp(other) => {
                 self.catch_up(id, other.0);
                 return Ok(());
             }
-            Step::Pledge(member) if member.0 == id => self.check_claim(own, peers)?,
+            AdoptionStep::Pledge(member) if member.0 == id => self.check_claim(own, peers)?,
             _ => {}
         }
         let Some(Process::Adopting { mut files, mut own, peers, states }) =
@@ -266,7 +266,7 @@ impl World<'_> {
         }
         let own_digest = own.data.map(|data| data.digest);
         let origin = |digest: Option<u32>| Some((states.get(&digest?)?, digest?));
-        let is_done = if let Step::Pledge(member) = step {
+        let is_done = if let AdoptionStep::Pledge(member) = step {
             self.stats.yielded += u64::from(own.pledge == Some(own.log.member));
             own.pledge = Some(member);
             let expected = match peers.get(&member.0) {
@@ -278,8 +278,9 @@ impl World<'_> {
             self.processes.insert(id, Process::Adopting { files, own, peers, states });
             is_done
         } else {
-            let origin = origin(if let Step::Join(digest) = step { digest } else { own_digest });
-            if step == Step::Lead {
+            let origin =
+                origin(if let AdoptionStep::Join(digest) = step { digest } else { own_digest });
+            if step == AdoptionStep::Lead {
                 self.stats.pending_changes += u64::from(self.etcd.nodes[&id].has_pending_change());
                 self.leading.extend(own_digest.map(|digest| (id, digest)));
             } else {
@@ -298,7 +299,7 @@ impl World<'_> {
             self.stats.crash_points.insert(crash_point);
             return self.operate(id);
         }
-        if matches!(step, Step::Pledge(_)) { Ok(()) } else { self.start(id) }
+        if matches!(step, AdoptionStep::Pledge(_)) { Ok(()) } else { self.start(id) }
     }
 
     /// Fails if the corrupt member claims the cluster although a peer with the same log is waiting.
@@ -366,7 +367,7 @@ impl World<'_> {
         let is_in_dispute = |process: &Process| {
             let Process::Adopting { own, peers, .. } = process else { return false };
             let step = adoption::decide(own, peers.values(), false);
-            matches!(step, Ok(Step::Wait(Awaited::Agreement(_))))
+            matches!(step, Ok(AdoptionStep::Wait(Awaited::Agreement(_))))
         };
         if self.corrupt.is_some() && self.processes.values().any(is_in_dispute) {
             return Ok(()); // the healthy members are no quorum

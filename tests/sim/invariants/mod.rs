@@ -13,7 +13,7 @@ pub mod watches;
 
 use std::fmt;
 
-/// An invariant; docs/simulation.md explains each.
+/// An invariant; docs/internals/simulation.md explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
     ElectionSafety,

@@ -1,6 +1,6 @@
 //! Explains why a server does not respond and how to fix it.
 
-use super::{Problem, Severity, Step};
+use super::{Problem, RepairStep, Severity};
 use crate::cluster::{EndpointState, ProbeError};
 
 /// The remedy for a connection error.
@@ -65,7 +65,7 @@ impl Remedy {
         // Certificate commands need no connection.
         let is_client = !self.command.starts_with("cert ");
         let command = format!("callboard {}", self.command);
-        problem.steps.push(Step { on: Vec::new(), command, is_client });
+        problem.steps.push(RepairStep { on: Vec::new(), command, is_client });
         problem.because(format!("{prefix}{}", self.explanation))
     }
 }

@@ -40,7 +40,7 @@ pub struct Problem {
     /// The impact or the cause. May be empty.
     pub explanation: String,
     /// The steps that fix the problem, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RepairStep>,
 }
 
 /// How urgent a problem is.
@@ -57,7 +57,7 @@ pub enum Severity {
 
 /// A command that fixes all or part of a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Step {
+pub struct RepairStep {
     /// The members on whose hosts to run the command. If empty, it runs locally.
     pub on: Vec<String>,
     /// The command. A client command begins with `callboard `.
@@ -144,7 +144,7 @@ impl Problem {
     /// Adds a client command, given without the program name.
     fn client(mut self, command: impl AsRef<str>) -> Problem {
         let command = format!("callboard {}", command.as_ref());
-        self.steps.push(Step { on: Vec::new(), command, is_client: true });
+        self.steps.push(RepairStep { on: Vec::new(), command, is_client: true });
         self
     }
 
@@ -155,7 +155,7 @@ impl Problem {
         command: impl Into<String>,
     ) -> Problem {
         let on = members.into_iter().map(MemberState::label).collect();
-        self.steps.push(Step { on, command: command.into(), is_client: false });
+        self.steps.push(RepairStep { on, command: command.into(), is_client: false });
         self
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
-    diagnostics::{self, Problem, Severity, Step},
+    diagnostics::{self, Problem, RepairStep, Severity},
     sizes::format_size,
 };
 use serde::Serialize;
@@ -144,7 +144,7 @@ impl Report for Diagnosis {
             for line in wrapped(&problem.explanation, EXPLANATION_WIDTH) {
                 text.label(format!("         {line}\n"));
             }
-            for Step { on, command, .. } in &problem.steps {
+            for RepairStep { on, command, .. } in &problem.steps {
                 let place =
                     if on.is_empty() { String::new() } else { format!("on {}: ", on.join(", ")) };
                 text.label(format!("         {place}$ {command}\n"));
@@ -178,7 +178,7 @@ impl Report for Diagnosis {
             text.quoted_field("Check", problem.check.as_bytes());
             text.quoted_field("Message", problem.message.as_bytes());
             text.quoted_field("Explanation", problem.explanation.as_bytes());
-            for Step { on, command, .. } in &problem.steps {
+            for RepairStep { on, command, .. } in &problem.steps {
                 text.quoted_field("Members", on.join(",").as_bytes());
                 text.quoted_field("Command", command.as_bytes());
             }

@@ -16,7 +16,7 @@ pub const PATH: &str = "/v2/members";
 /// A member of the cluster.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct V2Member {
     pub id: String,
     /// Empty if the member never started.
     pub name: String,
@@ -29,7 +29,7 @@ pub struct Member {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Members {
-    members: Option<Vec<Member>>,
+    members: Option<Vec<V2Member>>,
 }
 
 /// Replaces a client's endpoints with those of all members.
@@ -44,7 +44,10 @@ pub async fn sync(client: &Client, deadline: Instant) -> Result<(), ClientError>
     Ok(())
 }
 
-pub async fn list(client: &Client, deadline: Option<Instant>) -> Result<Vec<Member>, ClientError> {
+pub async fn list(
+    client: &Client,
+    deadline: Option<Instant>,
+) -> Result<Vec<V2Member>, ClientError> {
     let response = client.send(&Action::new(Method::GET, PATH), deadline).await?;
     let members: Members = read_json(&response, StatusCode::OK)?;
     Ok(members.members.unwrap_or_default())

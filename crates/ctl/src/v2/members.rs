@@ -12,7 +12,7 @@ use super::{
     client::{Action, Client, ClientError, Endpoint, EndpointError},
     context::{NOT_HEALTHY, SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
-    member_list::{Member, PATH, list},
+    member_list::{PATH, V2Member, list},
     node::to_go_json,
     response::{check_status, read_json},
     url::canonical_path,
@@ -41,11 +41,11 @@ pub async fn member_list(context: &V2Context, args: &Parsed) -> Result<(), V2Com
     let members = list(&client, deadline).await.map_err(failed)?;
     let action = Action::new(Method::GET, format!("{PATH}/leader"));
     let response = client.send(&action, deadline).await;
-    let leader: Member = response
+    let leader: V2Member = response
         .and_then(|response| read_json(&response, StatusCode::OK))
         .map_err(|error| V2CommandError::new(format!("Failed to get leader:  {error}")))?;
     context.print(|text| {
-        for Member { id, name, peer_urls, client_urls } in &members {
+        for V2Member { id, name, peer_urls, client_urls } in &members {
             let peer_urls = peer_urls.join(",");
             let line = if name.is_empty() {
                 format!("{id}[unstarted]: peerURLs={peer_urls}")
@@ -70,7 +70,7 @@ pub async fn member_add(context: &V2Context, args: &Parsed) -> Result<(), V2Comm
     let deadline = Some(context.deadline());
     let action = Action::with_json(Method::POST, PATH, body);
     let response = client.send(&action, deadline).await;
-    let added: Member =
+    let added: V2Member =
         response.and_then(|response| read_json(&response, StatusCode::CREATED)).map_err(failed)?;
     let id = &added.id;
     context.print(|text| {
@@ -212,10 +212,10 @@ pub async fn cluster_health(context: &V2Context, args: &Parsed) -> Result<(), V2
 async fn check_member(
     context: &V2Context,
     client: &Client,
-    member: &Member,
+    member: &V2Member,
 ) -> Result<bool, V2CommandError> {
     let line = |line: String| context.print(|text| text.data_line(line.as_bytes()));
-    let Member { id, client_urls, .. } = member;
+    let V2Member { id, client_urls, .. } = member;
     if client_urls.is_empty() {
         line(format!("member {id} is unreachable: no available published client urls"))?;
         return Ok(false);

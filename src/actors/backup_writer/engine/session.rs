@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::contract::{BackupOptions, FullStep, Job, Observation};
 use crate::{
     storage::{
-        backup::{Catalog, FileName, Listing, archive::LogEncoder},
+        backup::{BackupCatalog, FileName, Listing, archive::LogEncoder},
         wal::Entry,
     },
     types::Index,
@@ -167,7 +167,11 @@ impl Session {
     }
 
     /// Returns whether the latest restore point in `catalog` includes what `expected` promised.
-    pub(super) fn is_intact(&self, catalog: &Catalog, (full, last): (FileName, Index)) -> bool {
+    pub(super) fn is_intact(
+        &self,
+        catalog: &BackupCatalog,
+        (full, last): (FileName, Index),
+    ) -> bool {
         let end = catalog.chains.last().map(|chain| chain.end().position());
         catalog.files.binary_search(&full).is_ok()
             && end.is_some_and(|end| end.generation == self.generation && end.index >= last)

@@ -25,8 +25,8 @@ use crate::{
     metrics::Metrics,
     storage::{
         backup::{
-            BackupError, BackupTarget, Catalog, DirectoryTarget, Listing, RestorePoint, Restored,
-            restore, retention::Retention,
+            BackupCatalog, BackupError, BackupTarget, DirectoryTarget, Listing, RestorePoint,
+            Restored, restore, retention::Retention,
         },
         disk::Disk,
         mvcc::{State, codec},
@@ -301,7 +301,7 @@ impl Fixture {
         open(&self.disk)
     }
 
-    pub fn catalog(&self) -> Catalog {
+    pub fn catalog(&self) -> BackupCatalog {
         Listing::read(&mut open(&self.disk.fork()), OPTIONS.cluster, Index(0)).unwrap().catalog
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     accounts::Accounts,
-    cluster::Cluster,
+    cluster::V3Cluster,
     engine::{AccountSync, comparison::Comparison, contract::Error},
     users::{UserOptions, UserPlan},
     verification::Verification,
@@ -23,8 +23,8 @@ const PLAN_AGE_MAX: Duration = Duration::from_secs(10);
 /// The users and roles of one migration.
 pub struct UserCopier<'a> {
     pub context: &'a Context,
-    pub source: &'a Cluster<'a>,
-    pub target: &'a Cluster<'a>,
+    pub source: &'a V3Cluster<'a>,
+    pub target: &'a V3Cluster<'a>,
     pub is_reverse: bool,
     pub options: UserOptions,
     pub verification: Verification<'a>,

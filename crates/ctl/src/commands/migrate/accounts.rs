@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
 
-use super::cluster::Cluster;
+use super::cluster::V3Cluster;
 use crate::rpc::{
     RpcError,
     api::{
@@ -39,7 +39,7 @@ pub struct Accounts {
 
 impl Accounts {
     /// Reads the users and roles. Returns `None` if the client's user lacks permission.
-    pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
+    pub async fn read(cluster: &V3Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
         match Self::read_all(cluster).await {
             Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
             Err(error) if error.is(ServerErrorKind::NoUser) => Ok(None),
@@ -50,8 +50,8 @@ impl Accounts {
     /// Reads the source's users and roles, under the names that they must have at the target. As in
     /// a restore, etcd's `guest` is `guest-v3` in Callboard.
     pub async fn read_for(
-        source: &Cluster<'_>,
-        target: &Cluster<'_>,
+        source: &V3Cluster<'_>,
+        target: &V3Cluster<'_>,
     ) -> Result<Option<Accounts>, RpcError> {
         let Some(mut accounts) = Self::read(source).await? else { return Ok(None) };
         if source.is_callboard == target.is_callboard {
@@ -89,7 +89,7 @@ impl Accounts {
         }
     }
 
-    async fn read_all(cluster: &Cluster<'_>) -> Result<Accounts, RpcError> {
+    async fn read_all(cluster: &V3Cluster<'_>) -> Result<Accounts, RpcError> {
         let mut accounts = Accounts::default();
         for role in cluster.call(AuthRoleListRequest {}).await?.roles {
             let response = cluster.call(AuthRoleGetRequest { role: role.clone() }).await?;
@@ -107,7 +107,7 @@ impl Accounts {
 
 /// Grants and revokes roles so that `user`, who has `present`, ends up with `wanted`.
 pub async fn copy_grants(
-    target: &Cluster<'_>,
+    target: &V3Cluster<'_>,
     user: &str,
     wanted: &BTreeSet<String>,
     present: &BTreeSet<String>,
@@ -125,7 +125,7 @@ pub async fn copy_grants(
 
 /// Creates the `wanted` roles with exactly their permissions. Other roles are left unchanged.
 pub async fn copy_roles(
-    target: &Cluster<'_>,
+    target: &V3Cluster<'_>,
     wanted: &Accounts,
     present: &Accounts,
 ) -> Result<(), RpcError> {

@@ -42,7 +42,7 @@ pub const ALARM_MEMBERS: [(Access, u64); 3] = [
 ];
 
 /// A v3 client for one of the two clusters, which retries requests and reports outages.
-pub struct Cluster<'a> {
+pub struct V3Cluster<'a> {
     context: &'a Context,
     settings: &'a GlobalArgs,
     first_client: &'a Client,
@@ -59,10 +59,14 @@ pub struct Cluster<'a> {
     is_unresponsive: Cell<bool>,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> V3Cluster<'a> {
     /// Creates a handle without connecting. `settings` are those of `client`.
-    pub fn new(context: &'a Context, client: &'a Client, settings: &'a GlobalArgs) -> Cluster<'a> {
-        Cluster {
+    pub fn new(
+        context: &'a Context,
+        client: &'a Client,
+        settings: &'a GlobalArgs,
+    ) -> V3Cluster<'a> {
+        V3Cluster {
             context,
             settings,
             first_client: client,

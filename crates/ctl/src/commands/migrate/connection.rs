@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{args::OldClusterArgs, cluster::Cluster};
+use super::{args::OldClusterArgs, cluster::V3Cluster};
 use crate::{
     context::Context,
     error::CommandError,
@@ -68,7 +68,7 @@ pub fn for_old_cluster(error: CommandError) -> CommandError {
 }
 
 /// Learns a cluster's ID and capabilities. Fails unless it serves the v3 API of etcd 3.2 or later.
-pub async fn connect(context: &Context, cluster: &mut Cluster<'_>) -> Result<(), CommandError> {
+pub async fn connect(context: &Context, cluster: &mut V3Cluster<'_>) -> Result<(), CommandError> {
     let client = cluster.client();
     let endpoint = client.endpoints().join(",");
     let response = client.call(StatusRequest {}, context.global.command_timeout()).await;
@@ -112,7 +112,7 @@ pub async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option
 
 /// Fails if both are the same cluster. A restored cluster can have the same ID, in which case a
 /// lease is used to tell them apart.
-pub async fn check_distinct(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<(), CommandError> {
+pub async fn check_distinct(old: &V3Cluster<'_>, new: &V3Cluster<'_>) -> Result<(), CommandError> {
     if old.identity.id != new.identity.id {
         return Ok(());
     }

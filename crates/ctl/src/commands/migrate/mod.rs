@@ -29,7 +29,7 @@ use rustix::process::Signal;
 pub use self::args::MigrateArgs;
 use self::{
     account_sync::UserCopier,
-    cluster::Cluster,
+    cluster::V3Cluster,
     connection::for_old_cluster,
     engine::{
         Engine, Options, Status,
@@ -57,8 +57,8 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     }
     let (old_client, old_settings) =
         connection::old_client(context, &args.old, false).map_err(for_old_cluster)?;
-    let mut old = Cluster::new(context, &old_client, &old_settings);
-    let mut new = Cluster::new(context, context.client().await?, &context.global);
+    let mut old = V3Cluster::new(context, &old_client, &old_settings);
+    let mut new = V3Cluster::new(context, context.client().await?, &context.global);
     let (status, host, idle) = (Status::default(), SystemHost::new(context), Status::default());
     let result = run_until_interrupted(context, &args, &mut old, &mut new, &status).await;
     let has_failed = result.is_err();
@@ -80,8 +80,8 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
 async fn run_until_interrupted<'a>(
     context: &Context,
     args: &MigrateArgs,
-    old: &mut Cluster<'a>,
-    new: &mut Cluster<'a>,
+    old: &mut V3Cluster<'a>,
+    new: &mut V3Cluster<'a>,
     status: &Status,
 ) -> Result<(), CommandError> {
     // The prompt comes first, because Ctrl-C cannot end it once the handlers are installed.
@@ -109,8 +109,8 @@ async fn run_until_interrupted<'a>(
 async fn execute<'a>(
     context: &Context,
     args: &MigrateArgs,
-    old: &mut Cluster<'a>,
-    new: &mut Cluster<'a>,
+    old: &mut V3Cluster<'a>,
+    new: &mut V3Cluster<'a>,
     status: &Status,
 ) -> Result<(), CommandError> {
     connection::connect(context, old).await.map_err(for_old_cluster)?;
@@ -192,8 +192,8 @@ async fn execute<'a>(
 async fn warn_of_open_access(
     context: &Context,
     args: &MigrateArgs,
-    source: &Cluster<'_>,
-    target: &Cluster<'_>,
+    source: &V3Cluster<'_>,
+    target: &V3Cluster<'_>,
 ) -> Result<(), CommandError> {
     if !args.switch && !is_auth_enabled(target).await? {
         context.note(format_args!(

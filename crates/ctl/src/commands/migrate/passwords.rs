@@ -13,7 +13,7 @@ use ::base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures_util::stream;
 use tokio::time::timeout;
 
-use super::cluster::{CALL_TIMEOUT, Cluster};
+use super::cluster::{CALL_TIMEOUT, V3Cluster};
 use crate::{
     context::Context, documents::encoding::decode, error::CommandError, local_data::PasswordHashes,
     rpc::api::etcdserverpb::SnapshotRequest, system::atomic_file,
@@ -93,7 +93,7 @@ pub fn generate() -> Result<String, CommandError> {
 /// is the only way in which etcd exposes them.
 pub async fn hashes(
     context: &Context,
-    cluster: &Cluster<'_>,
+    cluster: &V3Cluster<'_>,
     endpoint: Option<&str>,
 ) -> Result<PasswordHashes, CommandError> {
     let read = async {
@@ -113,7 +113,7 @@ pub async fn hashes(
 
 /// Downloads a snapshot to an unnamed file, which disappears however the process ends.
 async fn download_snapshot(
-    cluster: &Cluster<'_>,
+    cluster: &V3Cluster<'_>,
     endpoint: Option<&str>,
 ) -> Result<File, CommandError> {
     let failed = |error: io::Error| {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
-    cluster::{ALARM_MEMBERS, CALL_TIMEOUT, Cluster, access_of},
+    cluster::{ALARM_MEMBERS, CALL_TIMEOUT, V3Cluster, access_of},
     engine::contract::{
         self, ANY_REVISION, Access, Entry, Error, Identity, Lease, Operation, Page, Revision,
     },
@@ -37,13 +37,13 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connected cluster, as the engine sees it.
 pub struct Remote<'a> {
-    pub cluster: &'a Cluster<'a>,
+    pub cluster: &'a V3Cluster<'a>,
     /// The watch that follows the cluster, between two requests for changes.
     watch: Cell<Option<Watch<'a>>>,
 }
 
 impl<'a> Remote<'a> {
-    pub fn new(cluster: &'a Cluster<'a>) -> Remote<'a> {
+    pub fn new(cluster: &'a V3Cluster<'a>) -> Remote<'a> {
         Remote { cluster, watch: Cell::new(None) }
     }
 

@@ -8,7 +8,7 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    cluster::Cluster,
+    cluster::V3Cluster,
     engine::{Activity, Status},
 };
 use crate::{context::Context, error::CommandError, progress::Progress, settings::Format};
@@ -43,7 +43,7 @@ impl Status {
     pub async fn report(
         &self,
         context: &Context,
-        source: &Cluster<'_>,
+        source: &V3Cluster<'_>,
         when_current: impl FnOnce(),
     ) -> Result<Infallible, CommandError> {
         let progress = Progress::waiting(context, "comparing the clusters");

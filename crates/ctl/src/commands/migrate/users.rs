@@ -10,7 +10,7 @@ use tonic::Code;
 
 use super::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
-    cluster::Cluster,
+    cluster::V3Cluster,
     passwords::{self, Passwords, is_from_etcd},
     v2_cluster,
 };
@@ -80,8 +80,8 @@ impl UserPlan {
     /// Compares the clusters without changing them. Fails if a switchover would lock clients out.
     pub async fn make(
         context: &Context,
-        source: &Cluster<'_>,
-        target: &Cluster<'_>,
+        source: &V3Cluster<'_>,
+        target: &V3Cluster<'_>,
         options: &UserOptions,
     ) -> Result<UserPlan, CommandError> {
         let accounts = Accounts::read_for(source, target).await?;
@@ -240,8 +240,8 @@ impl UserPlan {
     fn report(
         &self,
         context: &Context,
-        source: &Cluster<'_>,
-        target: &Cluster<'_>,
+        source: &V3Cluster<'_>,
+        target: &V3Cluster<'_>,
         is_required: bool,
     ) -> Result<(), CommandError> {
         const HINT: &str = "set them with --passwords FILE or --new-passwords FILE";
@@ -268,7 +268,11 @@ impl UserPlan {
 
     /// Applies the plan. It can be applied again after a failure. The target's own users and roles
     /// are left unchanged.
-    pub async fn apply(&self, context: &Context, target: &Cluster<'_>) -> Result<(), CommandError> {
+    pub async fn apply(
+        &self,
+        context: &Context,
+        target: &V3Cluster<'_>,
+    ) -> Result<(), CommandError> {
         for name in &self.deleted {
             if read_target(target).await?.users.contains_key(name) {
                 target.call(AuthUserDeleteRequest { name: name.clone() }).await?;
@@ -300,7 +304,7 @@ impl UserPlan {
 
     async fn write_user(
         &self,
-        target: &Cluster<'_>,
+        target: &V3Cluster<'_>,
         user: &str,
         exists: bool,
     ) -> Result<(), CommandError> {
@@ -329,7 +333,7 @@ impl UserPlan {
 
     async fn change_password(
         &self,
-        target: &Cluster<'_>,
+        target: &V3Cluster<'_>,
         user: &str,
         request: impl Rpc,
     ) -> Result<(), RpcError> {
@@ -386,7 +390,7 @@ impl PasswordAction {
 /// Returns the source's password hashes. They may be missing if the options set every password.
 async fn source_hashes(
     context: &Context,
-    source: &Cluster<'_>,
+    source: &V3Cluster<'_>,
     users: &BTreeMap<String, BTreeSet<String>>,
     options: &UserOptions,
 ) -> Result<PasswordHashes, CommandError> {
@@ -401,8 +405,8 @@ async fn source_hashes(
 /// Returns the users that only the target has, except root, this process's user, and any that may
 /// have been restored from the source's v2 store.
 async fn extra_users(
-    source: &Cluster<'_>,
-    target: &Cluster<'_>,
+    source: &V3Cluster<'_>,
+    target: &V3Cluster<'_>,
     wanted: &BTreeMap<String, BTreeSet<String>>,
 ) -> Result<Vec<String>, CommandError> {
     let login = target.client().credentials().map(|login| login.name.clone());
@@ -410,7 +414,7 @@ async fn extra_users(
         Accounts::read(target).await?.unwrap_or_default().users.into_keys().collect();
     names.retain(|name| !wanted.contains_key(name) && name != ROOT && Some(name) != login.as_ref());
     if !names.is_empty() && !source.is_callboard {
-        let client = v2_cluster::Cluster::new(source)?;
+        let client = v2_cluster::V2Cluster::new(source)?;
         match client.account_names().await {
             Some(v2_names) => names.retain(|name| !v2_names.contains(&("user", name.clone()))),
             None if client.is_auth_enabled().await => names.clear(),
@@ -420,7 +424,7 @@ async fn extra_users(
     Ok(names)
 }
 
-async fn read_target(target: &Cluster<'_>) -> Result<Accounts, CommandError> {
+async fn read_target(target: &V3Cluster<'_>) -> Result<Accounts, CommandError> {
     Accounts::read(target).await?.ok_or_else(|| {
         CommandError::failure(format!("only root can copy users and roles to {}", target.name()))
             .with_hint("log in as root: --user for the new cluster, --from-user for the old one")
@@ -428,7 +432,7 @@ async fn read_target(target: &Cluster<'_>) -> Result<Accounts, CommandError> {
 }
 
 /// Whether a cluster supports `ImportUser`, which rejects an empty name.
-async fn can_import(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
+async fn can_import(cluster: &V3Cluster<'_>) -> Result<bool, RpcError> {
     match cluster.call(ImportUserRequest::default()).await {
         Err(error) if error.code() == Some(Code::Unimplemented) => Ok(false),
         Err(RpcError::Rejected { .. }) | Ok(_) => Ok(true),

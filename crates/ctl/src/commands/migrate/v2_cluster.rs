@@ -50,7 +50,7 @@ const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
 const ABSENT_KEY: &str = "/_callboard_migration_absent";
 
 /// A v2 client for one of the two clusters, which tracks that cluster's index and ID.
-pub struct Cluster {
+pub struct V2Cluster {
     client: Client,
     /// The endpoints, for messages.
     pub name: String,
@@ -101,9 +101,9 @@ impl From<V2Error> for CommandError {
     }
 }
 
-impl Cluster {
+impl V2Cluster {
     /// Creates a client with the endpoints and the credentials of a v3 client.
-    pub fn new(cluster: &cluster::Cluster<'_>) -> Result<Cluster, CommandError> {
+    pub fn new(cluster: &cluster::V3Cluster<'_>) -> Result<V2Cluster, CommandError> {
         let (settings, name) = (cluster.settings(), cluster.name());
         let credentials = cluster.client().credentials().cloned();
         let endpoints: Option<Vec<Endpoint>> =
@@ -116,7 +116,7 @@ impl Cluster {
         let user = credentials.map(|credentials| (credentials.name, credentials.password));
         let http = http_client::from_settings(settings)?;
         let client = Client::new(http, endpoints, user, None, settings.debug);
-        Ok(Cluster { client, name, index: Cell::new(0), id: RefCell::default() })
+        Ok(V2Cluster { client, name, index: Cell::new(0), id: RefCell::default() })
     }
 
     /// Returns the cluster ID, which is empty before the first response.

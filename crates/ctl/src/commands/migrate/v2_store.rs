@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::{
-    cluster::Cluster,
+    cluster::V3Cluster,
     engine::{
         comparison::Comparison,
         contract::{Cluster as _, Error},
@@ -39,8 +39,8 @@ pub enum Scope {
 
 /// The old cluster's v2 store.
 pub struct V2Store<'a> {
-    old: &'a Cluster<'a>,
-    new: &'a Cluster<'a>,
+    old: &'a V3Cluster<'a>,
+    new: &'a V3Cluster<'a>,
     /// The hidden nodes that the user has named, if the migration uses the v2 API.
     pub named: Option<&'a [String]>,
     /// The store as it was first read.
@@ -51,14 +51,18 @@ pub struct V2Store<'a> {
 
 /// The nodes of a readable v2 store.
 struct Contents {
-    client: v2_cluster::Cluster,
+    client: v2_cluster::V2Cluster,
     /// The paths of the hidden nodes that were looked for.
     hidden: Vec<String>,
     tree: Tree,
 }
 
 impl<'a> V2Store<'a> {
-    pub fn new(old: &'a Cluster<'a>, new: &'a Cluster<'a>, named: Option<&'a [String]>) -> Self {
+    pub fn new(
+        old: &'a V3Cluster<'a>,
+        new: &'a V3Cluster<'a>,
+        named: Option<&'a [String]>,
+    ) -> Self {
         V2Store { old, new, named, first_read: OnceCell::new(), copied_at: Cell::new(None) }
     }
 
@@ -71,7 +75,7 @@ impl<'a> V2Store<'a> {
             // Its v2 keys are v3 keys.
             return Ok(Err(V2Error::Rejected { code: NO_API, message: String::new() }));
         }
-        let client = v2_cluster::Cluster::new(self.old)?;
+        let client = v2_cluster::V2Cluster::new(self.old)?;
         match client.check_health().await {
             Err(error) if self.named.is_some() => return Err(error.into()),
             Err(error) => return Ok(Err(error)),
@@ -146,7 +150,7 @@ impl<'a> V2Store<'a> {
         if is_copied || (old.nodes.is_empty() && scope != Scope::WholeTree) {
             return Ok(());
         }
-        let new = Tree::read(&v2_cluster::Cluster::new(self.new)?, hidden).await?;
+        let new = Tree::read(&v2_cluster::V2Cluster::new(self.new)?, hidden).await?;
         if scope == Scope::WholeTree {
             (comparison.old_revision, comparison.new_revision) =
                 (old.index as i64, new.index as i64);
@@ -238,13 +242,13 @@ fn top_name(path: &str) -> &str {
     path.match_indices('/').nth(1).map_or(path, |(at, _)| &path[..at])
 }
 
-async fn has_marker(cluster: &Cluster<'_>) -> Result<bool, Error> {
+async fn has_marker(cluster: &V3Cluster<'_>) -> Result<bool, Error> {
     Ok(Remote::new(cluster).get(MARKER.into(), 0).await?.0.is_some())
 }
 
 /// Returns `named` and the paths of the hidden v2 nodes in a Callboard cluster, whose v3 API lists
 /// them. Without permission for that, the messages about hidden keys still hold.
-pub async fn hidden_paths(cluster: &Cluster<'_>, named: &[String]) -> Vec<String> {
+pub async fn hidden_paths(cluster: &V3Cluster<'_>, named: &[String]) -> Vec<String> {
     let mut paths: BTreeSet<String> = named.iter().cloned().collect();
     let (mut key, range_end) = (Bytes::from_static(b"/"), Bytes::from_static(b"0"));
     let request =

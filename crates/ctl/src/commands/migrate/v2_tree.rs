@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::v2_cluster::{Cluster, V2Error, seconds_left};
+use super::v2_cluster::{V2Cluster, V2Error, seconds_left};
 use crate::v2::node::Node;
 
 /// The tolerance for comparing expiration times, since TTLs are whole seconds.
@@ -48,7 +48,7 @@ pub enum NodeDifference {
 
 impl Tree {
     /// Reads all visible nodes, and the hidden ones at and below the paths in `hidden`.
-    pub async fn read(cluster: &Cluster, hidden: &[String]) -> Result<Tree, V2Error> {
+    pub async fn read(cluster: &V2Cluster, hidden: &[String]) -> Result<Tree, V2Error> {
         let mut tree = Tree::default();
         if let Some(response) = cluster.get("/").await? {
             tree.index = response.index;
@@ -61,7 +61,7 @@ impl Tree {
     }
 
     /// Reads and adds the node at a path, if there is one, and the visible nodes below it.
-    pub async fn add_path(&mut self, cluster: &Cluster, path: &str) -> Result<(), V2Error> {
+    pub async fn add_path(&mut self, cluster: &V2Cluster, path: &str) -> Result<(), V2Error> {
         if let Some(response) = cluster.get(path).await? {
             self.add(response.node);
         }

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::{
     accounts::{Accounts, ROOT},
-    cluster::Cluster,
+    cluster::V3Cluster,
     engine::{
         comparison::{Clusters, Comparison},
         contract::Error,
@@ -35,8 +35,8 @@ use crate::{
 /// The two clusters, and what is known about their differences in advance.
 pub struct Verification<'a> {
     /// The old cluster. Only its settings can be used unless `has_v3` is set.
-    pub old: &'a Cluster<'a>,
-    pub new: &'a Cluster<'a>,
+    pub old: &'a V3Cluster<'a>,
+    pub new: &'a V3Cluster<'a>,
     /// Whether the old cluster serves the v3 API.
     pub has_v3: bool,
     pub v2_store: V2Store<'a>,
@@ -196,7 +196,7 @@ impl Verification<'_> {
         let mut is_enabled = self.has_v3 && is_auth_enabled(self.old).await?;
         let mut v2_names = BTreeSet::new();
         if !self.old.is_callboard {
-            let client = v2_cluster::Cluster::new(self.old)?;
+            let client = v2_cluster::V2Cluster::new(self.old)?;
             is_enabled |= client.is_auth_enabled().await;
             match client.account_names().await {
                 Some(names) => v2_names = names,
@@ -231,7 +231,7 @@ impl Verification<'_> {
                 comparison.add(format!("v2 {kind} {name}: only in the old cluster"));
             } else if name != ROOT {
                 let grants = async |cluster| {
-                    Ok::<_, Error>(v2_cluster::Cluster::new(cluster)?.grants(kind, &name).await)
+                    Ok::<_, Error>(v2_cluster::V2Cluster::new(cluster)?.grants(kind, &name).await)
                 };
                 let at_old = grants(self.old).await?;
                 if at_old.is_none() || at_old != grants(self.new).await? {
@@ -274,7 +274,7 @@ fn compare_names<T: PartialEq>(
     }
 }
 
-pub async fn is_auth_enabled(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
+pub async fn is_auth_enabled(cluster: &V3Cluster<'_>) -> Result<bool, RpcError> {
     let error = match cluster.call(AuthStatusRequest {}).await {
         Ok(status) => return Ok(status.enabled),
         // Before etcd 3.5, only a login reveals it.

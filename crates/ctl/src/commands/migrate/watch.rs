@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Streaming;
 
 use super::{
-    cluster::{CALL_TIMEOUT, Cluster},
+    cluster::{CALL_TIMEOUT, V3Cluster},
     engine::{
         contract::{Change, Error, Revision},
         pairs::NUL,
@@ -36,7 +36,7 @@ const BATCH_BYTES: usize = 8 << 20;
 
 /// A watch on all keys of a cluster.
 pub struct Watch<'a> {
-    cluster: &'a Cluster<'a>,
+    cluster: &'a V3Cluster<'a>,
     endpoint: String,
     responses: Streaming<WatchResponse>,
     /// The last revision that was returned.
@@ -49,7 +49,7 @@ pub struct Watch<'a> {
 impl<'a> Watch<'a> {
     /// Opens a watch for the changes after `revision`.
     pub async fn open(
-        cluster: &'a Cluster<'a>,
+        cluster: &'a V3Cluster<'a>,
         revision: i64,
         prev_kv: bool,
     ) -> Result<Watch<'a>, Error> {
@@ -184,7 +184,7 @@ impl<'a> Watch<'a> {
 }
 
 /// Fails if the history at `revision` has been compacted.
-async fn check_not_compacted(cluster: &Cluster<'_>, revision: i64) -> Result<(), Error> {
+async fn check_not_compacted(cluster: &V3Cluster<'_>, revision: i64) -> Result<(), Error> {
     cluster.call(RangeRequest { key: POSITION_KEY, revision, ..RangeRequest::default() }).await?;
     Ok(())
 }

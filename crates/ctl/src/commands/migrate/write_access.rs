@@ -7,7 +7,7 @@ use futures_util::{FutureExt as _, future::select_ok};
 use tokio::time::timeout;
 
 use super::{
-    cluster::{Cluster, access_of},
+    cluster::{V3Cluster, access_of},
     engine::{
         Status, cancel,
         contract::{Access, Host},
@@ -25,7 +25,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// and describes whether it accepts writes. `role` is "old" or "new". After a failure, this
 /// includes how to unblock it.
 pub async fn settle(
-    cluster: &Cluster<'_>,
+    cluster: &V3Cluster<'_>,
     host: &impl Host,
     status: &Status,
     role: &str,

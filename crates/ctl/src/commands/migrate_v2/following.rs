@@ -16,7 +16,7 @@ use super::{Migration, is_hidden};
 use crate::{
     commands::migrate::{
         v2_cluster::{
-            Cluster, INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_FILE, V2Error,
+            INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_FILE, V2Cluster, V2Error,
             seconds_left,
         },
         v2_tree::{NodeDifference, Tree, TreeNode},
@@ -266,7 +266,7 @@ impl Migration<'_> {
 
 /// Writes a node. `is_update` preserves its creation index.
 async fn write(
-    target: &Cluster,
+    target: &V2Cluster,
     path: &str,
     node: &TreeNode,
     is_update: bool,

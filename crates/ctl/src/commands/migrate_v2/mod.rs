@@ -16,7 +16,7 @@ use super::migrate::{
         position::Phase,
     },
     remote::Remote,
-    v2_cluster::{Cluster, KEY_NOT_FOUND, MARKER, NOT_DIR, V2Error},
+    v2_cluster::{KEY_NOT_FOUND, MARKER, NOT_DIR, V2Cluster, V2Error},
     v2_store::{V2Store, hidden_paths},
     v2_tree::{NodeDifference, Tree},
     verification::Verification,
@@ -60,8 +60,8 @@ pub struct MigrateV2Args {
 /// A migration in one direction.
 struct Migration<'a> {
     context: &'a Context,
-    source: &'a Cluster,
-    target: &'a Cluster,
+    source: &'a V2Cluster,
+    target: &'a V2Cluster,
     is_reverse: bool,
     /// The hidden nodes that the user has named, or that the new cluster had at the start.
     hidden: &'a [String],
@@ -77,17 +77,17 @@ struct Migration<'a> {
     /// would delete those in the source too.
     keeps_extra_nodes: bool,
     /// The source's v3 store, if it is separate from the v2 store.
-    source_v3: Option<&'a migrate::cluster::Cluster<'a>>,
+    source_v3: Option<&'a migrate::cluster::V3Cluster<'a>>,
 }
 
 pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandError> {
     let skips_tls_verify = context.global.insecure_skip_tls_verify;
     let (old_client, settings) =
         connection::old_client(context, &args.old, skips_tls_verify).map_err(for_old_cluster)?;
-    let mut old_v3 = migrate::cluster::Cluster::new(context, &old_client, &settings);
-    let old = Cluster::new(&old_v3).map_err(for_old_cluster)?;
+    let mut old_v3 = migrate::cluster::V3Cluster::new(context, &old_client, &settings);
+    let old = V2Cluster::new(&old_v3).map_err(for_old_cluster)?;
     let client = context.client().await?;
-    let mut new_v3 = migrate::cluster::Cluster::new(context, client, &context.global);
+    let mut new_v3 = migrate::cluster::V3Cluster::new(context, client, &context.global);
     let connected = connection::connect(context, &mut new_v3).await;
     let version = connection::version_over_http(&settings, &old_client).await;
     let has_v3 = version.is_some_and(|version| version.starts_with('3'))
@@ -104,7 +104,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         };
         return verification.run(context).await;
     }
-    let new = Cluster::new(&new_v3)?;
+    let new = V2Cluster::new(&new_v3)?;
     let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
     // Replication itself needs only the v2 API.
     let hidden = if connected.is_ok() {
@@ -154,7 +154,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
 
 /// Returns the number of keys that the v3 API shows in a range, or `None` if it rejects the request.
 async fn count_keys(
-    cluster: &migrate::cluster::Cluster<'_>,
+    cluster: &migrate::cluster::V3Cluster<'_>,
     key: &[u8],
     range_end: &[u8],
 ) -> Option<i64> {

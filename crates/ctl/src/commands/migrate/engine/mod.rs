@@ -1,5 +1,5 @@
 //! The decisions of a migration: where to start, what to copy and merge, and when to cut over.
-//! `docs/migration-protocol.md` describes the protocol.
+//! `docs/internals/migration-protocol.md` describes the protocol.
 //!
 //! The engine has no clock, I/O, threads or randomness. It reaches the clusters and the time only
 //! through [`Cluster`], [`Host`] and [`AccountSync`], so the seeded test runs the same code as the command.

@@ -14,7 +14,7 @@ use super::{
     order::{Creation, CreationOrder, directory},
     pairs::{Pair, Pairs},
     position::{Cursor, Stored, is_own_change, is_own_key},
-    writing::{Step, TRANSACTION_BYTES},
+    writing::{TRANSACTION_BYTES, WriteStep},
 };
 
 /// How long a round waits for changes, and how long if clients also write to the target.
@@ -146,7 +146,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             );
             self.needs_copy.set(true);
         }
-        let (mut steps, mut created_in) = (Vec::<Step>::new(), BTreeSet::new());
+        let (mut steps, mut created_in) = (Vec::<WriteStep>::new(), BTreeSet::new());
         for revision in revisions? {
             // With clients in both clusters, keys of different directories have no common order.
             let created = revision.changes.iter().filter(|change| change.is_creation);
@@ -171,7 +171,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Whether two steps fit in one transaction, which cannot change a key twice.
-    fn can_join(&self, first: &Step, second: &Step) -> bool {
+    fn can_join(&self, first: &WriteStep, second: &WriteStep) -> bool {
         let all = || first.operations.iter().chain(&second.operations);
         let is_new = |new: &Operation| first.operations.iter().all(|old| old.key != new.key);
         all().count() < self.options.operations_max
@@ -180,7 +180,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 }
 
-fn to_step(Revision { number, mut changes }: Revision) -> Step {
+fn to_step(Revision { number, mut changes }: Revision) -> WriteStep {
     // The target already has what a migration wrote to the source.
     if changes.iter().any(is_own_change) {
         changes.clear();
@@ -191,5 +191,5 @@ fn to_step(Revision { number, mut changes }: Revision) -> Step {
     changes.reverse();
     changes.retain(|change| !is_own_key(&change.key) && seen.insert(change.key.clone()));
     let operations = changes.into_iter().rev().map(|it| Operation::set(it.key, it.content));
-    Step { revision: number, operations: operations.collect() }
+    WriteStep { revision: number, operations: operations.collect() }
 }

@@ -16,12 +16,12 @@ use super::{
 pub(super) const TRANSACTION_BYTES: usize = 256 << 10;
 
 /// Operations on distinct keys, after which the target is at a revision of the source.
-pub(super) struct Step {
+pub(super) struct WriteStep {
     pub revision: i64,
     pub operations: Vec<Operation>,
 }
 
-impl Step {
+impl WriteStep {
     fn leases(&self) -> impl Iterator<Item = i64> {
         self.operations.iter().filter_map(|operation| Some(operation.content.as_ref()?.1))
     }
@@ -30,7 +30,7 @@ impl Step {
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Stores the position with this source revision.
     pub(super) async fn store(&self, cursor: &mut Cursor, revision: i64) -> Result<(), Error> {
-        self.write(cursor, vec![Step { revision, operations: Vec::new() }]).await
+        self.write(cursor, vec![WriteStep { revision, operations: Vec::new() }]).await
     }
 
     /// Writes keys without advancing the position.
@@ -43,11 +43,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Divides operations into as few steps as possible, which do not advance the position.
-    pub(super) fn pack(&self, cursor: &Cursor, operations: Vec<Operation>) -> Vec<Step> {
-        let (mut steps, mut bytes) = (Vec::<Step>::new(), 0);
+    pub(super) fn pack(&self, cursor: &Cursor, operations: Vec<Operation>) -> Vec<WriteStep> {
+        let (mut steps, mut bytes) = (Vec::<WriteStep>::new(), 0);
         for operation in operations {
             bytes += operation.bytes();
-            let has_room = |step: &&mut Step| {
+            let has_room = |step: &&mut WriteStep| {
                 step.operations.len() + 1 < self.options.operations_max
                     && bytes <= TRANSACTION_BYTES
             };
@@ -55,19 +55,23 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 step.operations.push(operation);
             } else {
                 bytes = operation.bytes();
-                steps.push(Step { revision: cursor.revision, operations: vec![operation] });
+                steps.push(WriteStep { revision: cursor.revision, operations: vec![operation] });
             }
         }
         steps
     }
 
     /// Applies the steps in order.
-    pub(super) async fn write(&self, cursor: &mut Cursor, steps: Vec<Step>) -> Result<(), Error> {
+    pub(super) async fn write(
+        &self,
+        cursor: &mut Cursor,
+        steps: Vec<WriteStep>,
+    ) -> Result<(), Error> {
         let mut steps = VecDeque::from(steps);
         while !steps.is_empty() {
-            let fits = |step: &&Step| step.operations.len() < self.options.operations_max;
+            let fits = |step: &&WriteStep| step.operations.len() < self.options.operations_max;
             let window = steps.iter().take(self.window.get()).take_while(fits);
-            let leases: BTreeSet<i64> = window.clone().flat_map(Step::leases).collect();
+            let leases: BTreeSet<i64> = window.clone().flat_map(WriteStep::leases).collect();
             self.leases.ensure(&leases, true).await?;
             let mut predicted = cursor.clone();
             // If clients write to the target, each of them would invalidate the rest of the window.
@@ -125,7 +129,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     async fn write_large(
         &self,
         cursor: &mut Cursor,
-        steps: &mut VecDeque<Step>,
+        steps: &mut VecDeque<WriteStep>,
     ) -> Result<(), Error> {
         let step = &mut steps[0];
         let is_in_step = !cursor.is_renumbered && step.revision == cursor.target_revision + 1;
@@ -184,7 +188,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     async fn commit_without_position(
         &self,
         cursor: &Cursor,
-        step: &Step,
+        step: &WriteStep,
     ) -> Result<Option<i64>, Error> {
         let operations = step.operations.clone();
         match self.target.commit(Some(cursor.guard.clone()), operations.clone()).await {
@@ -195,7 +199,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.target.commit(None, operations).await
     }
 
-    fn complete(&self, cursor: &Cursor, step: &Step) {
+    fn complete(&self, cursor: &Cursor, step: &WriteStep) {
         self.status.written.update(|written| written + step.operations.len() as u64);
         self.publish(cursor);
     }
@@ -206,7 +210,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Returns the target lease whose keys are exactly those that a step deletes.
-    async fn ended_lease(&self, step: &Step) -> Result<Option<i64>, Error> {
+    async fn ended_lease(&self, step: &WriteStep) -> Result<Option<i64>, Error> {
         let Some(first) = step.operations.first().filter(|_| step.leases().count() == 0) else {
             return Ok(None);
         };
@@ -240,7 +244,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Returns the failure for a step that the target rejects even without a position.
-    fn limit_error(&self, Step { revision, operations }: &Step) -> Error {
+    fn limit_error(&self, WriteStep { revision, operations }: &WriteStep) -> Error {
         let name = &self.target.identity().name;
         if operations.len() <= 1 {
             return Error::Failed(format!(
@@ -258,8 +262,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 }
 
 /// Splits the first step in two. The position only advances with the second half.
-fn split_first(cursor: &Cursor, steps: &mut VecDeque<Step>) {
+fn split_first(cursor: &Cursor, steps: &mut VecDeque<WriteStep>) {
     let half = steps[0].operations.len() / 2;
     let operations = steps[0].operations.drain(..half).collect();
-    steps.push_front(Step { revision: cursor.revision, operations });
+    steps.push_front(WriteStep { revision: cursor.revision, operations });
 }

@@ -1,4 +1,4 @@
-//! [`DrainSignal`] notifies long polls and streams that the member is shutting down.
+//! [`ShutdownSignal`] notifies long polls and streams that the member is shutting down.
 
 use std::{
     future::poll_fn,
@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 
 /// The shutdown signal. It can be triggered once and stays triggered.
 #[derive(Debug, Default)]
-pub struct DrainSignal {
+pub struct ShutdownSignal {
     is_triggered: AtomicBool,
     waiters: Notify,
 }
 
-impl DrainSignal {
+impl ShutdownSignal {
     /// Triggers the signal. Further calls have no effect.
     pub fn trigger(&self) {
         self.is_triggered.store(true, Ordering::SeqCst);
@@ -49,7 +49,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn waiters_before_and_after_the_trigger_complete() {
-        let signal = DrainSignal::default();
+        let signal = ShutdownSignal::default();
         let early = signal.triggered();
         signal.trigger();
         early.await;
@@ -58,7 +58,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn the_task_that_polled_last_is_woken() {
-        let signal = std::rc::Rc::new(DrainSignal::default());
+        let signal = std::rc::Rc::new(ShutdownSignal::default());
         let shared = signal.clone();
         let mut waiting = Box::pin(async move { shared.triggered().await });
         assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
