@@ -317,3 +317,18 @@ fn quorum_is_enough_on_request() {
     report(&mut admission, 2, |view| _ = view.connected.insert(MemberId(1)));
     assert_has_lost_data(&mut admission);
 }
+
+#[test]
+fn only_a_recent_founder_without_other_voters_yields_to_another_history() {
+    let (own, alone) = (MemberId(1), Membership::new(members(&[1])));
+    let cluster = cluster_id(&[own]);
+    let founded = RosterRecord { is_provisional: true, ..RosterRecord::default() };
+    assert!(is_lone_founder(&founded, cluster, own, &alone));
+
+    let restored = RosterRecord::default();
+    assert!(!is_lone_founder(&restored, cluster, own, &alone));
+    let forced = RosterRecord { stage: HistoryStage::Forced, ..founded.clone() };
+    assert!(!is_lone_founder(&forced, cluster, own, &alone));
+    assert!(!is_lone_founder(&founded, cluster_id(&[own, MemberId(2)]), own, &alone));
+    assert!(!is_lone_founder(&founded, cluster, own, &Membership::new(members(&[1, 2]))));
+}

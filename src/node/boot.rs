@@ -455,3 +455,27 @@ fn retention(setting: AutoCompaction) -> Retention {
         AutoCompaction::Period(period) => Retention::Seconds(period.as_secs().max(1)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        actors::store::{
+            TICKS_PER_SECOND,
+            compactor::{Compactor, HistorySize},
+        },
+        types::Revision,
+    };
+
+    #[test]
+    fn the_default_history_of_a_busy_store_covers_ten_minutes() {
+        let mut compactor = Compactor::new(retention(AutoCompaction::Default), 0);
+        let compacts_at = |&tick: &u64| {
+            let (revision, compacted) = (Revision(tick * 1000), Revision(0));
+            let size = HistorySize { revision, compacted, bytes: 0, live_bytes: 0 };
+            compactor.tick(size, std::iter::empty(), true).is_some()
+        };
+        let first = (1..3600 * TICKS_PER_SECOND).find(compacts_at);
+        assert_eq!(first.map(|tick| tick / TICKS_PER_SECOND), Some(600));
+    }
+}

@@ -140,4 +140,17 @@ mod tests {
         cache.expire(store.state.compacted);
         assert!(cache.lock().is_empty());
     }
+
+    #[actix::test]
+    async fn a_view_expires_once_its_list_is_abandoned() {
+        let (mut store, cache) = (TestStore::new(), PageCache::default());
+        let listed = (0..10).map(|key| store.put(&format!("k{key}"), "v")).last().unwrap();
+        for from in ["k0", "k3"] {
+            cache.range(&store.state, &page(from, listed)).unwrap();
+            (0..IDLE_CHECKS_MAX).for_each(|_| cache.expire(store.state.compacted));
+            assert_eq!(cache.lock().len(), 1, "each page renews the view");
+        }
+        cache.expire(store.state.compacted);
+        assert!(cache.lock().is_empty());
+    }
 }

@@ -201,7 +201,10 @@ mod tests {
 
     #[test]
     fn only_a_founder_is_provisional_and_not_for_good() {
-        for (roster, is_provisional) in [(Roster::founded(), true), (Roster::default(), false)] {
+        let restored = Roster::restored(&crate::storage::mvcc::State::new(Vec::new()));
+        for (roster, is_provisional) in
+            [(Roster::founded(), true), (restored, false), (Roster::default(), false)]
+        {
             let sim = SimDisk::new();
             init_roster(&sim, &DataDir::open(&sim, Path::new("/data"), None).unwrap(), roster)
                 .unwrap();

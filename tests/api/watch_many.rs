@@ -108,6 +108,25 @@ fn watches_of_disconnected_clients_are_removed() {
 }
 
 #[test]
+fn polls_that_share_a_subscription_get_only_the_changes_after_their_index() {
+    let server = Server::start(&["--http-workers=1"]);
+    let addr = server.client_addr();
+    let mut client = Client::new(addr);
+    let mut write = || {
+        let response = client.put("/shared", &[("value", "v")]).unwrap();
+        response.header("X-Etcd-Index").unwrap().parse::<u64>().unwrap()
+    };
+    let index = write();
+    let polls = [2, 1, 3].map(|ahead| {
+        (ahead, open(addr, &format!("/v2/keys/shared?wait=true&waitIndex={}", index + ahead)))
+    });
+    assert_eq!([write(), write(), write()], [index + 1, index + 2, index + 3]);
+    for (ahead, mut poll) in polls {
+        assert_eq!(index_of(&poll.next_line(TIMEOUT).unwrap().unwrap()), index + ahead);
+    }
+}
+
+#[test]
 fn a_stalled_stream_catches_up_without_gaps_or_duplicates() {
     const WRITES: u64 = 400;
     // More than the sockets' buffers can hold.

@@ -295,6 +295,22 @@ fn watchers_that_cannot_receive_a_change_are_behind() {
 }
 
 #[test]
+fn a_watcher_that_missed_a_compacted_deletion_is_behind() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    put(addr, "/kv/b", "1");
+    let exited = open(addr, &Request::new("GET", "/v2/keys/b?wait=true"));
+    exited.hangup();
+    let between_polls = |report: &WatchersReport| report.watchers[0].state != WatcherState::Open;
+    poll(SETTLE, || Some(report(addr, "key=/b")).filter(between_polls)).unwrap();
+    assert_eq!(send(addr, &Request::new("DELETE", "/kv/b")).status() / 100, 2);
+    put(addr, "/kv/other", "1");
+    let compaction = Request::new("POST", "/v3/kv/compaction").body(r#"{"revision":4}"#);
+    assert_eq!(send(addr, &compaction).status(), 200);
+    assert_eq!(report(addr, "key=/b").behind, 1);
+}
+
+#[test]
 fn only_root_and_members_get_the_reports() {
     let mut cluster = Cluster::start(2, &["--bcrypt-cost=4"]);
     let (addr, peer) = (cluster.client(0).addr(), cluster.member(1).peer_addr());
