@@ -127,6 +127,22 @@ fn polls_that_share_a_subscription_get_only_the_changes_after_their_index() {
 }
 
 #[test]
+fn a_poll_of_a_quiet_key_outlasts_a_compaction_and_a_new_role() {
+    let server = Server::start(&[]);
+    let mut client = Client::new(server.client_addr());
+    let mut poll = open(server.client_addr(), "/v2/keys/quiet?wait=true");
+    // Revisions 2 to 21. The poll has subscribed long before the last.
+    (0..20).for_each(|_| drop(client.put("/busy", &[("value", "v")]).unwrap()));
+    for (path, body) in
+        [("/v3/kv/compaction", r#"{"revision":21}"#), ("/v3/auth/role/add", r#"{"name":"r"}"#)]
+    {
+        assert_eq!(client.send(&Request::new("POST", path).body(body)).unwrap().status(), 200);
+    }
+    client.put("/quiet", &[("value", "v")]).unwrap();
+    assert_eq!(index_of(&poll.next_line(TIMEOUT).unwrap().expect("an event")), 22);
+}
+
+#[test]
 fn a_stalled_stream_catches_up_without_gaps_or_duplicates() {
     const WRITES: u64 = 400;
     // More than the sockets' buffers can hold.

@@ -47,7 +47,7 @@ impl PolledChange {
     }
 }
 
-/// The result of a subscription. After `None`, the polls check their permissions and read the history.
+/// The result of a subscription. After `None`, the polls read the history.
 type Wakeup = Result<Option<Rc<PolledChange>>, FeedError>;
 
 thread_local! {
@@ -85,9 +85,18 @@ impl ChangePoll {
         api: &Arc<ApiContext>,
         authorize: impl Fn() -> Result<(), E>,
     ) -> Result<Rc<PolledChange>, E> {
+        let mut auth_changes = api.published.auth_stamp.subscribe();
         loop {
             let change = if let Some(subscription) = &mut self.subscription {
-                let wakeup = subscription.await;
+                let wakeup = tokio::select! {
+                    biased;
+                    wakeup = subscription => wakeup,
+                    // It stays subscribed, because the history since the cursor may be gone.
+                    Ok(()) = auth_changes.changed() => {
+                        authorize()?;
+                        continue;
+                    }
+                };
                 self.subscription = None;
                 // The subscription may be older than this poll, and its change already known.
                 let change = delay_if_busy(wakeup).await?;
@@ -110,7 +119,6 @@ impl ChangePoll {
             // No poll that joins later is at an earlier revision.
             let after = self.cursor.after.min(api.published.state.load().revision);
             let (api, topic) = (Arc::clone(api), key.1.clone());
-            let mut auth_changes = api.published.auth_stamp.subscribe();
             async move {
                 let needs_leader = matches!(topic, Topic::Keys(_));
                 let change = async {
@@ -121,7 +129,6 @@ impl ChangePoll {
                 tokio::select! {
                     biased;
                     change = change => change,
-                    Ok(()) = auth_changes.changed() => Ok(None),
                     error = api.watches_interrupted() => Err(error.into()),
                     () = api.cut_off(), if needs_leader => Err(RequestError::NoLeader.into()),
                 }
