@@ -46,16 +46,18 @@ impl FromRequest for HttpCaller {
 }
 
 impl HttpCaller {
-    /// Checks the password, or waits until this member knows the token.
+    /// Checks the password, or waits until this member knows the token. The futures are boxed, so that
+    /// they do not enlarge that of a long poll.
     pub async fn authenticate(
         &mut self,
         api: &ApiContext,
         poll: LongPoll,
     ) -> Result<(), RestError> {
         if self.password.is_some() {
-            self.check_password(api).await?;
+            Box::pin(self.check_password(api)).await?;
         } else if self.context.token.is_some() {
-            poll.read(api, pin!(api.wait_for_token(&self.context).map(Ok))).await?;
+            let token = pin!(api.wait_for_token(&self.context).map(Ok));
+            Box::pin(poll.read(api, token)).await?;
         }
         Ok(())
     }

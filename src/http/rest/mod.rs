@@ -174,24 +174,32 @@ fn base_path(header: &HeaderValue) -> Option<String> {
 }
 
 impl RestRequest {
+    /// The other futures are boxed, so that they do not enlarge that of a waiting poll.
     async fn dispatch(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
-        let api = Arc::clone(&self.api);
-        if verb == Verb::Put {
-            let value = body.read(api.settings.max_request_bytes, Some(&api)).await?;
-            return availability::write(&api, pin!(self.put(value))).await;
-        }
         let Params { prefix, wait, serializable, .. } = self.params;
-        match verb {
-            Verb::Delete if prefix => availability::write(&api, pin!(self.delete_all())).await,
-            Verb::Delete => availability::write(&api, pin!(self.delete())).await,
-            _ if wait || serializable || self.wants_events => {
-                api.require_data().map_err(RpcError::from)?;
-                if (wait || self.wants_events) && !prefix && self.key.ends_with(b"/") {
-                    return Box::pin(self.watch_folder_key()).await;
-                }
-                self.read().await
-            }
-            _ => availability::read(&api, pin!(self.read())).await,
+        if verb != Verb::Get {
+            return Box::pin(self.change(verb, body)).await;
+        }
+        if !(wait || serializable || self.wants_events) {
+            let api = Arc::clone(&self.api);
+            return availability::read(&api, Box::pin(self.read()).as_mut()).await;
+        }
+        self.api.require_data().map_err(RpcError::from)?;
+        if (wait || self.wants_events) && !prefix && self.key.ends_with(b"/") {
+            return Box::pin(self.watch_folder_key()).await;
+        }
+        self.read().await
+    }
+
+    async fn change(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
+        let api = &Arc::clone(&self.api);
+        if verb == Verb::Put {
+            let value = body.read(api.settings.max_request_bytes, Some(api)).await?;
+            availability::write(api, pin!(self.put(value))).await
+        } else if self.params.prefix {
+            availability::write(api, pin!(self.delete_all())).await
+        } else {
+            availability::write(api, pin!(self.delete())).await
         }
     }
 
@@ -238,13 +246,13 @@ impl RestRequest {
         } else if self.wants_events {
             Box::pin(self.events()).await.map_err(RestError::with_listing_advice)
         } else if folders {
-            self.list_folder().await
+            Box::pin(self.list_folder()).await
         } else if self.params.contains.is_some() {
-            self.search().await
+            Box::pin(self.search()).await
         } else if prefix {
-            self.list().await.map_err(RestError::with_listing_advice)
+            Box::pin(self.list()).await.map_err(RestError::with_listing_advice)
         } else {
-            self.get().await
+            Box::pin(self.get()).await
         }
     }
 

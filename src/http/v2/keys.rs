@@ -3,7 +3,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use actix_web::{
-    HttpRequest, HttpResponse,
+    HttpMessage as _, HttpRequest, HttpResponse,
     http::{Method, StatusCode, header},
     web::{self, ServiceConfig},
 };
@@ -23,7 +23,7 @@ use crate::{
     http::{
         body::{BodyError, RequestBody},
         chunked::EncodedResponse,
-        connection::stream_events,
+        connection::{AwaitedEvent, stream_events},
         path::{COMPONENTS_MAX, is_too_deep},
         response::{self, ApiResponse},
         routing::{api_of, path_tail},
@@ -126,6 +126,9 @@ async fn dispatch(
         {
             return Ok(response);
         }
+    }
+    if matches!(get, GetRequest::Watch { .. }) {
+        request.extensions_mut().insert(AwaitedEvent);
     }
     let scope = get.scope(Bytes::copy_from_slice(key), has_slash);
     Box::pin(async move {
