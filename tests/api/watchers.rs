@@ -347,7 +347,7 @@ fn pollers_that_can_hide_each_other_cannot_confirm_a_revision() {
         };
         thread::scope(|scope| {
             scope.spawn(|| send(addrs[1], &request(1, 3)));
-            send(addrs[0], &request(0, 4));
+            send(addrs[0], &request(0, 7));
         });
         send(addrs[1], &request(0, 1));
         report(addrs[0], &format!("prefix={prefix}&revision=1"))

@@ -61,8 +61,11 @@ fn member_that_never_published_itself_is_remembered() {
         Cluster::stopped(3, &["--heartbeat-interval=100", "--election-timeout=50000"]);
     (0..3).for_each(|n| cluster.member(n).spawn());
     let peers = cluster.member(0).data_dir().join("member/peers");
-    // One file for each peer, and the roster.
-    cluster.eventually(0, |_| (fs::read_dir(&peers).ok()?.count() == 3).then_some(()));
+    // One file for each peer, and the roster. Temporary files have an extension.
+    cluster.eventually(0, |_| {
+        let files = fs::read_dir(&peers).ok()?.flatten();
+        (files.filter(|file| file.path().extension().is_none()).count() == 3).then_some(())
+    });
     cluster.member(1).kill();
     cluster.wipe(2);
     cluster.member(0).kill();
