@@ -533,9 +533,10 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
 #[test]
 fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
     let mut follower = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });
-    for from in [8, 9] {
+    follower.handle(RaftInput::Tick);
+    for Message { to: from, context, .. } in sent(&settle(&mut follower)) {
         let response = message(MessageType::MsgRequestPreVoteResponse, 1, 0);
-        follower.handle(RaftInput::Step(Message { from, ..response }));
+        follower.handle(RaftInput::Step(Message { from, context, ..response }));
     }
     // The term of the leader, the last index before the entries, their number, and the commit
     // index.

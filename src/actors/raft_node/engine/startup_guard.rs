@@ -101,8 +101,8 @@ impl RaftEngine {
             !has_timed_out
         });
         self.check_responses();
-        // A pre-vote request with an empty log, which release 0.1.0 rejects with its term.
-
+        // A pre-vote request with an empty log. Release 0.1.0 rejects it without the context, so it
+        // counts as silent: its response may be one to an earlier process.
         let (commit, commit_term) = self.node.commit_info();
         let probes = self.elections.guard.voters.keys().map(|&to| Message {
             msg_type: MessageType::MsgRequestPreVote,
@@ -128,13 +128,8 @@ impl RaftEngine {
             MessageType::MsgRequestPreVote if is_probe => self.respond_to_probe(message),
             MessageType::MsgRequestPreVoteResponse if is_probe => {
                 if message.context == self.elections.guard.context {
-                    let log_end = LogEnd { term: message.log_term, index: message.index };
-                    self.record_response(message, log_end);
+                    self.record_response(message);
                 }
-            }
-            // Release 0.1.0 neither returns the context nor reports the end of its log.
-            MessageType::MsgRequestPreVoteResponse if self.elections.guard.is_waiting => {
-                self.record_response(message, LogEnd::default());
             }
             // The sender may be a deposed leader that this member has forgotten voting against.
             MessageType::MsgAppend | MessageType::MsgHeartbeat
@@ -166,13 +161,13 @@ impl RaftEngine {
         }]));
     }
 
-    fn record_response(&mut self, response: &Message, log_end: LogEnd) {
+    fn record_response(&mut self, response: &Message) {
+        let log_end = LogEnd { term: response.log_term, index: response.index };
         let Some(voter) = self.elections.guard.voters.get_mut(&response.from) else { return };
         let is_first = voter.log_end.is_none();
         voter.log_end = Some(voter.log_end.map_or(log_end, |known| known.min(log_end)));
         voter.responded_at = self.now;
-        // A granted pre-vote has the proposed term, not the sender's.
-        if is_first && response.reject && response.term > self.node.term() {
+        if is_first && response.term > self.node.term() {
             self.node.become_follower(response.term, None);
         }
         let was_waiting = self.elections.guard.is_waiting;

@@ -109,10 +109,13 @@ fn deposed_leader_is_not_acknowledged() {
 #[test]
 fn response_to_an_earlier_process_is_ignored() {
     let (mut engine, probe) = restarted();
-    let earlier = Message { context: Bytes::from_static(b"probe12345678"), ..probe };
-    respond(&mut engine, &earlier, 8, 2);
-    respond(&mut engine, &earlier, 9, 2);
-    assert!(heartbeat(&mut engine, 2).is_empty());
+    // The earlier process sent a probe, or a real pre-vote request.
+    for context in [&b"probe12345678"[..], b""] {
+        let earlier = Message { context: Bytes::from_static(context), ..probe.clone() };
+        respond(&mut engine, &earlier, 8, 2);
+        respond(&mut engine, &earlier, 9, 2);
+        assert!(heartbeat(&mut engine, 2).is_empty());
+    }
 }
 
 /// All voters known to the copy have since been removed. The member reports that the guard has
