@@ -308,6 +308,18 @@ impl RaftCore {
         true
     }
 
+    /// Resumes replication to a peer that has the whole log. The crate ends a probe only when a new
+    /// entry is acknowledged, which in an idle cluster never happens.
+    pub fn end_needless_probe(&mut self, peer: u64) {
+        let last = self.last_index();
+        if let Some(progress) = self.0.raft.mut_prs().get_mut(peer)
+            && progress.state == ProgressState::Probe
+            && progress.matched == last
+        {
+            progress.become_replicate();
+        }
+    }
+
     pub fn send_append(&mut self, peer: u64) {
         self.0.raft.send_append(peer);
     }

@@ -96,6 +96,7 @@ impl RaftEngine {
         if is_response && self.is_leader() {
             self.replication.followers.by_id.entry(message.from).or_default().responded_at =
                 self.now;
+            self.node.end_needless_probe(message.from);
         }
     }
 

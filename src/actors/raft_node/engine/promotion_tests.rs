@@ -61,6 +61,14 @@ fn lag_or_silence_restarts_the_wait() {
 }
 
 #[test]
+fn a_learner_that_was_unreachable_is_promoted_in_an_idle_cluster() {
+    let mut engine = leader(true);
+    assert!(run(&mut engine, 5, Some((20_001, 20_000))).is_empty());
+    engine.handle(RaftInput::Unreachable(LEARNER));
+    assert!(!run(&mut engine, 35, Some((20_001, 20_000))).is_empty());
+}
+
+#[test]
 fn only_the_successor_of_a_voter_is_promoted_without_the_option() {
     for is_voter in [true, false] {
         let id = crate::identity::successor_id(MemberId(1), is_voter);
