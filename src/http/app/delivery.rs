@@ -1,6 +1,8 @@
 //! The middleware that keeps an HTTP/1 connection usable: it discards the request bodies that no
 //! handler has read, and tells the connection's stream about each response.
 
+use std::mem;
+
 use actix_web::{
     Error, HttpMessage as _,
     body::{BodySize, BoxBody, MessageBody as _},
@@ -20,6 +22,11 @@ pub async fn deliver(
     mut request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> Result<ServiceResponse, Error> {
+    if request.query_string().contains("wait") {
+        // The request lives as long as its poll, and actix-web reserves 6 kB for the headers.
+        let headers = &mut request.head_mut().headers;
+        *headers = mem::take(headers).into_iter().collect();
+    }
     let payload = request.take_payload();
     let has_body = !matches!(payload, Payload::None);
     if has_body {
