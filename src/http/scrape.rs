@@ -204,7 +204,7 @@ fn certificates(page: &mut Page, api: &ApiContext) {
         return;
     }
     let of = |read: fn(&CertificateMetrics) -> u64| used.clone().map(move |it| (it.0, read(&it.1)));
-    let help = "The time at which the certificate expires, in Unix seconds.";
+    let help = "The time at which the certificate or its CA expires, in Unix seconds.";
     page.family(Gauge, "callboard_tls_certificate_not_after_seconds", help)
         .by("of", of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs()));
     page.family(Counter, "callboard_tls_reloads_total", "Successful certificate reloads.")

@@ -13,8 +13,9 @@ use std::{
 };
 
 use callboard::tls::{
-    FileSetting, ReloadingConfig, SelfSignedConfig, Suites, TlsConfig, TlsError, Version,
-    client_config, handshake_failure, port_certificates, self_signed, server_config,
+    Dialer, FileSetting, PeerAddress, ReloadingConfig, SelfSignedConfig, Suites, TlsConfig,
+    TlsError, Version, client_config, handshake_failure, port_certificates, self_signed,
+    server_config,
 };
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use test_support::certs::{self, CertificateSpec, VALID};
@@ -359,4 +360,30 @@ fn a_generated_certificate_is_renewed_while_in_use() {
     check_files();
     assert!(expiry() > first + 300 * DAY, "{}", expiry());
     assert_eq!(certificates.metrics.reloads.load(Ordering::Relaxed), 1);
+}
+
+/// A resumed session would outlast the client's certificate.
+#[test]
+fn sessions_with_client_certificates_are_not_resumed() {
+    let dir = dir();
+    let ca = CaFixture::new(dir.path(), "ours");
+    let can_resume =
+        |settings| server_config(&settings, PROTOCOLS).unwrap().session_storage.can_cache();
+    assert!(can_resume(with_certificate(ca.sign(VALID))));
+    assert!(!can_resume(TlsConfig { ca_file: ca.ca_file(), ..with_certificate(ca.sign(VALID)) }));
+}
+
+#[tokio::test]
+async fn a_dialer_reads_changed_files_when_it_connects() {
+    let dir = dir();
+    let (old, new) = (CaFixture::new(dir.path(), "old"), CaFixture::new(dir.path(), "new"));
+    let client = TlsConfig { ca_file: old.ca_file(), ..TlsConfig::default() };
+    let dialer = Dialer::new(client.clone(), None).unwrap();
+    fs::rename(new.ca_file().unwrap().path, client.ca_file.unwrap().path).unwrap();
+    let server = server_config(&with_certificate(new.sign(VALID)), PROTOCOLS).unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address =
+        PeerAddress::parse(&format!("https://{}", listener.local_addr().unwrap())).unwrap();
+    let accept = async { TlsAcceptor::from(server).accept(listener.accept().await?.0).await };
+    tokio::try_join!(dialer.dial_peer(&address), accept).unwrap();
 }

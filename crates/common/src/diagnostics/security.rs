@@ -41,7 +41,8 @@ pub fn certificates(state: &ClusterState) -> Vec<Problem> {
         };
         let problem = problem.because(match member {
             Some(_) => {
-                "DIR is the CA directory. Copy the new files to the member, which reloads them immediately"
+                "DIR is the CA directory. Copy the new files to the member, which reloads them \
+                 immediately. If that is the CA's date, see \"Renewing certificates\" in security.md"
             }
             None => "DIR is the CA directory",
         });

@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use rustix::net::sockopt;
 use rustls::{ClientConfig, InvalidMessage, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -22,6 +23,10 @@ use super::{
     CertificateMetrics, CertificateReloader, MaybeTlsStream, ReloadingConfig, TlsConfig, TlsError,
     error::with_reason,
 };
+
+/// The interval between TCP keepalive probes, as in Go. They end the wait for a host that has lost
+/// power.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The ALPN protocols that a client offers.
 type Protocols = &'static [&'static [u8]];
@@ -226,6 +231,9 @@ impl Dialer {
             PeerAddress::Tcp(destination) => {
                 let tcp = connect(resolved.into()).await?;
                 tcp.set_nodelay(true)?;
+                sockopt::set_socket_keepalive(&tcp, true)?;
+                sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_INTERVAL)?;
+                sockopt::set_tcp_keepintvl(&tcp, KEEPALIVE_INTERVAL)?;
                 self.handshake(destination, tcp).await
             }
             PeerAddress::Unix { path, is_secure } => {
@@ -258,7 +266,12 @@ impl Dialer {
     {
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let config = self.config().map_err(io::Error::other)?.current();
+        let config = self.config().map_err(io::Error::other)?;
+        let current = move || {
+            config.reload_if_changed();
+            config.current()
+        };
+        let config = tokio::task::spawn_blocking(current).await?;
         let connected = TlsConnector::from(config).connect(name, io).await;
         Ok(connected.map_err(with_reason)?.into())
     }

@@ -1,12 +1,12 @@
 //! Writes a certificate and its key to files.
 //!
 //! Existing files are replaced by renaming, never overwritten in place. This resets overly broad
-//! permissions and ensures that readers never see a partial file.
+//! permissions and ensures that readers never see a partial file. Their owner and group keep access.
 
 use std::{
     fs,
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
 };
 
@@ -53,6 +53,7 @@ impl KeyPairFiles<'_> {
                 _ => {}
             }
             write(&temporary, text, mode).map_err(failed)?;
+            keep_access(path, &temporary).map_err(failed)?;
         }
         for (path, ..) in self.files() {
             rename_temporary(path).map_err(|error| KeyFileError { path: path.into(), error })?;
@@ -72,6 +73,16 @@ fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Gives `new` the owner and group of `old`, if that exists and this process may do so. A group that
+/// was singled out as a reader stays one.
+fn keep_access(old: &Path, new: &Path) -> io::Result<()> {
+    let Ok(old) = fs::metadata(old) else { return Ok(()) };
+    if chown(new, Some(old.uid()), Some(old.gid())).is_ok() && old.mode() & 0o047 == 0o040 {
+        fs::set_permissions(new, fs::Permissions::from_mode(0o640))?;
+    }
+    Ok(())
+}
+
 /// Renames a temporary file into place, and syncs the directory so that a crash cannot reorder
 /// two renames.
 fn rename_temporary(path: &Path) -> io::Result<()> {
@@ -82,8 +93,6 @@ fn rename_temporary(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]
@@ -111,5 +120,12 @@ mod tests {
         assert_eq!(content(), ("cert 2".to_owned(), "key 2".to_owned()));
         assert_eq!((mode(&cert), mode(&key)), (0o644, 0o600));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file is left");
+
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
+        _ = chown(&key, Some(1234), Some(5678)); // only root may do this
+        let access = || fs::metadata(&key).map(|it| (it.uid(), it.gid(), it.mode())).unwrap();
+        let before = access();
+        files("cert 3", "key 3").replace().unwrap();
+        assert_eq!(access(), before);
     }
 }

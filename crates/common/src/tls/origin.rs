@@ -1,9 +1,12 @@
 //! Checks a client's source address against its certificate. As in etcd, the peer port requires a
 //! match, which makes a stolen certificate less useful on another host.
 
-use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, future::ready, net::IpAddr};
 
-use hickory_resolver::{TokioResolver, proto::rr::RData};
+use futures_util::{StreamExt as _, stream};
+use hickory_resolver::{
+    TokioResolver, config::ResolverConfig, net::runtime::TokioRuntimeProvider, proto::rr::RData,
+};
 
 use super::CertificateIdentity;
 use crate::dns::{lookup_ptr, system_resolver};
@@ -19,17 +22,22 @@ pub async fn is_valid_for_address(identity: &CertificateIdentity, address: IpAdd
     if identity.addresses.iter().any(|listed| listed.parse() == Ok(address)) {
         return true;
     }
-    for name in identity.dns_names.iter().filter(|name| !name.starts_with("*.")) {
-        if let Ok(mut resolved) = tokio::net::lookup_host((name.as_str(), 0)).await
-            && resolved.any(|resolved| resolved.ip().to_canonical() == address)
-        {
-            return true;
-        }
-    }
     if identity.dns_names.is_empty() {
         return false;
     }
-    reverse_lookup(address).await.iter().any(|name| has_dns_name(identity, name))
+    // The lookups run concurrently, because a dead name server delays each one.
+    let names = identity.dns_names.iter().filter(|name| !name.starts_with("*."));
+    let forward: stream::FuturesUnordered<_> =
+        names.map(|name| resolves_to(name, address)).collect();
+    let reverse = stream::once(async {
+        reverse_lookup(address).await.iter().any(|name| has_dns_name(identity, name))
+    });
+    stream::select(forward, reverse).any(ready).await
+}
+
+async fn resolves_to(name: &str, address: IpAddr) -> bool {
+    let resolved = tokio::net::lookup_host((name, 0)).await;
+    resolved.is_ok_and(|mut resolved| resolved.any(|it| it.ip().to_canonical() == address))
 }
 
 /// Returns whether the certificate covers a DNS name. A leading `*` matches one or more labels.
@@ -51,17 +59,12 @@ async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
     lookup.answers().iter().filter_map(|record| name(&record.data)).collect()
 }
 
-/// Returns this thread's caching resolver. Resolvers cannot be shared between threads, because each
-/// is bound to its thread's runtime.
+/// Returns a resolver without a cache: a new pod's record often appears just after it has connected.
+/// If there are no name servers, it reads only the hosts file.
 fn resolver() -> Option<TokioResolver> {
-    thread_local! {
-        static RESOLVER: OnceCell<TokioResolver> = const { OnceCell::new() };
-    }
-    RESOLVER.with(|resolver| {
-        if resolver.get().is_none() {
-            _ = resolver.set(system_resolver().ok()?);
-        }
-        resolver.get().cloned()
+    system_resolver().ok().or_else(|| {
+        let config = ResolverConfig::from_name_servers(Vec::new());
+        TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build().ok()
     })
 }
 

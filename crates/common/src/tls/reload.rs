@@ -2,7 +2,7 @@
 //! configuration stays active, and the error is logged and counted.
 
 use std::{
-    fmt, fs, io,
+    fmt, fs,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
@@ -11,11 +11,11 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tracing::{info, warn};
 use x509_parser::prelude::*;
 
-use super::{TlsConfig, TlsError, client_config, files, server_config};
+use super::{FileSetting, TlsConfig, TlsError, client_config, files, server_config};
 
 /// A rustls server or client configuration that can be built from a [`TlsConfig`].
 pub trait ReloadableConfig: Sized + Send + Sync + 'static {
@@ -52,7 +52,7 @@ pub struct CertificateMetrics {
     pub reloads: AtomicU64,
     /// The number of file changes that were rejected as invalid.
     pub reload_failures: AtomicU64,
-    /// When the certificate expires, in Unix seconds; 0 without a certificate.
+    /// When the certificate or its CA expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
     /// Whether a TLS configuration exists. The metrics are exported only if it does.
     pub is_used: AtomicBool,
@@ -160,37 +160,77 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
         }
     }
 
-    /// Sets the expiry metric to the earliest expiry in the certificate chain.
+    /// Sets the expiry metric.
     fn update_expiry(&self) {
-        let chain = self.settings.cert_file.as_ref().and_then(|file| files::chain(file).ok());
-        let expiries = chain.iter().flatten().filter_map(|certificate| {
-            let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-            Some(parsed.validity().not_after.timestamp())
-        });
-        self.metrics.not_after.store(expiries.min().unwrap_or(0), Ordering::Relaxed);
+        // A pipe can be read only once.
+        let read = |file: &Option<FileSetting>| {
+            let file = file.as_ref().filter(|file| file.path.is_file());
+            file.and_then(|file| files::chain(file).ok()).unwrap_or_default()
+        };
+        let time = expiry(&read(&self.settings.cert_file), &read(&self.settings.ca_file));
+        self.metrics.not_after.store(time.unwrap_or(0), Ordering::Relaxed);
     }
 }
 
+/// Returns the Unix time at which a chain stops working: when one of its certificates expires, or
+/// the last trusted one that issued it. If it has another CA, all trusted certificates count.
+fn expiry(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Option<i64> {
+    fn parse<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+        certificates.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect()
+    }
+    let not_after =
+        |certificate: &X509Certificate<'_>| certificate.validity().not_after.timestamp();
+    let (chain, trusted) = (parse(chain), parse(trusted));
+    let is_issuer = |ca: &&X509Certificate<'_>| chain.iter().any(|it| it.issuer() == ca.subject());
+    let of_issuer = trusted.iter().filter(is_issuer).map(not_after).max();
+    let of_trusted = of_issuer.or_else(|| trusted.iter().map(not_after).max());
+    Some(chain.iter().map(not_after).min()?.min(of_trusted.unwrap_or(i64::MAX)))
+}
+
 /// Returns a stamp for each file that the configuration depends on, or `None` for one that is
-/// inaccessible.
+/// inaccessible or a pipe.
 fn stamps<S: ReloadableConfig>(settings: &TlsConfig) -> Vec<Option<FileStamp>> {
     use std::os::unix::fs::MetadataExt as _;
-    let stamp = |path: &Path| -> io::Result<FileStamp> {
-        let meta = fs::metadata(path)?;
-        Ok((meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec()))
+    let stamp = |path: &Path| {
+        let meta = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+        Some((meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec()))
     };
     [&settings.cert_file, &settings.key_file, &settings.ca_file, &settings.crl_file]
         .into_iter()
         .flatten()
         .map(|file| file.path.clone())
         .chain(S::additional_file(settings))
-        .map(|path| stamp(&path).ok())
+        .map(|path| stamp(&path))
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::FileSetting, *};
+    use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_expires_with_its_ca() {
+        let key = KeyPair::generate().unwrap();
+        let params = |name: &str, year| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.not_after = date_time_ymd(year, 1, 1);
+            params
+        };
+        let ca = |name, year| params(name, year).self_signed(&key).unwrap().der().clone();
+        let issuer = Issuer::new(params("a", 2030), &key);
+        let chain = [params("member", 2040).signed_by(&key, &issuer).unwrap().der().clone()];
+        for (trusted, year) in [
+            (vec![], 2040),
+            (vec![ca("a", 2030), ca("b", 2050)], 2030),
+            (vec![ca("a", 2030), ca("a", 2050)], 2040), // renewed
+            (vec![ca("b", 2020), ca("c", 2035)], 2035),
+        ] {
+            assert_eq!(expiry(&chain, &trusted), Some(date_time_ymd(year, 1, 1).unix_timestamp()));
+        }
+    }
 
     #[test]
     fn the_system_ca_bundle_is_watched_only_when_used() {

@@ -6,7 +6,10 @@ use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     pki_types::{CertificateDer, UnixTime},
-    server::danger::{ClientCertVerified, ClientCertVerifier},
+    server::{
+        NoServerSessionStorage,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
 };
 
 use super::{
@@ -57,6 +60,10 @@ pub fn server_config(
     };
     let mut config = builder.with_cert_resolver(load_cert_and_key(cert_file, key_file, &provider)?);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    if settings.ca_file.is_some() {
+        // A resumed session would not notice that the client's certificate has expired.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+    }
     Ok(Arc::new(config))
 }
 
