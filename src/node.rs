@@ -110,11 +110,11 @@ pub enum RunError {
     /// The HTTP server stopped unexpectedly.
     #[error("the HTTP server stopped unexpectedly")]
     ServerEnded,
-    /// The member was removed from the cluster.
+    /// The member was removed from the cluster. Bitnami's entrypoint script looks for etcd's wording.
     #[error(
-        "this member was removed from the cluster or replaced, so its ID and this data directory \
-         can never be used again; start it with the replacement's data directory, or add it as a \
-         new member with an empty one"
+        "the member has been permanently removed from the cluster: this data directory belongs to \
+         an ID that was removed from the cluster or replaced; start the member with the \
+         replacement's data directory, or add it as a new member with an empty one"
     )]
     Removed,
     /// The member could not publish its name and URLs.

@@ -11,10 +11,7 @@ use callboard_common::http1::HttpClient;
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 
 use super::remote::QueryError;
-use crate::tls::Dialer;
-
-/// The timeout for connecting, after the name lookup.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::{tls::Dialer, wire::timeouts::CONNECT_TIMEOUT};
 
 /// Queries each peer independently, so that a slow or unreachable one delays nothing. `A` is what a
 /// peer answers.

@@ -182,10 +182,11 @@ impl PeerRuntime {
             unreachable: Arc::new(unreachable),
             link_changed: Arc::new(link_changed),
             rejected_as_removed: Arc::new(move |peer| {
+                // Bitnami's entrypoint script looks for etcd's wording.
                 tracing::error!(
                     peer = format!("{peer:x}"),
-                    "a peer reports that this member was removed from the cluster; if it was \
-                     replaced, this is its old data directory, which can never be used again"
+                    "a peer reports that the member has been permanently removed from the cluster; \
+                     if it was replaced, this is its old data directory, which can never be used again"
                 );
                 stop.trigger(StopReason::Removed);
             }),

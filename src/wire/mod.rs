@@ -19,6 +19,7 @@ pub mod peer_frame;
 pub mod rejoin;
 pub mod report;
 pub mod snapshot_chunk;
+pub mod timeouts;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

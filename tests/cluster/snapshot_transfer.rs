@@ -325,6 +325,17 @@ fn a_missing_file_or_unreachable_peer_is_reported_once() {
 }
 
 #[test]
+fn the_second_url_is_tried_after_any_error() {
+    run(async {
+        let mut upload = start_upload_test(upload_config());
+        let (message, _) = write_snapshot(&upload.dir, &state(3), CLUSTER);
+        let urls = vec!["ftp://first".to_owned(), format!("http://{}", upload.address)];
+        upload.sender.send(TO, urls, message);
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Delivered)));
+    });
+}
+
+#[test]
 fn concurrent_uploads_are_all_reported() {
     run(async {
         let mut upload = start_upload_test(upload_config());

@@ -194,7 +194,11 @@ impl PeerTask {
                     let was_active = self.status.active_since().is_some();
                     if active && !was_active {
                         self.status.mark_active(steady_clock());
-                        info!(peer = peer(), "peer became active");
+                        // Bitnami's entrypoint script waits for these words.
+                        info!(
+                            peer = peer(),
+                            "established TCP streaming connection with remote peer"
+                        );
                     } else if !active && was_active {
                         self.status.mark_inactive();
                         info!(peer = peer(), "peer became inactive");

@@ -3,9 +3,8 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    io::ErrorKind,
+    io::{self, ErrorKind},
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -23,15 +22,12 @@ use crate::{
         HelloError,
         hello::{PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         introduction::Introduction,
+        timeouts::{CONNECT_TIMEOUT, LOOKUP_TIMEOUT},
     },
 };
 
 /// The maximum number of bytes read from an error response.
 const REJECTION_BYTES_MAX: usize = 1024;
-/// The timeout for resolving a host name. A resolver waits 5 seconds for each dead name server.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout for connecting, including the handshake.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A stream whose handshake is complete.
 #[derive(Debug)]
@@ -85,22 +81,28 @@ pub async fn dial(
     let address = PeerAddress::parse(url).ok_or_else(|| {
         unreachable("expected http://host:port, https://host:port or unix://path")
     })?;
+    let io = connect(dialer, &address).await.map_err(|error| {
+        if is_plain_text(&error) {
+            return unreachable("the peer uses plain HTTP, not TLS");
+        }
+        if error.kind() == ErrorKind::ConnectionRefused {
+            return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));
+        }
+        unreachable(&text_with_sources(&error))
+    })?;
+    // Before it responds, the peer may look up the names in this member's certificate.
+    let limit = if io.is_secure() { CONNECT_TIMEOUT + LOOKUP_TIMEOUT } else { CONNECT_TIMEOUT };
+    let attempt = timeout(limit, upgrade(io, (to, url), &address, direction, published));
+    attempt.await.map_err(|_| unreachable("connection timed out"))?
+}
+
+/// Opens a connection to a peer port.
+pub(super) async fn connect(dialer: &Dialer, address: &PeerAddress) -> io::Result<MaybeTlsStream> {
+    let timed_out = |text| io::Error::new(ErrorKind::TimedOut, text);
     let resolved = timeout(LOOKUP_TIMEOUT, address.resolve()).await;
-    let resolved = resolved.map_err(|_| unreachable("the name lookup timed out"))?;
-    let resolved = resolved.map_err(|error| unreachable(&text_with_sources(&error)))?;
-    let attempt = async {
-        let io = dialer.dial_resolved(&address, resolved).await.map_err(|error| {
-            if is_plain_text(&error) {
-                return unreachable("the peer uses plain HTTP, not TLS");
-            }
-            if error.kind() == ErrorKind::ConnectionRefused {
-                return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));
-            }
-            unreachable(&text_with_sources(&error))
-        })?;
-        upgrade(io, (to, url), &address, direction, published).await
-    };
-    timeout(DIAL_TIMEOUT, attempt).await.map_err(|_| unreachable("connection timed out"))?
+    let resolved = resolved.map_err(|_| timed_out("the name lookup timed out"))??;
+    let io = timeout(CONNECT_TIMEOUT, dialer.dial_resolved(address, resolved)).await;
+    io.map_err(|_| timed_out("connection timed out"))?
 }
 
 /// Performs the HTTP handshake on an open connection.

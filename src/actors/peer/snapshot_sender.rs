@@ -28,7 +28,7 @@ use hyper::{
 use raft::eraftpb::Message;
 use tokio::{sync::oneshot, task, time};
 
-use super::UploadOutcome;
+use super::{UploadOutcome, dial::connect};
 use crate::{
     published::SnapshotProgress,
     storage::{
@@ -52,7 +52,7 @@ pub struct UploadConfig {
     pub attempts: u32,
     /// The delay between two attempts.
     pub retry_delay: Duration,
-    /// The timeout for connecting, for a response, and between two chunks.
+    /// The timeout for a response, including both members' name lookups, and between two chunks.
     pub stall_timeout: Duration,
     /// The timeout for the entire upload, including the time the peer takes to load the state.
     pub deadline: Duration,
@@ -67,7 +67,7 @@ impl Default for UploadConfig {
         UploadConfig {
             attempts: 5,
             retry_delay: Duration::from_millis(500),
-            stall_timeout: Duration::from_secs(10),
+            stall_timeout: Duration::from_secs(20),
             deadline: Duration::from_secs(3600),
             bytes_per_second: None,
             chunk_bytes: 256 << 10,
@@ -141,7 +141,7 @@ enum SendError {
 }
 
 impl SendError {
-    /// Returns whether another attempt can succeed.
+    /// Returns whether another attempt at the same URL can succeed.
     fn is_retryable(&self) -> bool {
         match self {
             SendError::Io(_) | SendError::Http(_) | SendError::Silence => true,
@@ -240,7 +240,8 @@ async fn send(
             return UploadOutcome::Invalid(index);
         }
         failures = if has_progressed { 1 } else { failures + 1 };
-        if !error.is_retryable() || failures >= deps.config.attempts {
+        let has_tried_all = failures as usize >= peer_urls.len();
+        if (has_tried_all && !error.is_retryable()) || failures >= deps.config.attempts {
             break;
         }
         time::sleep(deps.config.retry_delay).await;
@@ -382,10 +383,7 @@ impl Attempt<'_> {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, SendError> {
-        let address = self.address()?;
-        let connecting = self.deps.dialer.dial_peer(&address);
-        let stream = time::timeout(self.deps.config.stall_timeout, connecting);
-        let stream = stream.await.map_err(|_| SendError::Silence)??;
+        let stream = connect(&self.deps.dialer, &self.address()?).await?;
         let mut connection = Connection::open(stream).await?;
         let response = connection.send(request).await?;
         connection.detach(); // the body of the response may still be in flight
@@ -435,7 +433,7 @@ impl Attempt<'_> {
 }
 
 /// Marks the body as fully sent. The stall timeout no longer applies while the peer syncs and loads
-/// the file.
+/// the file. TCP keepalive detects a peer whose host fails meanwhile.
 const DONE: u64 = u64::MAX;
 
 /// Fails if the connection does not accept the next body chunk within `stall_timeout`.

@@ -29,6 +29,7 @@ use crate::{
     wire::{
         rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
         report::{Busy, REPORT_PATH},
+        timeouts::CONNECT_TIMEOUT,
     },
 };
 
@@ -37,8 +38,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a quorum to confirm that this member is the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long connecting to the member's peer URL may take, and the probe with its name lookup.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the probe of the member's peer URL may take, with its name lookup.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum number of requests in flight.
 const REQUESTS_MAX: usize = 8;

@@ -17,14 +17,13 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-use crate::tls::{
-    MaybeTlsStream, ReloadingConfig, handshake_failure, identity_of, is_valid_for_address,
+use crate::{
+    tls::{MaybeTlsStream, ReloadingConfig, handshake_failure, identity_of, is_valid_for_address},
+    wire::timeouts::LOOKUP_TIMEOUT,
 };
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the DNS lookup of a peer's address. Members allow three seconds in total to connect.
-const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first byte of a TLS handshake.
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -94,8 +93,8 @@ pub enum AcceptError {
     /// The certificate is trusted but not valid for the connection's source address.
     #[error("the certificate is not valid for the source address {0}")]
     Origin(IpAddr),
-    /// The host names of the address could not be resolved within `DNS_TIMEOUT`.
-    #[error("the DNS lookup for the source address {0} timed out after {DNS_TIMEOUT:?}")]
+    /// The host names of the address could not be resolved within `LOOKUP_TIMEOUT`.
+    #[error("the DNS lookup for the source address {0} timed out after {LOOKUP_TIMEOUT:?}")]
     Dns(IpAddr),
 }
 
@@ -204,7 +203,7 @@ pub async fn accept<S: Socket>(
     {
         let address = remote.ip();
         let identity = identity_of(certificate).unwrap_or_default();
-        match timeout(DNS_TIMEOUT, Box::pin(is_valid_for_address(&identity, address))).await {
+        match timeout(LOOKUP_TIMEOUT, Box::pin(is_valid_for_address(&identity, address))).await {
             Ok(true) => {}
             Ok(false) => return Err(AcceptError::Origin(address)),
             Err(_) => return Err(AcceptError::Dns(address)),
