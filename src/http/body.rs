@@ -22,7 +22,7 @@ use crate::service::{
         trace::{self, Stage},
     },
     error::RequestError,
-    write_turns::SMALL_WRITE_BYTES,
+    limits::SMALL_WRITE_BYTES,
 };
 
 /// How long a client may take to send a body.

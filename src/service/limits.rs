@@ -1,6 +1,6 @@
 //! Limits concurrent requests and the memory of responses that clients have not read yet. Requests
 //! over a limit are rejected immediately and counted, which protects the remaining requests. Large
-//! reads, large writes and responses wait instead.
+//! reads, writes of more than 1 KiB and responses wait for memory instead.
 //!
 //! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
 //! can delay leases. Raft and admin requests are not limited. A request acquires its permit when it
@@ -28,6 +28,8 @@ use crate::{
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
+/// Writes up to this size do not wait for larger ones, nor before their bodies are received.
+pub const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// The unread data that the transport holds for a large request while it waits.
 const WAITING_REQUEST_BYTES: usize = 128 << 10;
 
@@ -252,9 +254,8 @@ pub struct Limits {
     /// A large write gets a turn here before it is received, and then one in `large_writes`.
     pub large_requests: Arc<Budget>,
     pub large_writes: Arc<Budget>,
-    /// The bytes of the smaller writes that are in flight.
-    pub small_writes: Arc<Limiter>,
-    /// The writes that did not get one of their turns, or no memory.
+    pub small_writes: Arc<Budget>,
+    /// The writes that did not get one of their turns.
     pub large_writes_rejected: AtomicU64,
     /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
     pub store_bytes_max: Option<u64>,
@@ -276,11 +277,10 @@ impl Default for Limits {
 impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(config: &Config, memory: MemoryTable) -> Limits {
-        // The memory of the large writes that wait. The small ones in flight may take as much,
-        // because each is held twice.
+        // The memory of the writes that wait in each queue.
         let queued_write_bytes = 4 * memory.raft_log;
-        let of_bytes = |name, bytes_max| {
-            let budget = Budget::new(name, queued_write_bytes / WAITING_REQUEST_BYTES, None);
+        let of_bytes = |name, waiter_bytes: usize, bytes_max| {
+            let budget = Budget::new(name, queued_write_bytes / waiter_bytes, None);
             budget.set_limits(usize::MAX, bytes_max);
             budget
         };
@@ -288,9 +288,13 @@ impl Limits {
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
             large_reads: Budget::new("large-reads", queued_reads, Some(Counter::QueuedReads)),
-            large_requests: of_bytes("large-requests", memory.large_requests),
-            large_writes: of_bytes("large-writes", memory.large_writes),
-            small_writes: Limiter::new(memory.small_writes),
+            large_requests: of_bytes(
+                "large-requests",
+                WAITING_REQUEST_BYTES,
+                memory.large_requests,
+            ),
+            large_writes: of_bytes("large-writes", WAITING_REQUEST_BYTES, memory.large_writes),
+            small_writes: of_bytes("small-writes", SMALL_WRITE_BYTES, memory.small_writes),
             store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),

@@ -1,5 +1,5 @@
-//! Limits the memory of writes. A large one waits for a turn before its body is received, and for
-//! another before it is proposed. A small one is already in memory, so waiting would save none.
+//! Limits the memory of writes. Each waits for a turn before it is proposed, small and large ones in
+//! separate queues. A large one also waits before its body is received.
 
 use std::{
     rc::Rc,
@@ -21,11 +21,9 @@ use super::{
     activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, Turn},
     error::RequestError,
-    limits::{Permit, attach},
+    limits::{SMALL_WRITE_BYTES, attach},
 };
 
-/// Writes and request bodies up to this size do not wait for a turn.
-pub const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
 /// The longest turn of a request's body.
@@ -41,13 +39,6 @@ pub struct BodyTurn {
     /// The bytes so far, or `usize::MAX` once the body is complete.
     received: Arc<AtomicUsize>,
     _guard: oneshot::Sender<()>,
-}
-
-/// The memory of a write, until it is dropped.
-#[derive(Debug, Default)]
-pub struct WriteTurn {
-    _large: Option<Turn>,
-    _small: Option<Permit>,
 }
 
 impl BodyTurn {
@@ -76,25 +67,23 @@ impl ApiContext {
     }
 
     /// Reserves the memory for a write of `bytes`. The result must last until the write has been
-    /// applied. A large write waits, until the request timeout.
+    /// applied. It waits until the request timeout.
     pub async fn write_turn(
         &self,
         client: impl FnOnce() -> BudgetClient,
         bytes: u64,
-    ) -> Result<WriteTurn, RequestError> {
+    ) -> Result<Option<Turn>, RequestError> {
         let (bytes, limits) = (bytes as usize, &self.limits);
         if bytes <= UNCOUNTED_BYTES {
-            return Ok(WriteTurn::default());
+            return Ok(None);
         }
-        if bytes <= SMALL_WRITE_BYTES {
-            let permit = limits.small_writes.acquire(bytes).map_err(|_| self.reject_write())?;
-            return Ok(WriteTurn { _large: None, _small: Some(permit) });
-        }
-        let turn = self.enter(&limits.large_writes, client(), bytes);
+        let budget =
+            if bytes <= SMALL_WRITE_BYTES { &limits.small_writes } else { &limits.large_writes };
+        let turn = self.enter(budget, client(), bytes);
         // Boxed, so that it does not enlarge the future of every write.
         let turn = Box::pin(timeout(self.settings.request_timeout, turn)).await;
         match turn {
-            Ok(turn) => Ok(WriteTurn { _large: Some(turn?), _small: None }),
+            Ok(turn) => turn.map(Some),
             Err(_) if self.has_no_leader() => Err(RequestError::NoLeader),
             Err(_) => Err(self.reject_write()),
         }

@@ -180,6 +180,28 @@ fn a_burst_of_large_writes_is_received_in_turns() {
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
 
+/// The responses have few keys, and together they are larger than the bound.
+#[test]
+fn a_burst_of_writes_with_large_responses_stays_within_the_bound() {
+    let (server, grpc) = start(32 * MIB);
+    put_all(&grpc, (0..100).map(|key| format!("a/{key}")), 9000);
+    let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let put = pb::PutRequest { key: "b".into(), ..Default::default() };
+    let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(range)];
+    let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
+    let txn = framed(&pb::TxnRequest { success, ..Default::default() });
+    let mut unread = [(); 500].map(|()| grpc.stream("/etcdserverpb.KV/Txn"));
+    for call in &mut unread {
+        call.send_bytes(txn.clone(), true);
+    }
+    let other = Grpc::connect(server.client_addr());
+    let revision = || put_all(&other, ["c".to_owned()].into_iter(), 1);
+    (0..50).for_each(|_| _ = revision());
+    poll(WAIT, || (revision() > 550).then_some(())).expect("they are applied");
+    let peak = memory(&server, "VmHWM:");
+    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}
+
 #[test]
 fn senders_that_stall_do_not_block_large_writes() {
     let (server, grpc) = start(32 * MIB);

@@ -28,9 +28,7 @@ use super::{
 use crate::{
     http::v3::error::{Code, RpcError},
     service::{
-        activity::trace,
-        error::RequestError,
-        write_turns::{BodyTurn, SMALL_WRITE_BYTES},
+        activity::trace, error::RequestError, limits::SMALL_WRITE_BYTES, write_turns::BodyTurn,
     },
 };
 

@@ -78,7 +78,7 @@ impl Services {
         caller: &RequestContext,
         keys: usize,
     ) -> Result<Turn, RpcError> {
-        let bytes = keys.saturating_mul(size_of::<KeyValue>());
+        let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX);
         let mut turn =
             self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
         turn.finish(bytes);
@@ -118,7 +118,7 @@ impl Services {
     }
 }
 
-/// Encodes a response. A read waits for memory. The response to a write does not, because the client
+/// Waits for memory and encodes a response. That of a write is never rejected, because the client
 /// must know that it was applied.
 pub async fn encode(
     api: &ApiContext,
@@ -131,7 +131,7 @@ pub async fn encode(
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
-        if only_read && turn.is_none() {
+        if turn.is_none() {
             limits.responses().wait_for_room(len).await;
         }
         return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, turn));
@@ -142,6 +142,8 @@ pub async fn encode(
             Some(turn) => turn,
             None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
             None => {
+                limits.responses().wait_for_room(WHOLE_BYTES_MAX).await;
+                let _encoding = limits.responses().acquire_anyway(WHOLE_BYTES_MAX);
                 return Ok(run_blocking(encode)
                     .await
                     .ok_or(RpcError::Stopped)?
