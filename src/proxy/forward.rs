@@ -3,8 +3,9 @@
 //! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
 //! but writes only if the failed endpoint cannot have received them.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
+use hyper::StatusCode;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -30,7 +31,8 @@ pub enum ForwardError {
     OutcomeUnknown,
 }
 
-/// Tries each endpoint in turn until one responds, with any status. `client` is passed to
+/// Tries each endpoint in turn until one responds. One that cannot serve, such as a learner or a member
+/// without a leader, is skipped afterward unless it is the last. `client` is passed to
 /// [`Director::candidates`](super::director::Director::candidates).
 pub async fn forward(
     proxy: &Arc<Proxy>,
@@ -41,8 +43,20 @@ pub async fn forward(
     if candidates.is_empty() {
         return Err(ForwardError::NoEndpoint);
     }
-    for endpoint in &candidates {
+    for (at, endpoint) in candidates.iter().enumerate() {
+        let has_next = || candidates[at + 1..].iter().any(|next| next.is_up(Instant::now()));
         match upstream::send(endpoint, request, &proxy.settings, &proxy.endpoints_tls).await {
+            // v2 reports a lost leader with 500.
+            Ok(response)
+                if [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE]
+                    .contains(&response.head.status)
+                    && has_next() =>
+            {
+                record_failure(proxy, endpoint, &response.head.status);
+                if !request.is_repeatable() {
+                    return Ok(response);
+                }
+            }
             Ok(response) => {
                 endpoint.mark_up();
                 return Ok(response);
@@ -58,7 +72,7 @@ pub async fn forward(
     Err(ForwardError::AllFailed(candidates.len()))
 }
 
-fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &UpstreamError) {
+fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &dyn Display) {
     proxy.metrics.failures.inc();
     if proxy.director.mark_down(endpoint, Instant::now()) {
         warn!(endpoint = %endpoint.url, %error, "endpoint failed; taking it out of rotation");

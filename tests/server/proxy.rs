@@ -336,6 +336,21 @@ fn a_write_that_may_have_arrived_is_not_retried() {
 }
 
 #[test]
+fn an_endpoint_that_cannot_serve_is_skipped_unless_it_is_the_last() {
+    let fakes = [FakeEndpoint::new(), FakeEndpoint::new()];
+    let proxy =
+        Proxy::start(&fakes.each_ref().map(FakeEndpoint::addr), &["--proxy-failure-wait=600000"]);
+    let addr = proxy.addr;
+    let client_thread = std::thread::spawn(move || Client::new(addr).get("/kv/k").unwrap());
+    for text in ["first", "last"] {
+        let request = poll(TIMEOUT, || fakes.iter().find_map(FakeEndpoint::try_next)).unwrap();
+        request.respond("503 Service Unavailable", text);
+    }
+    assert_eq!(client_thread.join().unwrap().text(), "last");
+    assert_eq!(proxy.metric("callboard_proxy_endpoints_up").unwrap(), "1");
+}
+
+#[test]
 fn an_incomplete_response_is_not_presented_as_complete() {
     let fake = FakeEndpoint::new();
     let proxy = Proxy::start(&[fake.addr()], &[]);
