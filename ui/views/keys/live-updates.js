@@ -26,6 +26,7 @@ export function watchChanges({ refresh, apply, watched }) {
   let lastBatch = 0;
   let followed = null; // the watched prefix, or `null` while there is no stream
   let restart = null;
+  let received = 0; // the revision of the last change since `refresh()`
   const forbidden = new Set(); // prefixes that the user lacks permission to watch
 
   function flush() {
@@ -37,6 +38,7 @@ export function watchChanges({ refresh, apply, watched }) {
   }
 
   function add(change) {
+    received = change.revision;
     batch.push(change);
     timer ??= setTimeout(flush, Math.max(20, lastBatch + BATCH_MILLISECONDS - Date.now()));
   }
@@ -64,6 +66,7 @@ export function watchChanges({ refresh, apply, watched }) {
     while (!signal.aborted) {
       const since = await refresh();
       if (signal.aborted || since === null) return;
+      received = 0;
       if (!(await followAny(since, signal))) {
         const moved = new AbortController();
         restart = () => moved.abort();
@@ -82,7 +85,7 @@ export function watchChanges({ refresh, apply, watched }) {
     for (const prefix of [...ancestorsOf(watched()), watched()]) {
       if (forbidden.has(prefix)) continue;
       try {
-        await follow(prefix, since, signal);
+        await follow(prefix, Math.max(since, received), signal);
         return true;
       } catch (error) {
         if (error.status !== 403) return false;

@@ -11,6 +11,9 @@ import { header } from "./header.js";
 
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
 
+/** The input of a form that is recreated, as after a sign-in or a change of the quorum. */
+let carried = null;
+
 /** The form that creates a key in a folder. */
 export class NewKeyPane {
   constructor(element, folder) {
@@ -62,6 +65,12 @@ export class NewKeyPane {
       ),
     );
     fill(element, header(folder, true), h("h2", null, "New key"), form);
+    this.hash = location.hash;
+    this.fields = [this.name, this.value, this.ttl, this.unit];
+    if (carried?.hash === this.hash) {
+      carried.values.forEach((value, at) => (this.fields[at].value = value));
+    }
+    carried = null;
     this.name.focus();
     this.name.setSelectionRange(this.name.value.length, this.name.value.length);
   }
@@ -103,5 +112,9 @@ export class NewKeyPane {
   }
 
   apply() {}
-  close() {}
+
+  close() {
+    const { hash } = this;
+    if (location.hash === hash) carried = { hash, values: this.fields.map(({ value }) => value) };
+  }
 }
