@@ -20,6 +20,11 @@ pub use json::ClusterJson;
 pub use metrics::Metrics;
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
+/// The member IDs of the `CORRUPT` alarms with which `callboard migrate` blocks writes: during a
+/// cutover, after it, and after the migration. No member has them.
+pub const MIGRATION_ALARM_MEMBERS: [u64; 3] =
+    [0x63_616c_6c62_6f60, 0x63_616c_6c62_6f61, 0x63_616c_6c62_6f62];
+
 /// The state of a cluster at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {

@@ -2,7 +2,7 @@
 
 use super::{Problem, Severity, count, names, service};
 use crate::{
-    cluster::{ClusterState, MemberState, Metrics},
+    cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics},
     sizes::{format_size, memory_for_quota, quota_for_memory},
 };
 
@@ -30,8 +30,18 @@ const WRITES_MIN: f64 = 100.0;
 /// An alarm blocks certain requests on all members.
 pub fn alarms(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
+    let is_block = |alarm: &Alarm| MIGRATION_ALARM_MEMBERS.contains(&alarm.member);
+    if state.alarms.iter().any(is_block) {
+        let message =
+            "writes are rejected: `callboard migrate` has blocked this cluster".to_owned();
+        let problem = Problem::new(Severity::Error, "alarm-corrupt", message).because(
+            "Its data is intact. Point the clients at the other cluster, or see \"Phases\" in \
+             migration.md. After `alarm disarm`, both clusters would accept writes",
+        );
+        problems.push(problem.client("alarm list"));
+    }
     let raised_by = |kind: &str| -> Vec<String> {
-        let alarms = state.alarms.iter().filter(|alarm| alarm.kind == kind);
+        let alarms = state.alarms.iter().filter(|alarm| alarm.kind == kind && !is_block(alarm));
         alarms.map(|alarm| state.name_of(alarm.member)).collect()
     };
     if !raised_by("NOSPACE").is_empty() {

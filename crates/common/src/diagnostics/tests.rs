@@ -311,6 +311,17 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
         ],
     );
     check(
+        |state| {
+            state.alarms.push(Alarm {
+                member: crate::cluster::MIGRATION_ALARM_MEMBERS[1],
+                ..alarm("CORRUPT")
+            });
+        },
+        &[
+            "error: writes are rejected: `callboard migrate` has blocked this cluster; callboard alarm list",
+        ],
+    );
+    check(
         |state| state.alarms.push(alarm("CORRUPT")),
         &[
             "error: the data on n2 has diverged from the other members; callboard member replace n2; \

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::cluster::MIGRATION_ALARM_MEMBERS;
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -36,9 +37,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The member ID in the alarm of each phase that blocks writes. No member has them, so members keep
 /// serving watches.
 pub const ALARM_MEMBERS: [(Access, u64); 3] = [
-    (Access::Switching, 0x63_616c_6c62_6f60),
-    (Access::Switched, 0x63_616c_6c62_6f61),
-    (Access::Finished, 0x63_616c_6c62_6f62),
+    (Access::Switching, MIGRATION_ALARM_MEMBERS[0]),
+    (Access::Switched, MIGRATION_ALARM_MEMBERS[1]),
+    (Access::Finished, MIGRATION_ALARM_MEMBERS[2]),
 ];
 
 /// A v3 client for one of the two clusters, which retries requests and reports outages.

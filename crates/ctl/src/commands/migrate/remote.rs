@@ -78,6 +78,13 @@ impl contract::Cluster for Remote<'_> {
         }
         let request = RangeRequest { key, range_end: end, revision, limit, ..Default::default() };
         let response = self.cluster.call(request).await?;
+        let Identity { name, id, .. } = self.identity();
+        if response.header.is_some_and(|header| format!("{:x}", header.cluster_id) != *id) {
+            return Err(Error::Failed(format!(
+                "{name} is no longer the cluster {id}, as after a restore\n\
+                 check which cluster has the right data before you run the command again"
+            )));
+        }
         let entries = response.kvs.into_iter().map(|key| Entry {
             key: key.key,
             value: key.value,

@@ -34,6 +34,7 @@ use self::{
     contract::{Access, CUTOVER_LEASE, Cluster, Error, FOLLOWER_LEASE, Host},
     leases::LeaseMirror,
     position::{Cursor, Phase, Position},
+    replication::Checkpoint,
 };
 
 /// The delay before the next round after an error.
@@ -147,6 +148,7 @@ pub struct Engine<'a, C, H, A> {
     open_merge_rounds: Cell<u64>,
     /// The number of transactions allowed in flight.
     window: Cell<usize>,
+    checkpoint: Cell<Option<Checkpoint>>,
     blocked_at: Cell<Option<Duration>>,
     /// The last time that a run without a cutover was up to date.
     current_at: Cell<Duration>,
@@ -180,6 +182,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             has_merged: Cell::new(false),
             open_merge_rounds: Cell::new(0),
             window: Cell::new(WINDOW_MAX),
+            checkpoint: Cell::new(None),
             blocked_at: Cell::new(None),
             current_at: Cell::new(host.now()),
             waiting_for: Cell::new("the clusters to respond"),
@@ -262,6 +265,9 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
         if cursor.revision >= self.status.source_revision.get() {
             self.current_at.set(self.host.now());
+        }
+        if self.options.is_reverse {
+            self.follow_compaction(cursor).await?;
         }
         Ok(false)
     }
@@ -358,6 +364,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     fn restart(&self) -> Error {
         self.stage.set(Stage::Starting);
         self.run.set(0);
+        self.checkpoint.set(None);
         Error::Outdated
     }
 

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{
-    AccountSync, Activity, Engine,
+    AccountSync, Activity, Engine, TICK,
     contract::{Cluster, Content, Error, Host, Operation, Revision, content_of},
     order::{Creation, CreationOrder, directory},
     pairs::{Pair, Pairs},
-    position::{Cursor, Stored, is_own_change, is_own_key},
+    position::{Cursor, POSITION_KEY, Stored, is_own_change, is_own_key},
     writing::{TRANSACTION_BYTES, WriteStep},
 };
 
@@ -25,6 +25,14 @@ const COPY_BYTES: usize = 4 << 20;
 const HELD_BYTES: usize = 64 << 20;
 /// The number of keys that are read, and then created, together.
 const CREATION_BATCH: usize = 128;
+
+/// Corresponding revisions of the two clusters. The target's is compacted once the source's is.
+#[derive(Clone, Copy)]
+pub(super) struct Checkpoint {
+    source: i64,
+    target: i64,
+    checked_at: Duration,
+}
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Makes the target's keys, as of its revision `merged_at`, match the source's. What clients
@@ -168,6 +176,27 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
         }
         self.write(cursor, steps).await
+    }
+
+    /// Compacts the old cluster after the new one. etcd often relies on its clients to do that, and
+    /// they have left.
+    pub(super) async fn follow_compaction(&self, cursor: &Cursor) -> Result<(), Error> {
+        let now = self.host.now();
+        if let Some(Checkpoint { source, target, checked_at }) = self.checkpoint.get() {
+            if now < checked_at + 2 * TICK {
+                return Ok(());
+            }
+            match self.source.get(POSITION_KEY, source).await {
+                Err(Error::Compacted) => self.target.compact(target).await?,
+                result => {
+                    self.checkpoint.set(Some(Checkpoint { source, target, checked_at: now }));
+                    return result.map(drop);
+                }
+            }
+        }
+        let (source, target) = (cursor.revision, cursor.merged_until);
+        self.checkpoint.set((target > 0).then_some(Checkpoint { source, target, checked_at: now }));
+        Ok(())
     }
 
     /// Whether two steps fit in one transaction, which cannot change a key twice.

@@ -2,6 +2,8 @@
 //! position, at that of the opposite direction, at the revision of a restored snapshot, or with a
 //! copy of all keys.
 
+use futures_util::future::try_join_all;
+
 use super::{
     AccountSync, Engine, Stage, TICK,
     contract::{
@@ -10,9 +12,9 @@ use super::{
     },
     leases::LeaseMode,
     merging::HISTORY_WAIT,
-    pairs::{Keys, Pairs},
+    pairs::{Keys, NUL, Pairs},
     phase::{State, unproven_copy},
-    position::{Cursor, MARK_KEY, Phase, Position, Stored, mark},
+    position::{Cursor, MARK_KEY, Phase, Position, Stored, is_own_key, mark},
 };
 
 /// How long a rejection is remembered, in seconds. Kubernetes restarts a process within five minutes.
@@ -190,7 +192,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let (own, other) = (&stored.position, &opposite.position);
         let is_reversal = other.run > own.run && other.from == target.id;
         // A position beyond a cluster's revision predates a restore of that cluster.
-        if !is_reversal && own.from == source.id && own.revision <= opposite.revision {
+        if !is_reversal
+            && own.from == source.id
+            && own.revision <= opposite.revision
+            && !self.is_other_history(stored).await?
+        {
             return Ok(Cursor {
                 revision: own.revision,
                 merged_until: stored.merged_until(),
@@ -230,6 +236,35 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             return Ok(copy);
         }
         Err(unproven_copy(&source.name, &target.name))
+    }
+
+    /// Whether the source is not the one that the position describes. A cluster that loses its data
+    /// keeps its ID, and reaches the same revision again. Its older keys then show the difference.
+    async fn is_other_history(&self, stored: &Stored) -> Result<bool, Error> {
+        const SAMPLE_KEYS: i64 = 32;
+        let position = &stored.position;
+        if self.stage.get() != Stage::Starting || position.is_partial {
+            return Ok(false);
+        }
+        let is_older = |entry: &Entry| {
+            entry.create_revision <= position.revision
+                && entry.lease == 0
+                && !is_own_key(&entry.key)
+        };
+        let mut older = self.source.range(NUL, NUL, 0, SAMPLE_KEYS).await?.entries;
+        older.retain(is_older);
+        let is_copied = async |entry: &Entry| {
+            let copy = self.target.get(entry.key.clone(), stored.entry.mod_revision).await?.0;
+            let is_changed = entry.mod_revision > position.revision;
+            Ok(copy.is_some_and(|copy| is_changed || copy.value == entry.value))
+        };
+        match try_join_all(older.iter().map(is_copied)).await {
+            Ok(found) => {
+                Ok(2 * found.iter().filter(|is_copied| !**is_copied).count() > found.len())
+            }
+            Err(Error::Compacted) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Finds a revision at which the clusters were identical, which proves that the target is a

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{
+    model::Model,
     situations::{position, put, quiet, replicate_once, set, switch_with},
     world::World,
 };
@@ -123,4 +124,37 @@ fn position_advances_past_writes_that_need_no_merge() {
     world.run_for(2000);
     let expected_at = position(&world).expected_at;
     assert_eq!(expected_at, world.model(1).revision());
+}
+
+#[test]
+fn a_source_that_has_lost_its_data_is_not_copied() {
+    let mut world = quiet(false);
+    replicate_once(&mut world);
+    *world.model(0) = Model::new(false);
+    for number in 0..20 {
+        put(&mut world, 0, &format!("heartbeat{number}"));
+    }
+    let message = world.run(world.switch());
+    assert!(message.contains("no record shows that they are copies"), "{message:?}");
+    assert!(world.model(1).content(b"a").is_some());
+}
+
+#[test]
+fn the_old_cluster_is_compacted_after_the_new_one() {
+    let mut world = quiet(true);
+    assert_eq!(world.run(world.switch()), "");
+    world.start(world.replicate());
+    let before = world.model(0).revision();
+    for _ in 0..3 {
+        world.run_for(3000);
+        put(&mut world, 1, "a");
+    }
+    assert!(world.model(0).compacted() < before);
+    for _ in 0..2 {
+        world.run_for(3000);
+        put(&mut world, 1, "a");
+        world.model(1).compact(i64::MAX);
+    }
+    world.run_for(3000);
+    assert!(world.model(0).compacted() > before);
 }
