@@ -30,7 +30,7 @@ use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
-    storage::backup::{FileName, RestorePoint, Restored},
+    storage::backup::{FileName, RestorePoint, Restored, lineage},
 };
 
 /// Runs a client command and returns its exit status.
@@ -106,6 +106,8 @@ fn verify(
     streams.print(&format!("{} can be restored\n", describe(&restored)));
     let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
     let mut compare = vec!["backup-compare".into(), cluster.into(), revision.into()];
+    let made = lineage::time_of(&restored.state, restored.state.revision);
+    compare.extend(made.map(|time| format!("--made={}", time.0).into()));
     match warning {
         Some(Warning { text, has_keys: true, .. }) => {
             streams.print_error(format_args!("warning: {text}"));

@@ -134,7 +134,7 @@ fn spans(catalog: &BackupCatalog) -> impl Iterator<Item = Span<'_>> {
 }
 
 /// Returns when a revision was proposed, if it is in the state's history.
-fn time_of(state: &State, revision: Revision) -> Option<UnixNanos> {
+pub fn time_of(state: &State, revision: Revision) -> Option<UnixNanos> {
     let record = state.history_from(revision).next()?;
     (record.revision == revision).then_some(record.time)
 }

@@ -110,6 +110,8 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
     let output = backup(&["now", &endpoint(&server)], &[]);
     assert!(text(&output).contains("another cluster with the same ID"), "{}", text(&output));
     assert!(metric(&server, "callboard_backup_lag_seconds") > Some(0));
+    let output = backup(&["verify", "--from", &target, &endpoint(&server)], &[]);
+    assert!(!output.status.success() && text(&output).contains("another history"), "{output:?}");
     server.terminate();
     assert!(succeed(&["verify", "--from", &target]).starts_with("revision 2 "));
 }

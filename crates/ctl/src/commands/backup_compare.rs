@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::{
     context::Context,
     error::CommandError,
-    keys::revision_times::RevisionOrTime,
+    keys::revision_times::{RevisionOrTime, times},
     rpc::api::etcdserverpb::{ResponseHeader, StatusRequest},
 };
 
@@ -20,6 +20,9 @@ pub struct BackupCompareArgs {
     cluster: u64,
     /// The latest revision in the backup
     revision: i64,
+    /// When that revision was made, in Unix nanoseconds
+    #[arg(long)]
+    made: Option<i64>,
     /// Instead, fail if the backup lacks changes that were made up to this time
     #[arg(long)]
     until: Option<Timestamp>,
@@ -35,6 +38,11 @@ pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), Comma
         };
     }
     match latest_header(context).await {
+        Ok(header) if header.cluster_id == args.cluster && has_diverged(context, &args).await => {
+            let message = "the backup is not of the running cluster, which has the same ID but another history";
+            Err(CommandError::failure(message)
+                .with_hint("`callboard doctor` shows whether it is being backed up"))
+        }
         Ok(header) => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
         Err(error) => {
             let cause = error.explanation.as_ref().unwrap_or(&error.message);
@@ -43,6 +51,14 @@ pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), Comma
             Ok(())
         }
     }
+}
+
+/// Whether the cluster has made the backup's last revision at another time.
+async fn has_diverged(context: &Context, backup: &BackupCompareArgs) -> bool {
+    let own = times(context, &[backup.revision]).await.remove(&backup.revision);
+    // Changes that predate a restore have no time.
+    let times = own.map(Timestamp::as_nanosecond).zip(backup.made.map(i128::from));
+    times.is_some_and(|(own, archived)| own != 0 && archived != 0 && own != archived)
 }
 
 /// Whether a backup of `cluster` that ends at `revision` has all changes up to `time`, according to
@@ -115,8 +131,10 @@ mod tests {
             (11, 5, "of cluster a, not of the running cluster b"),
         ] {
             let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
-            let text =
-                describe(&BackupCompareArgs { cluster: 10, revision: 5, until: None }, &header);
+            let text = describe(
+                &BackupCompareArgs { cluster: 10, revision: 5, made: None, until: None },
+                &header,
+            );
             assert!(text.contains(expected), "{text}");
         }
     }
