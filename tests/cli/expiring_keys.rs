@@ -192,3 +192,24 @@ fn revert_says_that_a_later_ttl_remains() {
         assert!(output.status == 0 && output.stderr.contains("will still expire"), "{output:?}");
     }
 }
+
+#[test]
+fn reverting_a_folder_leaves_the_keys_of_running_programs_alone() {
+    let server = Server::start(&[]);
+    let succeed = |line: &str| {
+        let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 0, "{line}: {output:?}");
+        output.stdout
+    };
+    for line in [
+        "put /app/port good",
+        "put /app/dead x --ttl=600",
+        "del /app/dead",
+        "put /app/live y --ttl=600",
+        "put /app/port bad",
+        "revert /app/ --to=3",
+    ] {
+        succeed(line);
+    }
+    assert_eq!(succeed("get --prefix /app/"), "/app/live\ny\n/app/port\ngood\n");
+}

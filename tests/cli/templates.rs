@@ -98,6 +98,42 @@ fn a_failed_reload_is_retried() {
 }
 
 #[test]
+fn a_failed_write_is_retried() {
+    let server = start_server();
+    let path = |name| server.dir().join(name);
+    fs::write(path("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
+    fs::create_dir(path("etc")).unwrap();
+    let running = running::start(&server, &["render", "app.j2", "etc/out", "--reload=cat etc/out"]);
+    running.wait_for_line("value false");
+    fs::rename(path("etc"), path("away")).unwrap();
+    fs::write(path("etc"), "").unwrap();
+    run(&server, &["put", "/app/debug", "true"]);
+    running.wait_for_line("etc/out: ");
+    fs::remove_file(path("etc")).unwrap();
+    fs::rename(path("away"), path("etc")).unwrap();
+    running.wait_for_line("value true");
+}
+
+#[test]
+fn commands_with_credentials_outlast_enabling_authentication() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    assert_eq!(run(&server, &["user", "add", "root:root"]).status, 0);
+    assert_eq!(run(&server, &["put", "/a", "old"]).status, 0);
+    fs::write(server.dir().join("app.j2"), "{{ key('/a') }}\n").unwrap();
+    let commands =
+        [&["render", "app.j2", "out", "--reload=cat out"][..], &["watch", "/a", "--rev=1"]]
+            .map(|args| running::start(&server, &[&["--user=root:root"], args].concat()));
+    for running in &commands {
+        running.wait_for_line("old");
+    }
+    assert_eq!(run(&server, &["auth", "enable"]).status, 0);
+    assert_eq!(run(&server, &["--user=root:root", "put", "/a", "new"]).status, 0);
+    for running in &commands {
+        running.wait_for_line("new");
+    }
+}
+
+#[test]
 fn hanging_commands_are_stopped_and_retried() {
     let server = start_server();
     fs::write(server.dir().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();

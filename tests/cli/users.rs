@@ -22,6 +22,8 @@ fn a_password_is_a_whole_line() {
     assert_eq!(run(&server, &["auth", "enable"]).stdout, "Authentication Enabled\n");
     let list = ["user", "list", "--user=root", "--password=correct horse"];
     assert_eq!(run(&server, &list).stdout, "root\n");
+    let output = run(&server, &["endpoint", "status", "--cluster", "--user=root:correct horse"]);
+    assert_eq!(output.status, 0, "{output:?}");
     let output = run(&server, &["user", "list", "--user=root:correct"]);
     assert_eq!(output.status, 2);
     assert!(output.stderr.contains("check --user and --password"), "{}", output.stderr);

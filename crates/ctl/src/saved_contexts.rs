@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     ffi::{OsStr, OsString},
     fs::{self, Permissions},
-    io,
+    io::{self, IsTerminal as _},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     error::{CommandError, ExitStatus},
-    settings::{GlobalArgs, parse_duration},
+    settings::{GlobalArgs, parse_duration, variables},
     system::atomic_file,
 };
 
@@ -231,6 +231,19 @@ impl SavedContext {
         }
         Ok(has_own_endpoints && global.user == self.user && !given.contains("password"))
     }
+
+    /// Returns the variable that directs the command to other endpoints than this context's.
+    fn overriding_variable(
+        &self,
+        global: &GlobalArgs,
+        environment: &HashMap<OsString, OsString>,
+    ) -> Option<String> {
+        let other = global.endpoints.iter().find(|endpoint| !self.endpoints.contains(endpoint))?;
+        variables("endpoints").into_iter().find(|name| {
+            let value = environment.get(&OsString::from(name));
+            value.is_some_and(|value| value.to_string_lossy().contains(other))
+        })
+    }
 }
 
 /// Fills in a command's options from the specified context, or otherwise from the current one.
@@ -255,7 +268,14 @@ pub fn complete(
     let Some(name) = named.or_else(|| saved.current.clone()) else {
         return Ok(());
     };
-    let may_use_password = saved.get(&name)?.complete(global)?;
+    let context = saved.get(&name)?;
+    let may_use_password = context.complete(global)?;
+    if io::stderr().is_terminal()
+        && let Some(variable) = context.overriding_variable(global, environment)
+    {
+        let endpoints = global.endpoints.join(",");
+        eprintln!("callboard: warning: using {endpoints} from {variable}, not the context {name}");
+    }
     if may_use_password && global.user.is_some() {
         global.password = files.load_passwords()?.remove(&name);
     }

@@ -7,6 +7,7 @@ use crate::{
     rpc::{
         api::etcdserverpb::{Member, MemberListRequest},
         client::Client,
+        server_error::ServerErrorKind,
     },
     settings::Program,
 };
@@ -76,11 +77,14 @@ pub async fn endpoints(context: &Context, is_cluster: bool) -> Result<Vec<String
     if !is_cluster {
         return Ok(endpoints);
     }
-    // This needs no authentication, so do not prompt for a password.
+    // Most releases of etcd need no authentication for this, so do not prompt for a password yet.
     let client = Client::new(&context.global, endpoints, None)?;
     // The list is needed most when quorum is lost.
     let request = MemberListRequest { linearizable: context.program != Program::Callboard };
-    let response = client.call(request, context.global.command_timeout()).await;
+    let mut response = client.call(request, context.global.command_timeout()).await;
+    if response.as_ref().is_err_and(|error| error.is(ServerErrorKind::NoUser)) {
+        response = context.client().await?.call(request, context.global.command_timeout()).await;
+    }
     let response = response.map_err(|error| {
         let error = CommandError::from(error);
         let prefix = "failed to fetch endpoints from etcd cluster member list";

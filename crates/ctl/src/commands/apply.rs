@@ -23,8 +23,9 @@ use crate::{
 
 /// Sync a prefix to match a file
 ///
-/// Shows the differences, prompts for confirmation, and writes them. A key that has changed since
-/// it was shown is not overwritten. With --dry-run, the exit status is 2 if there are differences.
+/// Shows the differences, prompts for confirmation if standard input is a terminal, and writes them.
+/// A key that has changed since it was shown is not overwritten.
+/// With --dry-run, the exit status is 2 if there are differences.
 /// Reads the same formats as `callboard import`. FILE and FOLDER may be given in either order.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:

@@ -30,7 +30,8 @@ Examples:
   callboard revert /app/ --to 1234       restore all values as of a revision
   callboard revert /app/ --to 10m        as of 10 minutes ago
 
-`callboard history` lists the revisions. Keys that did not exist at that point are deleted.")]
+`callboard history` lists the revisions. Keys that did not exist at that point are deleted.
+In a folder, keys with a lease or TTL are neither deleted nor recreated.")]
 pub struct RevertArgs {
     /// The key or folder
     name: OsString,
@@ -62,6 +63,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     let name = shown(&target.name);
     let mut comparison = RevisionDiff::new(context, &target, 0, revision);
     let (mut changes, mut summary, mut lost_leases) = (Vec::new(), DiffSummary::default(), 0);
+    let (mut kept, mut not_recreated) = (0, 0);
     loop {
         let found = match comparison.next().await {
             Ok(found) if found.is_empty() => break,
@@ -70,6 +72,14 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         };
         let mut text = context.output.text();
         for change in found {
+            // Such keys belong to running programs. Without its lease, a lock would be held forever.
+            match (&change.before, &change.after) {
+                (Some(key), None) | (None, Some(key)) if target.is_folder && key.lease != 0 => {
+                    *(if change.before.is_some() { &mut kept } else { &mut not_recreated }) += 1;
+                    continue;
+                }
+                _ => {}
+            }
             if changes.len() < SHOWN_MAX || args.dry_run {
                 change.difference().print(&context.output, &mut text);
             }
@@ -85,21 +95,26 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         }
         context.output.write(&text.into_bytes())?;
     }
-    if comparison.leased_only_before > 0 {
-        let keys = number_of_keys(comparison.leased_only_before);
-        context.note(format_args!(
-            "warning: {keys} had no lease or TTL at revision {revision}, but will still expire; \
-             `callboard put` makes a key permanent"
-        ));
+    let at = format!("at revision {revision}");
+    for (count, text) in [
+        (
+            comparison.leased_only_before,
+            format!(
+                "had no lease or TTL {at}, but will still expire; `callboard put` makes a key permanent"
+            ),
+        ),
+        (lost_leases, format!("had a lease or TTL {at}, which reverting does not restore")),
+        (not_recreated, format!("had a lease or TTL {at}, and will not be recreated")),
+        (kept, "with a lease or TTL will not be deleted".to_owned()),
+    ] {
+        if count > 0 {
+            context.note(format_args!("warning: {} {text}", number_of_keys(count)));
+        }
     }
     if changes.is_empty() {
-        return print(context, &format!("no changes: {name} already matches revision {revision}"));
-    }
-    if lost_leases > 0 {
-        let keys = number_of_keys(lost_leases);
-        context.note(format_args!(
-            "warning: {keys} had a lease or TTL at revision {revision}, which reverting does not restore"
-        ));
+        let subject = if kept + not_recreated > 0 { "the rest of " } else { "" };
+        let line = format!("no changes: {subject}{name} already matches revision {revision}");
+        return print(context, &line);
     }
     if args.dry_run {
         return print(

@@ -38,14 +38,24 @@ pub async fn find(
     revision: i64,
 ) -> Result<Option<KeyOrPrefix>, CommandError> {
     let prefix = folder_prefix(name);
+    // The permission for a folder does not include the key of the same name.
+    let mut denial = None;
     if prefix != *name {
         let request = RangeRequest { key: name.clone(), revision, ..RangeRequest::default() };
-        if let Some(key) = context.call(request).await?.kvs.into_iter().next() {
-            return Ok(Some(KeyOrPrefix::Key(key)));
+        match context.call(request).await.map(|response| response.kvs.into_iter().next()) {
+            Ok(Some(key)) => return Ok(Some(KeyOrPrefix::Key(key))),
+            Ok(None) => {}
+            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                denial = Some(error);
+            }
+            Err(error) => return Err(error),
         }
     }
-    let keys = count(context, &prefix, revision).await?;
-    Ok((keys > 0).then_some(KeyOrPrefix::Folder { prefix, keys }))
+    match (count(context, &prefix, revision).await, denial) {
+        (Ok(keys @ 1..), _) => Ok(Some(KeyOrPrefix::Folder { prefix, keys })),
+        (_, Some(error)) | (Err(error), None) => Err(error),
+        (Ok(_), None) => Ok(None),
+    }
 }
 
 /// Returns the number of keys in a folder.

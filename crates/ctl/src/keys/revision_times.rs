@@ -58,6 +58,8 @@ impl RevisionOrTime {
         let ago = text.strip_suffix("ago").unwrap_or(text).trim();
         let span = match go_values::parse_duration(ago) {
             Some(duration) => Span::try_from(duration).ok(),
+            // 14:30:00 is also a valid duration.
+            None if ago == text && text.parse::<Time>().is_ok() => None,
             None => ago.parse::<Span>().ok(),
         };
         let local = |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok();
@@ -191,6 +193,8 @@ mod tests {
             ("1h30m ago", "2026-12-23T07:30:00Z"),
             ("2 days ago", "2026-12-21T09:00:00Z"),
             ("09:15", "2026-12-23T08:15:00Z"),
+            ("09:15:30", "2026-12-23T08:15:30Z"),
+            ("01:00:00 ago", "2026-12-23T08:00:00Z"),
             ("2026-12-22", "2026-12-21T23:00:00Z"),
             ("2026-12-22 14:30", "2026-12-22T13:30:00Z"),
             ("2026-12-22T14:30:00Z", "2026-12-22T14:30:00Z"),

@@ -301,10 +301,12 @@ fn last_endpoint(client: &Client, error: &RpcError) -> String {
 }
 
 /// Whether the watch was canceled because the member is overloaded, or because of a token that has
-/// expired or is unknown to a restarted member. Reconnecting logs in again.
+/// expired, is unknown to a restarted member or was not needed so far. Reconnecting logs in again.
 fn may_resume(client: &Client, response: &WatchResponse) -> bool {
     match ServerErrorKind::parse(&response.cancel_reason) {
-        Some(ServerErrorKind::OutdatedToken) => client.credentials().is_some(),
+        Some(ServerErrorKind::OutdatedToken | ServerErrorKind::NoUser) => {
+            client.credentials().is_some()
+        }
         reason => reason == Some(ServerErrorKind::TooManyRequests),
     }
 }

@@ -31,7 +31,8 @@ use crate::{
     },
 };
 
-/// The retry delay after a failure to read the keys, and after a check that timed out.
+/// The retry delay after a failure to read the keys or to write the file, and after a check that timed
+/// out.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether the user may now read the drains.
 const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -139,9 +140,9 @@ async fn keep_current(
             }
             rendered => rendered?,
         };
-        let mut has_check_hung = false;
+        let mut may_retry = false;
         let result = match rendered.text {
-            Ok(text) => write(context, args, &text, &mut reload, &mut has_check_hung).await,
+            Ok(text) => write(context, args, &text, &mut reload, &mut may_retry).await,
             Err(error) => Err(error),
         };
         match result {
@@ -163,39 +164,43 @@ async fn keep_current(
         let retry = async {
             let permission_delay =
                 template.has_unreadable_drains().then_some(PERMISSION_RETRY_DELAY);
-            match retry_delay.or(has_check_hung.then_some(RETRY_DELAY)).or(permission_delay) {
+            match retry_delay.or(may_retry.then_some(RETRY_DELAY)).or(permission_delay) {
                 Some(delay) => sleep(delay).await,
                 None => pending().await,
             }
         };
         let mut ranges = WatchedRanges::new(context, rendered.requests, rendered.revision).await?;
         tokio::select! {
-            changed = ranges.changed() => changed?,
+            changed = ranges.changed() => if let Err(error) = changed {
+                context.note_error(&error);
+                sleep(RETRY_DELAY).await;
+            },
             () = retry => {}
         }
     }
 }
 
-/// Replaces the file if the new content differs and passes the check. Sets `has_check_hung` if the
-/// check timed out, which says nothing about the content.
+/// Replaces the file if the new content differs and passes the check. Sets `may_retry` after an error
+/// that says nothing about the content.
 async fn write(
     context: &Context,
     args: &RenderArgs,
     text: &str,
     reload: &mut Reload<'_>,
-    has_check_hung: &mut bool,
+    may_retry: &mut bool,
 ) -> Result<(), CommandError> {
     let name = args.file.display();
     let failed = |error: io::Error| CommandError::io(&name, &error);
     if fs::read(&args.file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
+    *may_retry = true;
     let written = if let Some(check) = &args.check {
         let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
         file.write_all(text.as_bytes()).map_err(failed)?;
         let command = with_path(check, file.path());
         subprocess::run_shell(&command, args.exec_timeout()).await.map_err(|error| {
-            *has_check_hung = matches!(error, ProgramError::TimedOut(_));
+            *may_retry = matches!(error, ProgramError::TimedOut(_));
             let error =
                 CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
             error.with_hint(format!("the command was: {command}"))
@@ -205,6 +210,7 @@ async fn write(
         reload.after(|| atomic_file::write(&args.file, 0o666, text.as_bytes()))
     };
     written.map_err(failed)?;
+    *may_retry = false;
     context.note(format_args!("wrote {name}"));
     Ok(())
 }
