@@ -89,7 +89,9 @@ impl MemberArgs {
         loaded: ImportedDatabase,
         dir: &Path,
     ) -> Result<String, MemberInitError> {
-        let old = loaded.state.membership().member(loaded.meta.member_id);
+        let members = loaded.state.membership();
+        let named = members.members().iter().find(|it| Some(&it.name) == self.name.as_ref());
+        let old = named.or(members.member(loaded.meta.member_id));
         let name = self.name.as_deref().unwrap_or(old.map_or("default", |old| &old.name));
         let peer_urls = match (&self.initial_advertise_peer_urls, old) {
             (Some(urls), _) => urls.iter().map(Url::to_string).collect(),

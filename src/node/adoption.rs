@@ -360,6 +360,9 @@ fn log_wait(
         Awaited::Quorum(missing) => {
             ("waiting for a quorum of the members to switch from etcd", missing.clone(), IF_LOST)
         }
+        Awaited::Claimant(id) if *id == own.log.member => {
+            ("waiting for a quorum to accept the data of this member", [*id].into(), IF_LOST)
+        }
         Awaited::Claimant(id) => {
             ("waiting for a member to start the adopted cluster", [*id].into(), IF_LOST)
         }

@@ -23,8 +23,8 @@ pub enum DataDirError {
     /// The directory contains etcd's data.
     #[error(
         "{} is an etcd data directory: stop etcd and start with --adopt-etcd-data to take it over in \
-         place, or copy its data with `callboard restore {} NEW-DIR`",
-        .0.display(), .0.join("member/snap/db").display()
+         place; migration.md describes the other ways to migrate",
+        .0.display()
     )]
     Etcd(PathBuf),
     /// The directory contains etcd's data, and etcd can no longer use it.
