@@ -62,7 +62,8 @@ impl Deployment {
             for command in ["status", "doctor"] {
                 scope.spawn(move || {
                     expect(&format!("{command} finds no problem"), || {
-                        diagnose(&format!("{command} {LONG_TIMEOUTS}"))
+                        let problems = diagnose(&format!("{command} {LONG_TIMEOUTS}"));
+                        ensure(problems.is_empty(), format!("{problems:?}"))
                     })
                 });
             }
@@ -104,21 +105,32 @@ fn check_running(daemon: &mut Daemon) {
     }
 }
 
-/// Runs `status` or `doctor`. The warning about frequent leader changes is true in any long run,
-/// and does not count.
-fn diagnose(command: &str) -> Result<(), String> {
-    let Err(output) = try_sh(&format!("callboard {command} -w json")) else { return Ok(()) };
-    let report: Value = serde_json::from_str(&output).map_err(|_| &*output)?;
-    let problems = report["problems"].as_array().unwrap().iter();
-    let problems: Vec<String> = (problems.filter(|problem| problem["severity"] != "advice"))
-        .map(|problem| problem.get("message").unwrap_or(problem).to_string())
-        .filter(|message| !message.contains("the leader has changed"))
-        .collect();
-    ensure(problems.is_empty(), problems.join(", "))
+/// Returns the errors and warnings of `status` or `doctor`. The warning about frequent leader
+/// changes is true in any long run, and does not count.
+fn diagnose(command: &str) -> Vec<Value> {
+    let Err(output) = try_sh(&format!("callboard {command} -w json")) else { return Vec::new() };
+    let Ok(report) = serde_json::from_str::<Value>(&output) else { return vec![output.into()] };
+    let mut problems = report["problems"].as_array().unwrap().clone();
+    problems.retain(|problem| {
+        problem["severity"] != "advice" && !problem.to_string().contains("the leader has changed")
+    });
+    problems
+}
+
+/// Checks that one of these checks of `doctor` reports a problem, and names the member if given.
+fn find_cause(causes: &[&str], member: Option<usize>) -> Result<(), String> {
+    let problems = diagnose("doctor");
+    let is_cause = |problem: &Value| {
+        causes.iter().any(|check| problem["check"] == *check)
+            && member.is_none_or(|member| problem["message"].to_string().contains(HOSTS[member]))
+    };
+    let found = problems.iter().map(|it| format!("{}: {}", it["check"], it["message"]));
+    let found = found.collect::<Vec<_>>().join(", ");
+    ensure(problems.iter().any(is_cause), format!("not {causes:?}, but [{found}]"))
 }
 
 /// Checks the deployment while a fault affects these members, and returns after at least `length`.
-pub fn hold(length: Duration, affected: &[usize], effect: Effect) {
+pub fn hold(length: Duration, affected: &[usize], effect: Effect, causes: &[&str]) {
     let deadline = Deadline::after(length);
     let others: Vec<usize> = ALL.into_iter().filter(|member| !affected.contains(member)).collect();
     let has_quorum = others.len() >= 2;
@@ -130,10 +142,11 @@ pub fn hold(length: Duration, affected: &[usize], effect: Effect) {
                 scope.spawn(move || expect(&check, is_unready));
             }
         }
-        let commands = if effect == Effect::Down { &["doctor", "status"][..] } else { &["doctor"] };
-        for command in commands {
-            let fails = move || ensure(diagnose(command).is_err(), "it finds no problem");
-            scope.spawn(move || expect(&format!("{command} reports the problem"), fails));
+        let member = affected.first().copied().filter(|_| has_quorum);
+        scope.spawn(move || expect("doctor names the cause", || find_cause(causes, member)));
+        if effect == Effect::Down {
+            let fails = || ensure(!diagnose("status").is_empty(), "it finds no problem");
+            scope.spawn(move || expect("status reports the problem", fails));
         }
         if has_quorum {
             let clients: Vec<&str> = others.iter().map(|&member| HOSTS[member]).collect();

@@ -20,7 +20,7 @@ use crate::{
     },
     history, locks,
     members::{self, ALL, ROOT_TLS, get_json, send},
-    sandbox::{Daemon, HOSTS, drop_packets, heal_network, sh, try_sh},
+    sandbox::{Daemon, HOSTS, drop_packets, restore_packets, sh, try_sh},
     schedule::{Fault, Step},
     timeline::{ensure, expect, fail, note, sleep},
     watchers,
@@ -32,6 +32,8 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
     let (name, length) = (HOSTS[member], Duration::from_secs(step.seconds));
     note(format!("the leader is {}, and the target is {name}", HOSTS[deployment.leader]));
     let daemons = &mut deployment.members.daemons;
+    let hold =
+        |length, affected: &[usize], effect| hold(length, affected, effect, step.fault.causes());
     let affected = match step.fault {
         Fault::KillQuorum | Fault::LateVolume => &order[..2],
         Fault::KillAll | Fault::SlowDisks | Fault::FullDisks | Fault::PartitionAll => &order,
@@ -103,7 +105,9 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
                     members::readiness(member)
                         .or_else(|_| members::probe(member, "/health").map(drop))
                 });
-                if let Err(error) = history::try_mark(member) {
+                if let Err(error) = history::try_mark(member)
+                    && step.overlap.is_none()
+                {
                     fail("a ready member accepts writes", format!("{}: {error}", HOSTS[member]));
                 }
             }
@@ -128,13 +132,12 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
                 Fault::CutLink => vec![(member, second)],
                 _ => vec![(member, second), (member, third)],
             };
-            for (one, other) in links {
-                if step.fault != Fault::DropInbound {
-                    drop_packets(one, other);
-                }
-                if step.fault != Fault::DropOutbound {
-                    drop_packets(other, one);
-                }
+            let outbound = links.iter().copied().filter(|_| step.fault != Fault::DropInbound);
+            let inbound = links.iter().map(|&(one, other)| (other, one));
+            let inbound = inbound.filter(|_| step.fault != Fault::DropOutbound);
+            let links: Vec<_> = outbound.chain(inbound).collect();
+            for &(from, to) in &links {
+                drop_packets(from, to);
             }
             if step.fault == Fault::CutLink {
                 // Whichever end of the link is not the leader may be unable to serve.
@@ -143,7 +146,9 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
             } else {
                 hold(length, affected, Down);
             }
-            heal_network();
+            for (from, to) in links {
+                restore_packets(from, to);
+            }
         }
         Fault::SlowDisk | Fault::SlowDisks | Fault::StalledDisk => {
             let delay = if step.fault == Fault::StalledDisk { "600s" } else { "600ms" };
@@ -200,7 +205,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
         Fault::Reload => {
             let size = 5000 + step.seconds;
             for member in ALL {
-                members::configure(member, member, &format!("[mailbox]\nraft-node = {size}"));
+                members::configure(member, member, &format!("store = {size}"));
                 daemons[member].process.signal(Signal::HUP);
                 expect("members reload their configuration", || {
                     let metrics = members::probe(member, "/metrics")?;

@@ -4,10 +4,12 @@
 //! The test starts itself again in a `sandbox`, where it runs `members` and their clients:
 //! `history`, `watchers`, `locks`, `services` and `kubernetes`. Each of these modules also has the
 //! checks of its clients. `faults` carries out the `schedule`, and `timeline` reports.
+//! Long runs add a second fault (`overlap`) and a `flood` of writes.
 //! `memory` is a separate run, with heavy load and tight limits.
 
 mod deployment;
 mod faults;
+mod flood;
 mod history;
 mod kubernetes;
 #[allow(dead_code, reason = "shared with the simulator")]
@@ -16,6 +18,7 @@ mod linearizable;
 mod locks;
 mod members;
 mod memory;
+mod overlap;
 mod resources;
 mod sandbox;
 mod schedule;
@@ -28,12 +31,13 @@ use std::{
     path::PathBuf,
     process,
     sync::{Mutex, PoisonError},
+    thread,
 };
 
 use test_support::programs::{path_in, previous_release, require, skip};
 
 use deployment::Deployment;
-use schedule::Schedule;
+use schedule::{Fault, Schedule};
 
 const PROGRAMS: [&str; 10] = [
     "curl",
@@ -104,7 +108,15 @@ fn run(schedule: &Schedule) {
     let mut deployment = Deployment::start();
     for step in schedule.steps() {
         timeline::note(format!("FAULT {step}"));
-        faults::inject(&mut deployment, step);
+        thread::scope(|scope| {
+            if schedule.is_random() && step.fault != Fault::ListBurst {
+                scope.spawn(flood::run);
+            }
+            if let Some(overlap) = step.overlap {
+                scope.spawn(move || overlap.inject());
+            }
+            faults::inject(&mut deployment, step);
+        });
         deployment.settle();
     }
     deployment.finish();

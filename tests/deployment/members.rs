@@ -27,6 +27,8 @@ const QUOTA_BYTES: u64 = 128 << 20;
 pub const MEMORY_BYTES_MAX: u64 = QUOTA_BYTES * 3 / 2 + (256 << 20);
 /// Small segments and frequent snapshots let light load exercise what heavy load would.
 pub const SEGMENT_BYTES: u64 = 2 << 20;
+/// The size of the Raft mailbox, which a flood of writes can fill and a burst of lists cannot.
+pub const SMALL_MAILBOX: usize = 160;
 /// `app:pass`, for clients whose certificate names no user.
 pub const APP_AUTHORIZATION: &str = "Basic YXBwOnBhc3M=";
 /// Makes a client command act as `app`, with a password.
@@ -98,7 +100,7 @@ pub fn issue_certificates() {
     }
 }
 
-/// Writes a member's configuration file for a host, with `more` at its end.
+/// Writes a member's configuration file for a host, with `more` in the table of mailboxes.
 pub fn configure(member: usize, host: usize, more: &str) {
     let (name, ip, host) = (HOSTS[member], ip(member), HOSTS[host]);
     let text = format!(
@@ -134,6 +136,8 @@ wal-segment-bytes = {SEGMENT_BYTES}
 snapshot-wal-bytes-min = {SEGMENT_BYTES}
 snapshot-count = 1000
 snapshot-catchup-entries = 100
+[mailbox]
+raft-node = {SMALL_MAILBOX}
 {more}
 "#,
         directory = std::env::current_dir().unwrap().display(),

@@ -5,6 +5,7 @@
 //! Each host has another one, on the same bridge. Paths are relative to the run's directory.
 
 use std::{
+    collections::BTreeMap,
     env,
     fs::{self, OpenOptions},
     io::{BufRead as _, BufReader, Write as _},
@@ -12,6 +13,7 @@ use std::{
     os::unix::{fs::symlink, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::Mutex,
     thread,
 };
 
@@ -130,18 +132,36 @@ pub fn on_host(host: usize, command: &str) -> String {
     format!("echo 0 > {cgroup}/{name}/cgroup.procs; exec nsenter --net=/run/netns/{name} {command}")
 }
 
+/// Sends a signal to whatever runs on a host at the moment.
+pub fn signal_host(host: usize, signal: &str) {
+    let (cgroup, name) = (env::var(CGROUP_VARIABLE).unwrap(), HOSTS[host]);
+    sh(&format!("xargs -r kill -{signal} < {cgroup}/{name}/cgroup.procs || :"));
+}
+
 /// Silently drops the packets from one host to another, by sending them to a wrong MAC address.
 /// `None` stands for the clients.
 pub fn drop_packets(from: Option<usize>, to: Option<usize>) {
+    change_link(from, to, 1);
+}
+
+/// Undoes one call of [`drop_packets`]. Another fault may keep the link cut.
+pub fn restore_packets(from: Option<usize>, to: Option<usize>) {
+    change_link(from, to, -1);
+}
+
+fn change_link(from: Option<usize>, to: Option<usize>, more_cuts: i32) {
+    type Link = (Option<usize>, Option<usize>);
+    static CUTS: Mutex<BTreeMap<Link, i32>> = Mutex::new(BTreeMap::new());
+    let mut cuts = CUTS.lock().unwrap();
+    let cuts = cuts.entry((from, to)).or_default();
+    *cuts += more_cuts;
     let (namespace, device) =
         from.map_or((String::new(), "bridge0"), |host| (format!("-n {}", HOSTS[host]), "eth0"));
     let to = to.map_or(CLIENT_IP.to_owned(), ip);
-    sh(&format!("ip {namespace} neighbor replace {to} dev {device} lladdr 2:0:0:0:0:1"));
-}
-
-pub fn heal_network() {
-    sh("ip neighbor flush dev bridge0 nud permanent
-        ip -all netns exec ip neighbor flush dev eth0 nud permanent");
+    sh(&match cuts {
+        0 => format!("ip {namespace} neighbor delete {to} dev {device}"),
+        _ => format!("ip {namespace} neighbor replace {to} dev {device} lladdr 2:0:0:0:0:1"),
+    });
 }
 
 /// Prepares a shell in which the client commands act as `root` on all members.

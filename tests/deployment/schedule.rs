@@ -4,7 +4,7 @@ use std::{env, fmt, iter, time::Duration};
 
 use test_support::random::Random;
 
-use crate::timeline;
+use crate::{overlap::Overlap, timeline};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -38,6 +38,28 @@ pub enum Fault {
     Reload,
 }
 
+impl Fault {
+    /// Returns the checks of `doctor` that name this fault's cause. One of them must report it.
+    pub fn causes(self) -> &'static [&'static str] {
+        match self {
+            Fault::Kill
+            | Fault::Wipe
+            | Fault::Clone
+            | Fault::StopInTurn
+            | Fault::Freeze
+            | Fault::Isolate => &["member-down"],
+            Fault::KillQuorum | Fault::KillAll | Fault::LateVolume | Fault::PartitionAll => {
+                &["majority"]
+            }
+            Fault::Partition | Fault::DropOutbound | Fault::DropInbound => &["peer-connection"],
+            Fault::SlowDisk | Fault::SlowDisks => &["slow-disk"],
+            Fault::StalledDisk => &["unavailable"],
+            Fault::FullDisk | Fault::FullDisks => &["disk-full"],
+            _ => &[],
+        }
+    }
+}
+
 /// One fault of a schedule.
 #[derive(Clone, Copy)]
 pub struct Step {
@@ -46,6 +68,8 @@ pub struct Step {
     pub target: usize,
     /// The shortest time for which the fault lasts. For faults with data, it scales the data.
     pub seconds: u64,
+    /// A second fault, at the same time.
+    pub overlap: Option<Overlap>,
 }
 
 /// Every fault but the upgrade, with its target and length in the fixed schedule, if it is in that.
@@ -63,7 +87,7 @@ const FAULTS: [(Fault, Option<(usize, u64)>); 27] = [
     (Fault::RollingReplacement, Some((0, 0))),
     // The following faults end no process.
     (Fault::Freeze, Some((0, 3))),
-    (Fault::Isolate, Some((0, 12))),
+    (Fault::Isolate, Some((0, 15))),
     (Fault::Partition, None),
     (Fault::PartitionAll, Some((0, 8))),
     (Fault::DropOutbound, Some((0, 3))),
@@ -98,6 +122,10 @@ impl Schedule {
         }
     }
 
+    pub fn is_random(&self) -> bool {
+        self.seed.is_some()
+    }
+
     /// Returns the steps. Every run begins with the upgrade from the previous release. A random
     /// schedule has all selected faults in some order before it repeats one.
     pub fn steps(&self) -> impl Iterator<Item = Step> {
@@ -110,7 +138,7 @@ impl Schedule {
         }
         let steps: Box<dyn Iterator<Item = Step>> = match self.seed {
             None => Box::new(selected.into_iter().filter_map(|(fault, fixed)| {
-                fixed.map(|(target, seconds)| Step { fault, target, seconds })
+                fixed.map(|(target, seconds)| Step { fault, target, seconds, overlap: None })
             })),
             Some(seed) => {
                 let (mut random, mut left) = (Random(seed), Vec::new());
@@ -121,12 +149,17 @@ impl Schedule {
                     }
                     let (fault, _) = left.swap_remove(random.index(left.len()));
                     let (target, seconds) = (random.pick(&[0, 0, 1, 2]), 1 + random.below(20));
-                    (timeline::elapsed() < end).then_some(Step { fault, target, seconds })
+                    // The checks of these two expect each request to succeed.
+                    let may_overlap =
+                        !matches!(fault, Fault::ListBurst | Fault::RotateCertificates);
+                    let overlap =
+                        (may_overlap && random.percent(50)).then(|| Overlap::draw(&mut random));
+                    (timeline::elapsed() < end).then_some(Step { fault, target, seconds, overlap })
                 }))
             }
         };
         let target = self.seed.unwrap_or(0) as usize % 3;
-        iter::once(Step { fault: Fault::Upgrade, target, seconds: 0 }).chain(steps)
+        iter::once(Step { fault: Fault::Upgrade, target, seconds: 0, overlap: None }).chain(steps)
     }
 }
 
@@ -143,6 +176,7 @@ impl fmt::Display for Schedule {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = ["the leader", "the next member", "the previous member"][self.target];
-        write!(f, "{:?}, {target}, {} s", self.fault, self.seconds)
+        write!(f, "{:?}, {target}, {} s", self.fault, self.seconds)?;
+        self.overlap.map_or(Ok(()), |overlap| write!(f, ", with {overlap:?}"))
     }
 }
