@@ -30,7 +30,7 @@ use crate::{
 pub const SHORT_BYTES: usize = 4096;
 /// Writes up to this size do not wait for larger ones, nor before their bodies are received.
 pub const SMALL_WRITE_BYTES: usize = 32 << 10;
-/// The unread data that the transport holds for a large request while it waits.
+/// The memory of a write that waits: the unread data of a large one, or the copies of a small one.
 const WAITING_REQUEST_BYTES: usize = 128 << 10;
 
 /// Returns the limit of each class, in the order of [`RequestClass::ALL`]. Keep-alive streams have
@@ -279,8 +279,8 @@ impl Limits {
     pub fn new(config: &Config, memory: MemoryTable) -> Limits {
         // The memory of the writes that wait in each queue.
         let queued_write_bytes = 4 * memory.raft_log;
-        let of_bytes = |name, waiter_bytes: usize, bytes_max| {
-            let budget = Budget::new(name, queued_write_bytes / waiter_bytes, None);
+        let of_bytes = |name, bytes_max| {
+            let budget = Budget::new(name, queued_write_bytes / WAITING_REQUEST_BYTES, None);
             budget.set_limits(usize::MAX, bytes_max);
             budget
         };
@@ -288,13 +288,9 @@ impl Limits {
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
             large_reads: Budget::new("large-reads", queued_reads, Some(Counter::QueuedReads)),
-            large_requests: of_bytes(
-                "large-requests",
-                WAITING_REQUEST_BYTES,
-                memory.large_requests,
-            ),
-            large_writes: of_bytes("large-writes", WAITING_REQUEST_BYTES, memory.large_writes),
-            small_writes: of_bytes("small-writes", SMALL_WRITE_BYTES, memory.small_writes),
+            large_requests: of_bytes("large-requests", memory.large_requests),
+            large_writes: of_bytes("large-writes", memory.large_writes),
+            small_writes: of_bytes("small-writes", memory.small_writes),
             store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),
