@@ -86,8 +86,9 @@ pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
     Ok(certificates)
 }
 
-fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
+/// Returns a variable unless it is empty. A Kubernetes Secret often ends with a line break.
+pub(super) fn variable(name: &str) -> Option<String> {
+    Some(env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Reads the selected profile from the file named by `path_variable`, or else from `default_path`

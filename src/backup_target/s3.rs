@@ -22,7 +22,7 @@ use object_store::{
 use tokio::runtime::Runtime;
 
 use super::{
-    aws_profile::{self, FileCredentials},
+    aws_profile::{self, FileCredentials, variable},
     s3_transport::Connector,
 };
 use crate::storage::backup::BackupTarget;
@@ -54,11 +54,13 @@ impl Bucket {
         if name.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the bucket name is missing"));
         }
+        check_printable("the bucket name", name)?;
         let credentials = FileCredentials::find();
         Ok(Bucket {
-            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             has_file_credentials: credentials.is_some(),
             store: client(name, credentials)?,
+            // This comes after the errors, because a runtime cannot be dropped within another.
+            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             name: name.to_owned(),
             prefix: prefix.trim_matches('/').to_owned(),
         })
@@ -82,18 +84,27 @@ impl Bucket {
 
 /// Like [`AmazonS3Builder::from_env`], but without a checksum algorithm, which could not be unset.
 fn builder_from_variables() -> AmazonS3Builder {
-    let settings = env::vars_os().filter_map(|(name, value)| {
+    let settings = env::vars_os().filter_map(|(name, _)| {
         let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
         let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
-        (key != AmazonS3ConfigKey::Checksum).then_some((key, value.into_string().ok()?))
+        (key != AmazonS3ConfigKey::Checksum).then_some((key, variable(name)?))
     });
     settings.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value))
+}
+
+/// Rejects a value that cannot be part of a URL or header, on which the client would panic.
+fn check_printable(name: &str, value: &str) -> io::Result<()> {
+    if value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte)) {
+        return Ok(());
+    }
+    let text = format!("{name} contains a space, a line break or another invalid character");
+    Err(io::Error::new(io::ErrorKind::InvalidInput, text))
 }
 
 fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<AmazonS3> {
     let connector = Connector {
         stall_timeout: STALL_TIMEOUT,
-        has_total_timeout: env::var_os("AWS_TIMEOUT").is_some(),
+        has_total_timeout: variable("AWS_TIMEOUT").is_some(),
         certificates: aws_profile::ca_certificates()?,
     };
     // The timeout counts from the first attempt, and slow transfers must be retried too.
@@ -115,9 +126,16 @@ fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<Amaz
     {
         builder = builder.with_region(region);
     }
-    if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-        .into_iter()
-        .find_map(|name| env::var(name).ok())
+    let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
+    check_printable("the region", &region.unwrap_or_default())?;
+    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
+        if variable(name).is_some_and(|value| value.contains(char::is_control)) {
+            let text = format!("{name} contains a line break or another control character");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+    }
+    if let Some(endpoint) =
+        ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(variable)
     {
         // The client panics on an endpoint that it cannot parse.
         let is_valid = url::Url::parse(&endpoint).is_ok_and(|url| url.has_host())

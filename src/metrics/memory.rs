@@ -40,14 +40,14 @@ fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (root, names): (_, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => return None,
         };
         // In a container, the root is often the group itself.
-        let files =
-            Path::new(group).ancestors().map(|group| Path::new(root).join(group).join(file));
+        let groups = Path::new(group).ancestors().map(|group| Path::new(root).join(group));
+        let files = groups.flat_map(|group| names.iter().map(move |name| group.join(name)));
         files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).min()
     });
     limits.chain([machine]).min()
@@ -68,6 +68,7 @@ mod tests {
         for (groups, file, limit, expected) in [
             ("0::/a/b", "/sys/fs/cgroup/a/b/memory.max", "max\n", 8192),
             ("0::/a/b", "/sys/fs/cgroup/a/memory.max", "4096\n", 4096),
+            ("0::/a", "/sys/fs/cgroup/a/memory.high", "200\n", 200),
             ("0::/", "/sys/fs/cgroup/memory.max", "100\n", 100),
             ("0::/", "/sys/fs/cgroup/memory.max", "9000\n", 8192),
             ("5:cpu:/x\n4:memory:/x", "/sys/fs/cgroup/memory/memory.limit_in_bytes", "7", 7),

@@ -3,7 +3,7 @@
 //! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
 //! but writes only if the failed endpoint cannot have received them.
 
-use std::{fmt::Display, sync::Arc};
+use std::sync::Arc;
 
 use hyper::StatusCode;
 use tokio::time::Instant;
@@ -31,8 +31,8 @@ pub enum ForwardError {
     OutcomeUnknown,
 }
 
-/// Tries each endpoint in turn until one responds. One that cannot serve, such as a learner or a member
-/// without a leader, is skipped afterward unless it is the last. `client` is passed to
+/// Tries each endpoint in turn until one responds. A read that one cannot serve, such as a learner or a
+/// member without a leader, goes on to the next. `client` is passed to
 /// [`Director::candidates`](super::director::Director::candidates).
 pub async fn forward(
     proxy: &Arc<Proxy>,
@@ -43,23 +43,18 @@ pub async fn forward(
     if candidates.is_empty() {
         return Err(ForwardError::NoEndpoint);
     }
-    for (at, endpoint) in candidates.iter().enumerate() {
-        let has_next = || candidates[at + 1..].iter().any(|next| next.is_up(Instant::now()));
+    let mut unavailable = None;
+    for endpoint in &candidates {
         match upstream::send(endpoint, request, &proxy.settings, &proxy.endpoints_tls).await {
-            // v2 reports a lost leader with 500.
-            Ok(response)
-                if [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE]
-                    .contains(&response.head.status)
-                    && has_next() =>
-            {
-                record_failure(proxy, endpoint, &response.head.status);
-                if !request.is_repeatable() {
+            Ok(response) => {
+                // The request may be the cause of an error, so the endpoint stays in rotation.
+                endpoint.mark_up();
+                if response.head.status != StatusCode::SERVICE_UNAVAILABLE
+                    || !request.is_repeatable()
+                {
                     return Ok(response);
                 }
-            }
-            Ok(response) => {
-                endpoint.mark_up();
-                return Ok(response);
+                unavailable = Some(response);
             }
             Err(error) => {
                 record_failure(proxy, endpoint, &error);
@@ -69,10 +64,10 @@ pub async fn forward(
             }
         }
     }
-    Err(ForwardError::AllFailed(candidates.len()))
+    unavailable.ok_or(ForwardError::AllFailed(candidates.len()))
 }
 
-fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &dyn Display) {
+fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &UpstreamError) {
     proxy.metrics.failures.inc();
     if proxy.director.mark_down(endpoint, Instant::now()) {
         warn!(endpoint = %endpoint.url, %error, "endpoint failed; taking it out of rotation");

@@ -204,12 +204,15 @@ fn reverting_a_folder_leaves_the_keys_of_running_programs_alone() {
     for line in [
         "put /app/port good",
         "put /app/dead x --ttl=600",
+        "put /app/live earlier --ttl=500",
         "del /app/dead",
         "put /app/live y --ttl=600",
         "put /app/port bad",
-        "revert /app/ --to=3",
+        "revert /app/ --to=4",
     ] {
         succeed(line);
     }
     assert_eq!(succeed("get --prefix /app/"), "/app/live\ny\n/app/port\ngood\n");
+    succeed("del /app/live");
+    assert_eq!(run(&server, &["revert", "/app/"]).status, 1);
 }

@@ -48,3 +48,23 @@ fn large_folders_are_skipped_and_moved_in_several_transactions() {
     assert_eq!(output.matches("+++ /c/").count(), 300);
     assert_eq!(run(&server, &["ls"]).stdout, "/a/\n/c/\n");
 }
+
+#[test]
+fn pruning_keeps_the_keys_of_skipped_entries() {
+    let server = Server::start(&[]);
+    for key in ["/app/db/host", "/app/dbx", "/app/dangling"] {
+        assert_eq!(run(&server, &["put", key, "1"]).status, 0);
+    }
+    let dir = server.dir().join("config");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("port"), "80").unwrap();
+    for (target, name) in [("..", "db"), ("nothing", "dangling")] {
+        std::os::unix::fs::symlink(target, dir.join(name)).unwrap();
+    }
+    assert_eq!(run(&server, &["apply", "config", "/app/", "--prune"]).status, 0);
+    let keys = run(&server, &["get", "--prefix", "/app/", "--keys-only"]).stdout;
+    assert_eq!(
+        keys.split_whitespace().collect::<Vec<_>>(),
+        ["/app/dangling", "/app/db/host", "/app/port"]
+    );
+}

@@ -5,7 +5,12 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use test_support::{etcd, gate, process::Process, server::Server};
+use test_support::{
+    etcd, gate,
+    http::{Client, Request},
+    process::Process,
+    server::Server,
+};
 
 use crate::harness::{
     Output, command, command_as_etcdctl, eventually, output_of, restore_from, run,
@@ -246,6 +251,22 @@ fn key_that_a_client_refreshes_in_the_new_cluster_does_not_expire() {
     expect(&old, "ls", "");
     wait_for_comparison("2");
     assert_eq!(v2(&new, "get /leader").stdout, "a\n");
+}
+
+#[test]
+fn refreshes_are_copied_from_a_source_that_is_never_idle() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set --ttl 8 /leader a");
+    let _migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /leader", "a\n");
+    let refresh = Request::new("PUT", "/v2/keys/leader?refresh=true&prevExist=true&ttl=900");
+    eventually(|| {
+        v2(&old, "set /busy 1");
+        assert_eq!(Client::new(old.client_addr()).send(&refresh).unwrap().status(), 200);
+        let text = Client::new(new.client_addr()).get("/v2/keys/leader").unwrap().text();
+        let json: serde_json::Value = serde_json::from_str(&text).unwrap();
+        if json["node"]["ttl"].as_i64() > Some(8) { Ok(()) } else { Err(text) }
+    });
 }
 
 #[test]

@@ -336,7 +336,7 @@ fn a_write_that_may_have_arrived_is_not_retried() {
 }
 
 #[test]
-fn an_endpoint_that_cannot_serve_is_skipped_unless_it_is_the_last() {
+fn a_read_that_an_endpoint_cannot_serve_goes_to_the_next() {
     let fakes = [FakeEndpoint::new(), FakeEndpoint::new()];
     let proxy =
         Proxy::start(&fakes.each_ref().map(FakeEndpoint::addr), &["--proxy-failure-wait=600000"]);
@@ -347,7 +347,7 @@ fn an_endpoint_that_cannot_serve_is_skipped_unless_it_is_the_last() {
         request.respond("503 Service Unavailable", text);
     }
     assert_eq!(client_thread.join().unwrap().text(), "last");
-    assert_eq!(proxy.metric("callboard_proxy_endpoints_up").unwrap(), "1");
+    assert_eq!(proxy.metric("callboard_proxy_endpoints_up").unwrap(), "2");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        LazyLock,
+        Arc, LazyLock,
         atomic::{AtomicI64, Ordering},
     },
     time::Duration,
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::{
     RequestStream, ResponseStream, Services,
     error::RpcError,
+    offload::WithPermit,
     pb::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
         LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -33,6 +34,7 @@ use crate::{
     command::{KeyRange, V3Op},
     http::blocking::run_blocking,
     service::{auth::AuthenticatedUser, caller::RequestContext, limits::RequestClass},
+    storage::mvcc::State,
     types::LeaseId,
     wire::{LeaseRequest, LeaseState},
 };
@@ -91,7 +93,7 @@ impl Services {
         &self,
         caller: &RequestContext,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, RpcError> {
+    ) -> Result<WithPermit<LeaseTimeToLiveResponse>, RpcError> {
         self.api.authorize_user(caller)?;
         let id = LeaseId(request.id);
         let mut response = LeaseTimeToLiveResponse {
@@ -103,19 +105,25 @@ impl Services {
         let permit = self.api.limits.acquire_scoped(RequestClass::Leases)?;
         let states = self.request_from_leader(vec![LeaseRequest::TimeToLive(id)], false).await?;
         drop(permit);
-        let [LeaseState::Active { granted, left }] = states[..] else { return Ok(response) };
+        let [LeaseState::Active { granted, left }] = states[..] else { return Ok(response.into()) };
+        let mut permit = None;
         if request.keys {
             self.api.read_index().await?;
-            let state = self.api.published.state.load_full();
-            response.header = self.header(state.revision);
-            let Some(lease) = state.lease(id) else { return Ok(response) }; // it has since expired
-            response.keys = state.keys_deleted_with(lease);
-            for key in &response.keys {
+            let cost = |state: &State, (): &(), (): &()| state.keys_of_lease(id).count();
+            let read = move |state: &Arc<State>, (): &(), (): &()| {
+                Ok((state.revision, state.lease(id).map(|lease| state.keys_deleted_with(lease))))
+            };
+            let found = self.run_read(caller, (), |()| Ok(()), cost, read).await?;
+            let (revision, keys) = found.message;
+            response.header = self.header(revision);
+            let Some(keys) = keys else { return Ok(response.into()) }; // it has since expired
+            for key in &keys {
                 self.api.authorize_read(caller, &KeyRange::one(key.clone()))?;
             }
+            (response.keys, permit) = (keys, found.permit);
         }
         (response.granted_ttl, response.ttl) = (granted as i64, left as i64);
-        Ok(response)
+        Ok(WithPermit { message: response, permit })
     }
 
     /// Lists the leases granted through v3, in order of expiry.

@@ -63,10 +63,16 @@ fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
     assert_eq!([get(&restored, "before"), get(&restored, "after")], ["1", "2"]);
     assert!(get(&restored, "large/8") == value);
 
+    let with_line_breaks: Vec<_> =
+        variables.iter().map(|(name, value)| (*name, format!("{value}\n"))).collect();
+    let output = backup(&["list", "--from", &target], &with_line_breaks);
+    assert!(output.status.success(), "{}", text(&output));
     for (name, value, cause) in [
         ("AWS_CA_BUNDLE", "", "ertificate"),
         ("AWS_CA_BUNDLE", "/dev/null", "contains no PEM certificate"),
         ("AWS_REGION", "elsewhere", "region"),
+        ("AWS_REGION", "else where", "the region contains a space"),
+        ("AWS_SESSION_TOKEN", "a\nb", "contains a line break"),
     ] {
         let variables = [&variables[..], &[(name, value.to_owned())]].concat();
         let output = backup(&["list", "--from", &target], &variables);

@@ -105,13 +105,16 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
     wait_for_problem(&server, "unrelated");
     wait_for_diagnosis(&server, "holds another cluster");
     for value in ["1", "2", "3"] {
+        let output = backup(&["verify", "--from", &target, &endpoint(&server)], &[]);
+        assert!(
+            !output.status.success() && text(&output).contains("another history"),
+            "{output:?}"
+        );
         put(&server, "other", value);
     }
     let output = backup(&["now", &endpoint(&server)], &[]);
     assert!(text(&output).contains("another cluster with the same ID"), "{}", text(&output));
     assert!(metric(&server, "callboard_backup_lag_seconds") > Some(0));
-    let output = backup(&["verify", "--from", &target, &endpoint(&server)], &[]);
-    assert!(!output.status.success() && text(&output).contains("another history"), "{output:?}");
     server.terminate();
     assert!(succeed(&["verify", "--from", &target]).starts_with("revision 2 "));
 }

@@ -6,7 +6,7 @@
 pub mod activity;
 pub mod delivery;
 pub mod members;
-mod metrics_client;
+pub mod metrics_client;
 mod probe;
 mod reports;
 

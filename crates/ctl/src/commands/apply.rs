@@ -168,7 +168,10 @@ async fn find_changes(
         let error = CommandError::arguments("--prune requires a folder");
         return Err(error.with_hint(format!("for example: callboard apply {name} /app/ --prune")));
     }
-    let entries = document.in_folder(&folder.unwrap_or_default())?;
+    let folder = folder.unwrap_or_default();
+    let skipped: Vec<_> =
+        document.skipped.iter().map(|name| [&folder[..], name].concat()).collect();
+    let entries = document.in_folder(&folder)?;
     let keys: Vec<Bytes> = entries.iter().map(|(key, _)| key.clone()).collect();
     let mut changes = changes::to_write(context, entries).await?;
     if args.prune {
@@ -178,6 +181,12 @@ async fn find_changes(
         for folder in &folders {
             changes.append(&mut changes::to_delete(context, folder, &keys).await?);
         }
+        // What was not read may still define these keys.
+        let is_skipped = |key: &[u8]| {
+            let mut rests = skipped.iter().filter_map(|name| key.strip_prefix(&name[..]));
+            rests.any(|rest| rest.is_empty() || rest.starts_with(b"/"))
+        };
+        changes.retain(|change| change.after.is_some() || !is_skipped(&change.key));
         changes.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let pruned = if args.prune { &folders[..] } else { &[] };

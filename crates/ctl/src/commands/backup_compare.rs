@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 
 use crate::{
+    cluster::{members, metrics_client::MetricsClient},
     context::Context,
     error::CommandError,
     keys::revision_times::{RevisionOrTime, times},
@@ -53,12 +54,30 @@ pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), Comma
     }
 }
 
-/// Whether the cluster has made the backup's last revision at another time.
+/// Whether a member reports that its destination holds another cluster's backup.
+async fn is_reported_as_unrelated(context: &Context) -> Result<bool, CommandError> {
+    let client = context.client().await?;
+    let http = MetricsClient::new(&context.global, client)?;
+    let mut endpoints = members::endpoints(context, true).await.unwrap_or_default();
+    endpoints.extend_from_slice(client.endpoints());
+    let reports = endpoints.iter().map(async |endpoint| {
+        let address = http.address_of(endpoint)?;
+        let metrics = http.metrics(&address, context.global.command_timeout()).await.ok()?;
+        metrics.labelled("callboard_backup_problem", "reason", "unrelated")
+    });
+    Ok(join_all(reports).await.contains(&Some(1.0)))
+}
+
+/// Whether the cluster has made the backup's last revision at another time or, if it cannot tell, has
+/// found that out earlier.
 async fn has_diverged(context: &Context, backup: &BackupCompareArgs) -> bool {
     let own = times(context, &[backup.revision]).await.remove(&backup.revision);
     // Changes that predate a restore have no time.
     let times = own.map(Timestamp::as_nanosecond).zip(backup.made.map(i128::from));
-    times.is_some_and(|(own, archived)| own != 0 && archived != 0 && own != archived)
+    match times.filter(|&(own, archived)| own != 0 && archived != 0) {
+        Some((own, archived)) => own != archived,
+        None => is_reported_as_unrelated(context).await.unwrap_or(false),
+    }
 }
 
 /// Whether a backup of `cluster` that ends at `revision` has all changes up to `time`, according to

@@ -78,6 +78,15 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
                     *(if change.before.is_some() { &mut kept } else { &mut not_recreated }) += 1;
                     continue;
                 }
+                (Some(now), Some(then))
+                    if target.is_folder
+                        && now.lease != then.lease
+                        && now.lease != 0
+                        && then.lease != 0 =>
+                {
+                    kept += 1;
+                    continue;
+                }
                 _ => {}
             }
             if changes.len() < SHOWN_MAX || args.dry_run {
@@ -105,11 +114,16 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         ),
         (lost_leases, format!("had a lease or TTL {at}, which reverting does not restore")),
         (not_recreated, format!("had a lease or TTL {at}, and will not be recreated")),
-        (kept, "with a lease or TTL will not be deleted".to_owned()),
+        (kept, "with a later lease or TTL will not be changed".to_owned()),
     ] {
         if count > 0 {
             context.note(format_args!("warning: {} {text}", number_of_keys(count)));
         }
+    }
+    if changes.is_empty() && args.to.is_none() && kept + not_recreated > 0 {
+        let error =
+            CommandError::failure("nothing was changed: the last change was to a key with a lease");
+        return Err(error.with_hint("pass --to; `callboard history` lists the revisions"));
     }
     if changes.is_empty() {
         let subject = if kept + not_recreated > 0 { "the rest of " } else { "" };

@@ -208,6 +208,7 @@ fn read_folder(
         }
         if !is_key || !is_file && !kind.is_dir() {
             ignored.push(path);
+            document.skipped.extend(is_key.then(|| key.into()));
         } else if kind.is_dir() {
             if parent.is_empty() && key.ends_with(b"/") {
                 document.folders.push(key.clone().into());

@@ -82,6 +82,8 @@ pub struct Document {
     pub entries: Vec<(Bytes, Bytes)>,
     /// The document's top-level folders, each with a trailing slash.
     pub folders: Vec<Bytes>,
+    /// The keys of directory entries that could not be read, such as links to directories.
+    pub skipped: Vec<Bytes>,
     /// Whether the document is a dump from another tool, whose names are full keys.
     pub is_dump: bool,
 }

@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{XattrFlags, fsetxattr, getxattr};
 use tempfile::NamedTempFile;
 
 /// A file that replaces another when committed. Until then it has a temporary name in the same
@@ -70,6 +71,7 @@ impl AtomicFile {
                 // Other users may be able to reach the temporary directory, but not the target's.
                 if !is_in_place {
                     keep_owner(&file, metadata);
+                    keep_acl(&file, &target)?;
                     let mode = metadata.permissions().mode() & 0o7777;
                     file.as_file().set_permissions(Permissions::from_mode(mode))?;
                 }
@@ -130,6 +132,15 @@ fn keep_owner(file: &NamedTempFile, old: &Metadata) {
     if fchown(file, Some(old.uid()), Some(old.gid())).is_err() {
         _ = fchown(file, None, Some(old.gid()));
     }
+}
+
+/// Copies the old file's access control list, if it has one. Its mode then shows the list's mask, which
+/// would otherwise apply to the group.
+fn keep_acl(file: &NamedTempFile, old: &Path) -> io::Result<()> {
+    const NAME: &str = "system.posix_acl_access";
+    let mut acl = vec![0; 64 << 10];
+    let Ok(len) = getxattr(old, NAME, &mut acl[..]) else { return Ok(()) };
+    Ok(fsetxattr(file, NAME, &acl[..len], XattrFlags::empty())?)
 }
 
 /// Replaces a file, or creates it with `mode`. Devices and pipes are written to directly.

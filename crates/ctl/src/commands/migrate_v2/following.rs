@@ -44,12 +44,13 @@ impl Migration<'_> {
         let Migration { source, target, context, .. } = self;
         let (mut is_current, mut is_responding, mut stored) = (false, true, position);
         let mut compared_at = Instant::now();
-        let mut comparison_time = Duration::ZERO;
+        let (mut comparison_time, backlog_end) = (Duration::ZERO, source.index.get());
         loop {
             // If the watch stays silent, there are no reportable changes up to this index.
             let known = source.index.get();
             let is_due = compared_at.elapsed() > IDLE_TIME + comparison_time * COMPARISON_SHARE;
-            let is_watching = !(is_due && (is_current || target.index.get() != position));
+            let has_caught_up = is_current || position > backlog_end;
+            let is_watching = !(is_due && (has_caught_up || target.index.get() != position));
             let step = if is_watching {
                 source.next_change(position + 1, IDLE_TIME).await
             } else {
@@ -135,6 +136,8 @@ impl Migration<'_> {
         let source = Tree::read(self.source, self.hidden).await?;
         let is_first = self.compared.borrow().is_none();
         let is_unreported = |path: &str, node: &TreeNode, difference| match difference {
+            // The copy has expired before its refresh was noticed.
+            NodeDifference::Missing if node.ttl.is_some() && node.modified > *stored => true,
             NodeDifference::Missing if is_first => is_hidden(path),
             NodeDifference::Extra => is_hidden(path),
             NodeDifference::Expiration => node.modified > *stored,
@@ -190,9 +193,17 @@ impl Migration<'_> {
         let (mut directories, mut files, mut kept_path) = (Vec::new(), Vec::new(), "");
         // In reverse order, a directory follows its contents.
         for (path, difference) in source.differences(&target).into_iter().rev() {
+            let may_be_refreshed = |node: &TreeNode| {
+                let is_later =
+                    |copy: &TreeNode| copy.expires.is_some() && copy.expires < node.expires;
+                node.created <= position
+                    && node.ttl.is_some()
+                    && difference != NodeDifference::Content
+                    && target.nodes.get(path).is_none_or(is_later)
+            };
             match source.nodes.get(path) {
                 // The watch is about to report this change.
-                Some(node) if node.modified > position => {}
+                Some(node) if node.modified > position && !may_be_refreshed(node) => {}
                 None if source.index > position && !is_hidden(path) => kept_path = path,
                 None if may_overwrite || (was_copy(path) && !kept_path.starts_with(path)) => {
                     ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;

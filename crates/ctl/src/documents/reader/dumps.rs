@@ -28,7 +28,7 @@ pub fn read(root: &Node, problems: &mut Problems<'_>) -> Option<Document> {
         }
         _ => return None,
     };
-    Some(Document { entries: entries.into_iter().collect(), folders: Vec::new(), is_dump: true })
+    Some(Document { entries: entries.into_iter().collect(), is_dump: true, ..Document::default() })
 }
 
 fn read_etcd(

@@ -153,7 +153,7 @@ pub fn flatten(top: &[Entry], text_bytes: usize, problems: &mut Problems<'_>) ->
         }
     }
     let entries = entries.into_iter().map(|(key, value, _)| (key, value)).collect();
-    Document { entries, folders, is_dump: false }
+    Document { entries, folders, ..Document::default() }
 }
 
 struct Collector<'a, 'b> {

@@ -56,7 +56,7 @@ pub fn read(text: &str, selected: &[usize], problems: &mut Problems<'_>) -> Opti
             problems.syntax_error(*offset, "expected a map of names and values");
         }
     }
-    Some(Document { entries: entries.into_iter().collect(), folders, is_dump: false })
+    Some(Document { entries: entries.into_iter().collect(), folders, ..Document::default() })
 }
 
 /// A node, and the nesting depth of the maps and lists in it.

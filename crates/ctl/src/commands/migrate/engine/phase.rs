@@ -70,6 +70,12 @@ impl State {
                 "a cutover in the other direction is in progress or was interrupted\n\
                  run that command again: with --switch to complete it, or without to cancel it"
             }
+            (Phase::Reversed, false) => {
+                "clients have switched to the new cluster\n\
+                 --reverse keeps the old cluster up to date, and `migrate --reverse --switch` rolls back\n\
+                 if instead --from and --endpoints were swapped once, delete the key \
+                 callboard/migration in the old cluster"
+            }
             (_, false) => {
                 "clients have switched to the new cluster\n\
                  --reverse keeps the old cluster up to date, and `migrate --reverse --switch` rolls back"
