@@ -8,8 +8,9 @@
 //! rejected.
 
 use std::{
+    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -123,13 +124,21 @@ pub struct Limiter {
     rejected: AtomicU64,
     /// Notified when the limiter is no longer full.
     has_room: Notify,
+    /// The permits of shared buffers, by their address and length.
+    shared: Mutex<BTreeMap<(usize, usize), Weak<Permit>>>,
 }
 
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        let has_room = Notify::new();
-        Arc::new(Limiter { max: max.into(), in_use: 0.into(), rejected: 0.into(), has_room })
+        let (has_room, shared) = (Notify::new(), Mutex::default());
+        Arc::new(Limiter {
+            max: max.into(),
+            in_use: 0.into(),
+            rejected: 0.into(),
+            has_room,
+            shared,
+        })
     }
 
     /// Returns the number of permits in use.
@@ -198,6 +207,18 @@ impl Limiter {
         }
         let permit = self.acquire_anyway(response.len());
         attach(response, permit)
+    }
+
+    /// Like [`Self::track_response`], for a buffer that counts once however many clients receive it.
+    pub fn track_shared(self: &Arc<Self>, buffer: Bytes) -> Bytes {
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        if shared.len().is_power_of_two() {
+            shared.retain(|_, permit| permit.strong_count() > 0);
+        }
+        let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
+        let permit = known.upgrade().unwrap_or_else(|| Arc::new(self.acquire_anyway(buffer.len())));
+        *known = Arc::downgrade(&permit);
+        attach(buffer, permit)
     }
 
     /// Acquires `amount` permits. An amount above the limit succeeds if no permit is in use.
@@ -445,5 +466,17 @@ mod tests {
         ] {
             assert_eq!(RequestClass::of(&command), class, "{command:?}");
         }
+    }
+
+    #[test]
+    fn a_shared_buffer_counts_once() {
+        let (limiter, buffer) = (Limiter::new(0), Bytes::from(vec![0; 10_000]));
+        let [first, second] = [(); 2].map(|()| limiter.track_shared(buffer.clone()));
+        let other = limiter.track_shared(Bytes::copy_from_slice(&buffer));
+        assert_eq!(limiter.used(), 20_000);
+        drop((first, other));
+        assert_eq!(limiter.used(), 10_000);
+        drop(second);
+        assert_eq!(limiter.used(), 0);
     }
 }

@@ -60,7 +60,7 @@ pub async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let activity = Rc::new(ConnectionActivity::default());
-    let (io, is_write_incomplete) = WriteMonitor::new(io);
+    let (io, is_write_incomplete) = WriteMonitor::new(io, context.stall_timer(from.address));
     let write_buffer = WriteBuffer::new(io);
     let io =
         MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);
@@ -135,9 +135,10 @@ async fn accept_requests<S>(
         loop {
             let accepted = connection.poll_accept(cx);
             if !matches!(accepted, Poll::Ready(Some(Ok(_)))) {
-                // End of the turn: flush the buffered writes. Any error also surfaces on the next
-                // read or write.
-                _ = write_buffer.poll_send(cx);
+                // End of the turn: flush the buffered writes.
+                if let Poll::Ready(Err(_)) = write_buffer.poll_send(cx) {
+                    return Poll::Ready(());
+                }
                 if !is_write_incomplete.take() && accepted.is_pending() {
                     tracked.flushed();
                 }

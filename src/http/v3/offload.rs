@@ -78,7 +78,8 @@ impl Services {
         caller: &RequestContext,
         keys: usize,
     ) -> Result<Turn, RpcError> {
-        let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX);
+        // The encoding may take twice as much, but that would never fit in the budget's reserve.
+        let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX / 2);
         let mut turn =
             self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
         turn.finish(bytes);

@@ -132,9 +132,8 @@ impl ResponseBuffer {
         if let [events] = changes.events[..]
             && events.len() > SHORT_BYTES
         {
-            // These events are a history chunk that several watches may share, so avoid copying
-            // them for each.
-            let events = self.response_limiter.track_response(events.clone());
+            // Several watches may share these events, so avoid copying them for each.
+            let events = self.response_limiter.track_shared(events.clone());
             let mut head = BytesMut::new();
             put_head(&mut head, len);
             changes.write_head(&mut head);
