@@ -25,6 +25,7 @@ impl InitialMember {
 pub struct InvalidMember(pub String);
 
 /// Parses `n1=url,n2=url`. Members are returned in the order in which their names first appear.
+/// `member add` prints an empty name for a member that has not started.
 pub fn parse_members(text: &str) -> Result<Vec<InitialMember>, InvalidMember> {
     let mut members: Vec<InitialMember> = Vec::new();
     for pair in text.split(',') {
@@ -32,9 +33,6 @@ pub fn parse_members(text: &str) -> Result<Vec<InitialMember>, InvalidMember> {
         let (name, url) = pair.split_once('=').ok_or_else(invalid)?;
         let name = name.trim();
         let url = Url::parse(url).map_err(|_| invalid())?;
-        if name.is_empty() {
-            return Err(invalid());
-        }
         match members.iter_mut().find(|m| m.name == name) {
             Some(member) => member.peer_urls.push(url),
             None => members.push(InitialMember { name: name.to_owned(), peer_urls: vec![url] }),

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     thread::JoinHandle,
     time::Duration,
 };
@@ -171,6 +174,7 @@ impl PeerRuntime {
                 sender.send_while(to, urls, message, wanted).await;
             });
         };
+        let published = Arc::clone(&self.published);
         Peers::new(PeersDeps {
             arbiter: self.streams_arbiter.clone(),
             published: Arc::clone(&self.published),
@@ -188,6 +192,7 @@ impl PeerRuntime {
                     "a peer reports that the member has been permanently removed from the cluster; \
                      if it was replaced, this is its old data directory, which can never be used again"
                 );
+                published.obstacles.is_removed.store(true, Ordering::Release);
                 stop.trigger(StopReason::Removed);
             }),
             send_snapshot: Box::new(send_snapshot),

@@ -22,6 +22,8 @@ const WRONG_CALL_LIFETIME: Duration = Duration::from_secs(15);
 pub struct Obstacles {
     /// Set by the first SIGTERM. No new requests are accepted after that.
     pub is_stopping: AtomicBool,
+    /// Set before the member stops because a peer has reported its removal.
+    pub is_removed: AtomicBool,
     /// Set until the member has applied the entry that it proposes at startup.
     pub is_starting: AtomicBool,
     raft: Mutex<Option<Unavailable>>,

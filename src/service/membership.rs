@@ -3,7 +3,7 @@
 
 pub(crate) mod rejoin_log;
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use crate::{
     clock::{steady_clock, wall_clock},
@@ -70,8 +70,19 @@ async fn try_change<E: Display>(
     check_safety(api, change)?;
     check_validity(api, change).await?;
     authorize().await.map_err(MemberChangeError::Denied)?;
+    let own = api.published.identity.member_id;
+    let removes_itself = matches!(change, MemberChange::Remove { id } if *id == own);
+    // The others may disconnect this member before it learns that its removal is committed.
+    let is_removed = async {
+        api.shutdown.triggered().await;
+        api.published.obstacles.is_removed.load(Ordering::Acquire)
+    };
     let change = change.clone().with_learners_max(api.settings.max_learners as u64);
-    match api.propose(Command::Members(change)).await? {
+    let applied = tokio::select! {
+        applied = api.propose(Command::Members(change)) => applied?,
+        true = is_removed, if removes_itself => return Ok(()),
+    };
+    match applied {
         Applied::Members(result) => result.map_err(MemberChangeError::Invalid),
         other => unreachable!("a change of members was applied as {other:?}"),
     }

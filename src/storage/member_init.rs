@@ -60,12 +60,12 @@ pub enum MemberInitError {
     /// The log cannot be created.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The member has snapshots but no log.
+    /// The member has had a log, but it is gone.
     #[error(
-        "{} holds snapshots, but {} holds no log, so all writes after the newest snapshot would \
-         be lost; check that wal-dir is correct and mounted, or restore the snapshot into an empty \
-         directory with `callboard restore`",
-        .snapshots.display(), .wal.display()
+        "this member has run before, but {} holds no log; check that wal-dir is correct and mounted. \
+         Otherwise restore the newest snapshot in {}, if there is one, into an empty directory with \
+         `callboard restore`, or move the whole data directory aside and replace the member",
+        .wal.display(), .snapshots.display()
     )]
     LogMissing {
         /// The snapshot directory.

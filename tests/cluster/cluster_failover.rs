@@ -219,6 +219,16 @@ fn a_removed_member_exits_and_logs_the_reason() {
     cluster.member(removed).wait_exit();
 }
 
+#[test]
+fn a_follower_confirms_its_own_removal() {
+    let mut cluster = Cluster::start(3, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    let removed = (cluster.leader() + 1) % 3;
+    let request = Request::new("DELETE", &format!("/v2/members/{}", cluster.id(removed)));
+    cluster.put(removed, "/ready", "yes");
+    assert_eq!(cluster.client(removed).send(&request).unwrap().status(), 204);
+    cluster.member(removed).wait_exit();
+}
+
 /// The member's new URL is replicated before the member moves, so the others must still use the old
 /// one until it works.
 #[test]

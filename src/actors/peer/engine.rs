@@ -165,7 +165,7 @@ impl PeerSession {
     /// Makes the next attempt due immediately, because the peer's URLs changed or it connected to
     /// this member.
     pub fn retry_now(&mut self, now: Duration) {
-        (self.attempts, self.url_turn) = (0, 0);
+        self.attempts = 0;
         if let Connection::Down { dial_at } = &mut self.connection {
             *dial_at = now;
         }

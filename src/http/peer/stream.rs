@@ -121,6 +121,10 @@ impl PeerStreamReader<'_> {
                 (self.api.link_changed)(self.from, LinkEvent::Receiving);
             }
             if !self.responses.is_empty() {
+                // The peer learns of its removal when it reconnects.
+                if self.api.standing(self.from) == PeerStanding::Removed {
+                    return Ok("the member was removed");
+                }
                 (unconfirmed, responded) = (0, Instant::now());
                 let writing = async {
                     io.write_all(&self.responses).await?;
@@ -139,9 +143,6 @@ impl PeerStreamReader<'_> {
                     _ = idle_check.tick() => {
                         if !std::mem::take(&mut has_received) {
                             return Err("idle timeout".to_owned());
-                        }
-                        if self.api.standing(self.from) == PeerStanding::Removed {
-                            return Ok("the member was removed");
                         }
                         status = self.status(); // the peer may have become a member
                     }

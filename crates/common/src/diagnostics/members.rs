@@ -146,7 +146,8 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
         };
         Problem::new(severity, "never-started", message)
             .because(format!(
-                "{effect}Start it with the options that `member add` printed, or remove it"
+                "{effect}Start it with the options that `member add` printed, or remove it. \
+                 That needs a quorum; without one, see \"Loss of quorum\" in troubleshooting.md"
             ))
             .client(format!("member remove {id}"))
     });

@@ -25,7 +25,7 @@ pub async fn find_id(
     }
     let request = MemberListRequest { linearizable: false };
     let members = context.call(request).await?.members;
-    match find(&members, argument) {
+    match find(&members, argument)? {
         Some(member) => Ok(member.id),
         // Let the server report that the member does not exist.
         None => id.map_err(|_| {
@@ -35,11 +35,17 @@ pub async fn find_id(
     }
 }
 
-/// Returns the member with this ID or, failing that, with this name.
-pub fn find<'a>(members: &'a [Member], argument: &str) -> Option<&'a Member> {
+/// Returns the member with this ID or, failing that, with this name. Fails if several have the name.
+pub fn find<'a>(members: &'a [Member], argument: &str) -> Result<Option<&'a Member>, CommandError> {
     let id = parse_id(argument).ok();
-    let with_id = members.iter().find(|member| Some(member.id) == id);
-    with_id.or_else(|| members.iter().find(|member| member.name == argument.trim()))
+    let mut named = members.iter().filter(|member| member.name == argument.trim());
+    match (members.iter().find(|member| Some(member.id) == id), named.next(), named.next()) {
+        (None, Some(_), Some(_)) => {
+            let error = CommandError::arguments(format!("several members are named {argument:?}"));
+            Err(error.with_hint("use the ID that `callboard member list` shows"))
+        }
+        (with_id, with_name, _) => Ok(with_id.or(with_name)),
+    }
 }
 
 /// Returns the `initial-cluster` value for a new member, whose name is not yet in the member list.
@@ -142,9 +148,15 @@ mod tests {
         let member = |id, name: &str| Member { id, name: name.to_owned(), ..Member::default() };
         let members = [member(0xa, "b"), member(0xb, "n1"), member(0xc, "")];
         for (argument, id) in [("a", 0xa), ("b", 0xb), ("B ", 0xb), ("n1\r\n", 0xb), ("c", 0xc)] {
-            assert_eq!(find(&members, argument).map(|member| member.id), Some(id), "{argument:?}");
+            assert_eq!(
+                find(&members, argument).unwrap().map(|member| member.id),
+                Some(id),
+                "{argument:?}"
+            );
         }
-        assert_eq!(find(&members, "n2"), None);
+        assert_eq!(find(&members, "n2").unwrap(), None);
+        let twins = [1, 2].map(|id| Member { id, name: "twin".to_owned(), ..Member::default() });
+        assert!(find(&twins, "twin").is_err());
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub struct ReplaceArgs {
 pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let members = list(context, client).await?;
-    let old = members::find(&members, &args.member).filter(|member| !member.is_learner);
+    let old = members::find(&members, &args.member)?.filter(|member| !member.is_learner);
     if let Some(old) = old {
         check(context, client, &members, old, args.yes).await?;
     }
@@ -250,8 +250,9 @@ impl Replacement<'_> {
         let started = Instant::now();
         loop {
             let members = self.list().await?;
+            // Another member may have the same name.
             let is_successor =
-                |member: &&Member| member.name == self.name || member.peer_ur_ls == self.peer_urls;
+                |member: &&Member| member.peer_ur_ls.iter().any(|url| self.peer_urls.contains(url));
             if let Some(successor) = members.iter().find(is_successor) {
                 eprintln!("added {} ({:x})", self.name, successor.id);
                 return Ok(successor.id);
