@@ -9,6 +9,7 @@ use std::{
 };
 
 use actix::Addr;
+use callboard_common::sizes::format_size;
 use crossbeam_channel::Sender;
 
 use crate::{
@@ -25,12 +26,13 @@ use crate::{
     },
     backup_target::{BackupKey, Destination, KeyId, Keyring, MountGuard},
     config::Config,
-    metrics::Metrics,
+    metrics::{Metrics, memory_limit, resident_bytes},
     published::PublishedState,
     storage::{
         backup::{BackupError, FileName, retention::Retention},
         data_dir::{BACKUP_MOUNT_FILE, DataDir},
         disk::Disk,
+        mvcc::record::KeyRecord,
     },
 };
 
@@ -163,6 +165,13 @@ fn read_barrier(raft_node: Addr<RaftNode>) -> ReadBarrier {
 /// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
 /// server's. Its temporary files go into `scratch`, because `/tmp` may not be writable.
 fn verify(to: &str, key_file: &Path, scratch: &Path, backup: &FileName) -> Result<(), BackupError> {
+    // Kubernetes kills the whole container if one process exceeds its limit, and each new leader would
+    // try again.
+    let needed = resident_bytes().unwrap_or(0) + KeyRecord::allocated_bytes();
+    if memory_limit().is_some_and(|limit| needed > limit) {
+        let message = format!("verifying it needs at least {} of memory", format_size(needed));
+        return Err(BackupError::Unverified(backup.to_string(), message));
+    }
     let mut command = Command::new("/proc/self/exe");
     command.args(["backup", "verify", &format!("--from={to}")]);
     command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(scratch);
