@@ -1,7 +1,10 @@
 //! Reads etcd's data and checks that a member can run with it, before anything is changed. Startup
 //! and `callboard check-data-dir` share these checks.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use callboard_common::sizes::format_size;
 use rustix::{
@@ -17,7 +20,7 @@ use crate::{
     metrics::memory_limit,
     storage::{
         adoption::EtcdFilesError,
-        disk::{DiskError, RealDisk},
+        disk::{Disk as _, DiskError, RealDisk},
         etcd_dir::{self, EtcdDirError, EtcdMember, EtcdPaths, ReadOptions},
         member_init::MemberInitError,
     },
@@ -156,11 +159,29 @@ pub(super) fn read(
     let wal_bytes = 2 * config.wal_segment_bytes;
     let device = |path: &PathBuf| stat(path).ok().map(|it| it.st_dev);
     let shared = if device(&target.snap) == device(&target.wal) { wal_bytes } else { 0 };
-    for (path, needed) in [(target.snap, size + shared), (target.wal, wal_bytes)] {
+    // Once etcd's files have moved, those in their place are from an interrupted attempt, and will be
+    // deleted.
+    let left = |own: &PathBuf, etcds: &PathBuf| if own == etcds { 0 } else { files_bytes(own) };
+    let (in_snap, in_wal) = (left(&target.snap, &paths.snap), left(&target.wal, &paths.wal));
+    let in_snap = in_snap + if shared > 0 { in_wal } else { 0 };
+    for (path, needed, left) in
+        [(target.snap, size + shared, in_snap), (target.wal, wal_bytes, in_wal)]
+    {
         let free = statvfs(&path).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        let free = free.saturating_add(left);
         if free < needed {
             return Err(AdoptionError::Space { path, free, needed });
         }
     }
     Ok(member)
+}
+
+/// Returns the disk space of the files directly in a directory.
+fn files_bytes(dir: &Path) -> u64 {
+    let files = RealDisk
+        .list(dir)
+        .unwrap_or_default()
+        .into_iter()
+        .filter_map(|name| stat(dir.join(name)).ok());
+    files.map(|file| u64::try_from(file.st_blocks).unwrap_or(0) * 512).sum()
 }

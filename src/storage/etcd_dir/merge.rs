@@ -112,14 +112,19 @@ pub(super) fn add_v3_store(
     Ok(merge(v2, v3))
 }
 
-/// Describes what the v2 API allows clients without credentials, although authentication is enabled.
+/// Describes what the v2 API allows clients without credentials while authentication is enabled.
 pub(super) fn describe_guest(state: &State) -> Option<String> {
-    let role = state.auth.roles().get(GUEST).filter(|_| state.auth.enabled())?;
+    let role = state.auth.roles().get(GUEST)?;
     let [read, write] = patterns(role);
+    let when = if state.auth.enabled() {
+        "as in etcd with enable-v2"
+    } else {
+        "the users and roles of the v2 store are kept; even after `auth enable`"
+    };
     (!role.permissions.is_empty()).then(|| {
         format!(
-            "as in etcd with enable-v2, v2 clients without credentials may read {read:?} and write \
-             {write:?}, which will include keys that are written through the v3 API"
+            "{when}, v2 clients without credentials may read {read:?} and write {write:?}, which \
+             will include keys that are written through the v3 API"
         )
     })
 }
