@@ -107,8 +107,9 @@ mod tests {
             absent_watchers,
             audit_log,
         } = table;
-        // A `Budget` has a reserve of one eighth. Half of the responses are in one.
-        let reserves = (responses / 2 + large_requests + large_writes) / 8;
+        // A `Budget` has a reserve of one eighth. Half of the responses are in one, and the other half
+        // has a sixteenth for writes.
+        let reserves = (responses / 2 + large_requests + large_writes) / 8 + responses / 32;
         let limits = [compacted_versions, responses, large_requests, large_writes, raft_log];
         let queues = [2 * peer_messages, backup_log, history_index, absent_watchers, audit_log];
         let program = 24 * MIB;

@@ -181,6 +181,16 @@ impl Limiter {
         self.wait_while(len, Limiter::is_full).await;
     }
 
+    /// Waits until the response to a write may be encoded. Writes have a reserve, so that clients that
+    /// do not read delay them only if their own responses are to writes.
+    pub async fn wait_for_write_room(&self, len: usize) {
+        const RESERVE_BYTES_MIN: usize = 1 << 20;
+        let is_full = |it: &Limiter| {
+            it.used().saturating_sub(it.max()) >= (it.max() / 16).max(RESERVE_BYTES_MIN)
+        };
+        self.wait_while(len, is_full).await;
+    }
+
     /// Waits until events of `len` bytes may be encoded for a watcher.
     pub async fn wait_for_event_room(&self, len: usize) {
         self.wait_while(len, Limiter::is_full_for_events).await;

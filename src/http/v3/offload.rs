@@ -132,8 +132,10 @@ pub async fn encode(
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
-        if turn.is_none() {
-            limits.responses().wait_for_room(len).await;
+        match turn {
+            None if only_read => limits.responses().wait_for_room(len).await,
+            None => limits.responses().wait_for_write_room(len).await,
+            Some(_) => {}
         }
         return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, turn));
     }
@@ -143,7 +145,7 @@ pub async fn encode(
             Some(turn) => turn,
             None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
             None => {
-                limits.responses().wait_for_room(WHOLE_BYTES_MAX).await;
+                limits.responses().wait_for_write_room(WHOLE_BYTES_MAX).await;
                 let _encoding = limits.responses().acquire_anyway(WHOLE_BYTES_MAX);
                 return Ok(run_blocking(encode)
                     .await

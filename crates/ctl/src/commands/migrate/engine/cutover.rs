@@ -9,7 +9,7 @@ use super::{
     comparison::{Clusters, Comparison},
     contract::{Access, Cluster, Error, Host, Operation, content_of},
     pairs::Pair,
-    phase::State,
+    phase::{State, unproven_copy},
     position::{Cursor, Stored, mark},
 };
 
@@ -50,11 +50,14 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     async fn compare(&self, cursor: &Cursor) -> Result<(), Error> {
         self.waiting_for.set("the comparison of all keys");
         let (unmerged, _) = self.client_writes(cursor).await?;
-        let mut has_difference = false;
+        let (mut has_difference, mut vanished) = (false, 0);
         let is_expected = async |pair: &Pair| {
             if unmerged.contains_key(&pair.key) || self.is_local(cursor, pair).await? {
                 return Ok(true);
             }
+            vanished += u64::from(
+                pair.source.is_none() && pair.target.as_ref().is_some_and(|it| it.lease == 0),
+            );
             // A merged write is in the source at a later revision than the position.
             has_difference = has_difference
                 || content_of(self.source.get(pair.key.clone(), 0).await?.0.as_ref())
@@ -63,6 +66,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         };
         let revisions = (cursor.revision, cursor.target_revision);
         let mut comparison = self.clusters().compare_keys(revisions, true, is_expected).await?;
+        // Replication misses no deletions on this scale, so the source has lost its data.
+        if comparison.different > 0 && 2 * vanished > comparison.keys && !self.options.may_overwrite
+        {
+            return Err(unproven_copy(&self.source.identity().name, &self.target.identity().name));
+        }
         if comparison.different > 0 && self.repairs.get() < REPAIRS_MAX {
             self.host.note(format!("{}; copying all keys that differ", comparison.differences[0]));
             self.repairs.update(|repairs| repairs + 1);

@@ -140,6 +140,21 @@ fn a_source_that_has_lost_its_data_is_not_copied() {
 }
 
 #[test]
+fn a_cutover_does_not_delete_most_keys_as_a_repair() {
+    let mut world = quiet(false);
+    replicate_once(&mut world);
+    // The source's new history has no key that could contradict the copy.
+    *world.model(0) = Model::new(false);
+    for _ in 0..10 {
+        put(&mut world, 0, "heartbeat");
+        world.delete(0, "heartbeat");
+    }
+    let message = world.run(world.switch());
+    assert!(message.contains("no record shows that they are copies"), "{message:?}");
+    assert!(world.model(1).content(b"a").is_some());
+}
+
+#[test]
 fn the_old_cluster_is_compacted_after_the_new_one() {
     let mut world = quiet(true);
     assert_eq!(world.run(world.switch()), "");
