@@ -235,9 +235,7 @@ async fn route(
         CLIENTS_PATH | WATCHERS_PATH => pages::activity(api, &request.into_parts().0).await,
         REJOIN_PATH => rejoin::handle(api, address, request).await,
         STREAM_PATH | REVERSE_STREAM_PATH if !is_upgrade(request.headers()) => {
-            let reason = format!(
-                "a stream needs Connection: upgrade and Upgrade: {UPGRADE}; a proxy between members must forward both headers"
-            );
+            let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");
             api.rejections.peer(address, &reason);
             with_proof(api, text(StatusCode::UPGRADE_REQUIRED, reason + "\n"))
         }

@@ -246,8 +246,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if self.stage.get() != Stage::Starting || position.is_partial {
             return Ok(false);
         }
-        let is_older =
-            |entry: &Entry| entry.create_revision <= position.revision && !is_own_key(&entry.key);
+        let is_older = |entry: &Entry| {
+            entry.create_revision <= position.revision
+                && entry.lease == 0
+                && !is_own_key(&entry.key)
+        };
         let mut older = self.source.range(NUL, NUL, 0, SAMPLE_KEYS).await?.entries;
         older.retain(is_older);
         let is_copied = async |entry: &Entry| {
