@@ -31,8 +31,8 @@ pub enum ForwardError {
     OutcomeUnknown,
 }
 
-/// Tries each endpoint in turn until one responds. A read that one cannot serve, such as a learner or a
-/// member without a leader, goes on to the next. `client` is passed to
+/// Tries each endpoint in turn until one responds. A read that gets status 503, as from a learner, is
+/// retried on the next. `client` is passed to
 /// [`Director::candidates`](super::director::Director::candidates).
 pub async fn forward(
     proxy: &Arc<Proxy>,
