@@ -170,6 +170,24 @@ fn new_leader_verifies_an_unverified_full_backup() {
 }
 
 #[test]
+fn full_backup_that_cannot_be_verified_is_replaced_only_once() {
+    let mut backup = Fixture::new();
+    backup.faults().cannot_verify = true;
+    for _ in 0..20 {
+        backup.commit(1, 1);
+        backup.tick(Duration::from_mins(11));
+    }
+    assert_eq!(
+        (backup.catalog().chains.len(), backup.problems()),
+        (2, vec![Problem::Verification])
+    );
+    backup.faults().cannot_verify = false;
+    backup.commit(1, 1);
+    backup.tick(Duration::from_mins(11));
+    assert!(backup.commit(1, 1) && backup.problems().is_empty());
+}
+
+#[test]
 fn restore_falls_back_to_an_earlier_full_backup() {
     let mut backup = Fixture::new();
     assert!([1, 11, 12].into_iter().all(|second| backup.commit(1, second)));

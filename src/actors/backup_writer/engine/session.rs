@@ -36,6 +36,9 @@ pub(super) struct Session {
     full: Option<(FileName, Stage)>,
     /// The latest verified full backup, unless a later one has failed verification.
     verified: Option<FileName>,
+    /// Whether the latest full backup replaces a rejected one. If it is rejected too, the cause is
+    /// not in the file, and more uploads would only fill the destination.
+    is_replacement: bool,
     /// The number of consecutive failures of full backups, and the time of the next attempt.
     backoff: (u32, Duration),
     cleanup: Cleanup,
@@ -76,6 +79,7 @@ impl Session {
             open: None,
             full: None,
             verified: None,
+            is_replacement: false,
             backoff: (0, Duration::ZERO),
             cleanup: Cleanup::default(),
         }
@@ -207,7 +211,11 @@ impl Session {
             Stage::Verify => (self.archived >= full.last).then_some(Job::Verify(full)),
             Stage::Prune(at) if at <= now.uptime => Some(Job::Prune(now.wall_clock)),
             _ if is_requested || age >= self.options.full_interval => upload(),
-            Stage::Rejected(since) if now.uptime >= since + self.options.backoff_max => upload(),
+            Stage::Rejected(since)
+                if !self.is_replacement && now.uptime >= since + self.options.backoff_max =>
+            {
+                upload()
+            }
             Stage::Rejected(_) => Some(Job::Verify(full)),
             Stage::Prune(_) | Stage::Done => None,
         }
@@ -219,6 +227,7 @@ impl Session {
         match (step, &mut self.full) {
             // A gap in the log makes the full backups before it useless for this session.
             (FullStep::Upload(name), full) if name.last >= self.base => {
+                self.is_replacement = matches!(full, Some((_, Stage::Rejected(_))));
                 *full = Some((name, Stage::Verify));
             }
             (FullStep::Verify(name), Some((full, stage))) if name == *full => {

@@ -125,6 +125,7 @@ pub struct Faults {
     pub put: Option<(&'static str, PutFault)>,
     pub is_unreachable: bool,
     pub has_no_quorum: bool,
+    pub cannot_verify: bool,
     /// The number of names that listings have returned.
     pub listed: usize,
 }
@@ -195,11 +196,15 @@ impl Fixture {
     pub fn on(disk: &SimDisk) -> Fixture {
         let faults = Arc::<Mutex<Faults>>::default();
         let (mut target, quorum) = (open(disk), Arc::clone(&faults));
+        let verifier = Arc::clone(&faults);
         let runner = JobRunner {
             cluster: OPTIONS.cluster,
             member: MemberId(1),
             target: Box::new(FaultyTarget(open(disk), Arc::clone(&faults))),
             verify: Box::new(move |full| {
+                if verifier.lock().unwrap().cannot_verify {
+                    return Err(BackupError::Unverified(full.to_string(), "no memory".into()));
+                }
                 let catalog = Listing::read(&mut target, full.cluster, Index(0))?.catalog;
                 restore::verify_full_backup(
                     &mut target,
