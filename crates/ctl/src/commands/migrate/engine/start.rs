@@ -329,9 +329,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         opposite: &Stored,
     ) -> Result<(), Error> {
         self.skip_unmarked(cursor).await?;
-        if state.is_new_active == Some(!self.options.is_reverse)
-            && (state.is_confirmed || self.is_cut_over(cursor).await?)
-        {
+        let has_left = state.is_new_active == Some(!self.options.is_reverse);
+        // Earlier versions record nothing at the target, so this cannot be an error.
+        if has_left && state.phase == Phase::Switched && !state.is_confirmed {
+            self.host.note(format!(
+                "warning: {} has no record of the cutover that blocks {}; if clients have moved to \
+                 another cluster, it lacks their writes",
+                self.target.identity().name,
+                self.source.identity().name
+            ));
+        }
+        if has_left && (state.is_confirmed || self.is_cut_over(cursor).await?) {
             self.stage.set(Stage::Switched);
             return Ok(());
         }
@@ -401,7 +409,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         while revision < self.status.source_revision.get() {
             let revisions = match self.source.changes(revision, true, HISTORY_WAIT).await {
-                Err(Error::Compacted) => break, // the cutover was long ago
+                Err(Error::Compacted) => return self.is_source_unchanged_since(revision).await,
                 revisions => revisions?,
             };
             for next in revisions {
@@ -410,6 +418,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                     return Ok(false);
                 }
                 revision = next.number;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether none of the source's keys was written after `revision`.
+    async fn is_source_unchanged_since(&self, revision: i64) -> Result<bool, Error> {
+        let mut keys = Keys::new(self.source, 0);
+        while let Some(entry) = keys.next().await? {
+            if entry.mod_revision > revision {
+                return Ok(false);
             }
         }
         Ok(true)

@@ -278,6 +278,21 @@ fn cutover_that_version_0_2_left_incomplete_is_completed() {
 }
 
 #[test]
+fn cutover_to_another_cluster_is_not_confirmed_for_a_stale_copy() {
+    let mut world = quiet(true);
+    put(&mut world, 0, "e");
+    replicate_once(&mut world);
+    ["f", "g", "h"].into_iter().for_each(|key| put(&mut world, 0, key));
+    world.model(0).compact(i64::MAX);
+    world.model(0).access = Access::Switched;
+    world.may_renumber = true;
+    let process = world.start(world.switch());
+    assert_eq!(world.finish(&process), "");
+    assert!(world.model(1).content(b"h").is_some());
+    assert!(process.notes.borrow().iter().any(|note| note.contains("no record of the cutover")));
+}
+
+#[test]
 fn revision_of_etcd_is_padded_unless_the_gap_is_too_large() {
     for (revision, expected) in [(600, ""), (2_000_000, "etcd cannot skip revisions")] {
         let mut world = quiet(false);
