@@ -20,6 +20,9 @@ pub fn encode_path(path: &[u8]) -> String {
 
 /// Decodes `%xx` escapes, and leaves plus signs unchanged. Returns `None` if an escape is invalid.
 pub fn decode(text: &[u8]) -> Option<Cow<'_, [u8]>> {
+    if memchr::memchr(b'%', text).is_none() {
+        return Some(Cow::Borrowed(text)); // `percent_decode` would examine one byte at a time
+    }
     invalid_escape(text).is_none().then(|| percent_decode(text).into())
 }
 

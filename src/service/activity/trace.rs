@@ -31,7 +31,7 @@ use super::{
 pub const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 thread_local! {
-    static CURRENT: RefCell<Option<Figures>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Box<Figures>>> = const { RefCell::new(None) };
 }
 
 /// Something that a request waits for.
@@ -114,9 +114,9 @@ impl Drop for Figures {
     }
 }
 
-/// The trace of one request. The default records nothing.
+/// The trace of one request. The default records nothing. Boxed, because every poll moves it twice.
 #[derive(Default)]
-pub struct RequestTrace(Option<Figures>);
+pub struct RequestTrace(Option<Box<Figures>>);
 
 impl RequestTrace {
     /// Starts the trace of a request with these `User-Agent` and `X-Forwarded-For` headers.
@@ -125,7 +125,7 @@ impl RequestTrace {
         agent: &[u8],
         forwarded_for: &[u8],
     ) -> RequestTrace {
-        RequestTrace(Some(Figures {
+        RequestTrace(Some(Box::new(Figures {
             connection: Rc::clone(connection),
             client: connection.client(agent, forwarded_for),
             stage_micros: [0; 6],
@@ -133,7 +133,7 @@ impl RequestTrace {
             receipts: Vec::new(),
             is_blocked: None,
             is_long_lived: false,
-        }))
+        })))
     }
 
     /// Makes the request's counts visible while it is running.
@@ -167,7 +167,7 @@ impl RequestTrace {
 /// Calls `work` with the current request's figures, if there is one.
 pub fn with<T>(work: impl FnOnce(&mut Figures) -> T) -> Option<T> {
     // The variable is already gone if the thread is exiting.
-    CURRENT.try_with(|current| current.borrow_mut().as_mut().map(work)).ok().flatten()
+    CURRENT.try_with(|current| current.borrow_mut().as_deref_mut().map(work)).ok().flatten()
 }
 
 /// Attributes the request to a user whose credentials have been verified.
