@@ -107,8 +107,8 @@ mod tests {
             absent_watchers,
             audit_log,
         } = table;
-        // A `Budget` has a reserve of one eighth. Half of the responses are in one, and the other half
-        // has a sixteenth for writes.
+        // A `Budget` has a reserve of one eighth. Half of the responses are in one, and those of the
+        // other half exceed it by a sixteenth.
         let reserves = (responses / 2 + large_requests + large_writes) / 8 + responses / 32;
         let limits = [compacted_versions, responses, large_requests, large_writes, raft_log];
         let queues = [2 * peer_messages, backup_log, history_index, absent_watchers, audit_log];

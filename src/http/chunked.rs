@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 
 use super::{blocking::run_blocking, response::ApiBody};
 use crate::service::{
-    budget::Turn,
-    limits::{self, Limits},
+    budget::{Turn, attach},
+    responses::ResponseBudget,
 };
 
 /// Responses up to roughly this size are encoded in a single step.
@@ -56,25 +56,17 @@ impl From<Chunks> for EncodedResponse {
 impl EncodedResponse {
     /// Accounts for the response's memory until it is sent: in `turn` if it belongs to a large read.
     #[must_use]
-    pub fn track(self, limits: &Limits, turn: Option<Turn>) -> EncodedResponse {
+    pub fn track(self, budget: &ResponseBudget, turn: Option<Turn>) -> EncodedResponse {
         match (self, turn) {
-            (EncodedResponse::Whole(bytes), None) => {
-                limits.responses().track_response(bytes).into()
-            }
+            (EncodedResponse::Whole(bytes), None) => budget.track(bytes).into(),
             (EncodedResponse::Whole(bytes), Some(mut turn)) => {
                 turn.finish(bytes.len());
-                limits::attach(bytes, turn).into()
+                attach(bytes, turn).into()
             }
             (EncodedResponse::Chunked(mut chunks), turn) => {
                 let encoder = chunks.encoder.as_ref().map_or(0, |encoder| encoder.held_bytes());
                 let bytes = encoder + 2 * CHUNK_BYTES; // one is sent while the next is encoded
-                chunks.guard = Some(match turn {
-                    None => Box::new(limits.responses().acquire_anyway(bytes)),
-                    Some(mut turn) => {
-                        turn.finish(bytes);
-                        Box::new(turn)
-                    }
-                });
+                chunks.turn.insert(turn.unwrap_or_else(|| budget.hold(bytes))).finish(bytes);
                 EncodedResponse::Chunked(chunks)
             }
         }
@@ -101,7 +93,7 @@ pub struct Chunks {
     encoder: Option<Box<dyn StepEncoder>>,
     len: usize,
     /// Accounts for the memory until dropped.
-    guard: Option<Box<dyn Send>>,
+    turn: Option<Turn>,
     /// The Protobuf-encoded length, reported in RPC metrics.
     pub message_len: usize,
 }
@@ -109,7 +101,7 @@ pub struct Chunks {
 impl Chunks {
     /// Creates the chunks of a response with a known length.
     pub fn new(encoder: impl StepEncoder, len: usize) -> Chunks {
-        Chunks { encoder: Some(Box::new(encoder)), len, guard: None, message_len: len }
+        Chunks { encoder: Some(Box::new(encoder)), len, turn: None, message_len: len }
     }
 
     /// Encodes a response once to determine its length. Call this on the blocking pool.
@@ -179,12 +171,12 @@ mod tests {
 
     #[test]
     fn a_response_is_counted_until_its_last_chunk_is_sent() {
-        let limits = Limits::default();
-        let long = EncodedResponse::from(Chunks::measure(Zeros(0))).track(&limits, None);
+        let budget = ResponseBudget::default();
+        let long = EncodedResponse::from(Chunks::measure(Zeros(0))).track(&budget, None);
         let EncodedResponse::Chunked(mut chunks) = long else { panic!("in chunks") };
         assert_eq!(chunks.next().unwrap().len(), CHUNK_BYTES);
-        assert_eq!(limits.responses().used(), 2 * CHUNK_BYTES + 8, "only what it holds");
+        assert_eq!(budget.bytes(), 2 * CHUNK_BYTES + 8, "only what it holds");
         assert_eq!(chunks.count(), 5);
-        assert_eq!(limits.responses().used(), 0);
+        assert_eq!(budget.bytes(), 0);
     }
 }

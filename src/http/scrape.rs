@@ -254,7 +254,7 @@ fn limits(page: &mut Page, api: &ApiContext) {
     family.by("class", classes.map(|(class, limiter)| (class, limiter.rejected())));
     family.sample(&[("class", "large-writes")], load(&limits.large_writes_rejected));
     family.sample(&[("class", "large")], 0); // counted by the `large-reads` mailbox
-    let waiting = (limits.responses().used() + limits.large_reads.bytes()) as u64;
+    let waiting = limits.response_bytes() as u64;
     page.gauge(
         "callboard_response_bytes",
         "Bytes of large responses that clients have not read yet.",

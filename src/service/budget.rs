@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
@@ -37,6 +38,13 @@ pub enum BudgetClient {
     Address(Option<IpAddr>),
     /// One connection, or `None` for a Unix socket.
     Connection(Option<SocketAddr>),
+}
+
+impl BudgetClient {
+    /// Returns the connection of the current request.
+    pub fn connection() -> BudgetClient {
+        BudgetClient::Connection(trace::with(|figures| figures.connection.remote).flatten())
+    }
 }
 
 /// The queue of large requests; see the module documentation.
@@ -80,8 +88,15 @@ pub struct Turn {
     queue: Arc<Budget>,
     client: BudgetClient,
     bytes: usize,
-    is_from_reserve: bool,
+    source: Source,
     is_running: bool,
+}
+
+/// Where the memory of a turn comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Budget,
+    Reserve,
 }
 
 /// Removes a request from the queue when its request is dropped.
@@ -105,7 +120,7 @@ impl Budget {
         });
     }
 
-    /// Waits for the turn of a request that needs about `bytes` of memory.
+    /// Waits for the turn of a request that needs about `bytes` of memory, unless its client leaves.
     pub async fn enter(
         self: &Arc<Self>,
         client: BudgetClient,
@@ -115,6 +130,19 @@ impl Budget {
             trace::mark(counter);
         }
         let _stage = Stage::Queue.start();
+        tokio::select! {
+            biased;
+            turn = self.wait(client, bytes) => turn,
+            () = trace::abandoned() => Err(RequestError::LimitExceeded),
+        }
+    }
+
+    /// Waits for a turn. Fails only if the queue is full.
+    pub async fn wait(
+        self: &Arc<Self>,
+        client: BudgetClient,
+        bytes: usize,
+    ) -> Result<Turn, RequestError> {
         let (turn, granted) = oneshot::channel();
         let number = self.update(|schedule| {
             let permit = match self.mailbox.try_acquire() {
@@ -126,11 +154,20 @@ impl Budget {
         });
         let number = number.ok_or(RequestError::LimitExceeded)?;
         let _queued = Queued { queue: self, client: &client, number };
-        tokio::select! {
-            biased;
-            turn = granted => turn.map_err(|_| RequestError::LimitExceeded),
-            () = trace::abandoned() => Err(RequestError::LimitExceeded),
-        }
+        granted.await.map_err(|_| RequestError::LimitExceeded)
+    }
+
+    /// Returns whether the memory allows `client` to take `bytes` without waiting.
+    pub fn has_room(&self, client: &BudgetClient, bytes: usize) -> bool {
+        self.lock().source_for(client, bytes).is_some()
+    }
+
+    /// Counts memory that is in use already, whatever the limit is.
+    pub fn hold(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Turn {
+        let mut schedule = self.lock();
+        let source = schedule.source_for(&client, bytes).unwrap_or(Source::Budget);
+        schedule.replace_bytes(&client, source, 0, bytes);
+        Turn { queue: Arc::clone(self), client, bytes, source, is_running: false }
     }
 
     /// Returns the number of running requests.
@@ -152,6 +189,10 @@ impl Budget {
             .collect()
     }
 
+    pub fn has_waiting(&self) -> bool {
+        !self.lock().waiting.is_empty()
+    }
+
     /// Returns whether requests are waiting only for memory.
     pub fn is_waiting_for_memory(&self) -> bool {
         let schedule = self.lock();
@@ -168,9 +209,9 @@ impl Budget {
         let result = change(&mut schedule);
         let started: Vec<_> = std::iter::from_fn(|| schedule.start_next()).collect();
         drop(schedule); // a turn that cannot be delivered is dropped, which takes the lock
-        for (client, Waiter { bytes, turn, .. }, is_from_reserve) in started {
+        for (client, Waiter { bytes, turn, .. }, source) in started {
             let queue = Arc::clone(self);
-            _ = turn.send(Turn { queue, client, bytes, is_from_reserve, is_running: true });
+            _ = turn.send(Turn { queue, client, bytes, source, is_running: true });
         }
         result
     }
@@ -204,20 +245,29 @@ impl Schedule {
         longest.filter(|requests| requests.len() > own + 1).and_then(BTreeMap::pop_last).is_some()
     }
 
-    /// Returns the next request that can run, and whether it uses the reserve.
-    fn start_next(&mut self) -> Option<(BudgetClient, Waiter, bool)> {
-        if self.running >= self.running_max {
+    /// Returns where `client` can get `bytes` from, or `None` if it has to wait.
+    fn source_for(&self, client: &BudgetClient, bytes: usize) -> Option<Source> {
+        let held = self.held.get(client).copied().unwrap_or(0);
+        if held + self.bytes < self.bytes_max {
+            return Some(Source::Budget);
+        }
+        let share = self.bytes_max / RESERVE_DIVISOR / RESERVE_SHARE_DIVISOR;
+        (held.saturating_add(bytes) < share && self.has_reserve()).then_some(Source::Reserve)
+    }
+
+    fn has_reserve(&self) -> bool {
+        self.reserve_bytes < self.bytes_max / RESERVE_DIVISOR
+    }
+
+    /// Returns the next request that can run.
+    fn start_next(&mut self) -> Option<(BudgetClient, Waiter, Source)> {
+        if self.running >= self.running_max || (self.bytes >= self.bytes_max && !self.has_reserve())
+        {
             return None;
         }
-        let reserve_max = self.bytes_max / RESERVE_DIVISOR;
-        let (at, is_from_reserve) = self.order.iter().enumerate().find_map(|(at, client)| {
-            let held = self.held.get(client).copied().unwrap_or(0);
-            if held + self.bytes < self.bytes_max {
-                return Some((at, false));
-            }
+        let (at, source) = self.order.iter().enumerate().find_map(|(at, client)| {
             let needed = self.waiting.get(client)?.first_key_value()?.1.bytes;
-            let is_small = held.saturating_add(needed) < reserve_max / RESERVE_SHARE_DIVISOR;
-            (is_small && self.reserve_bytes < reserve_max).then_some((at, true))
+            Some((at, self.source_for(client, needed)?))
         })?;
         let client = self.order.remove(at)?;
         let requests = self.waiting.get_mut(&client)?;
@@ -228,18 +278,18 @@ impl Schedule {
             self.order.push_back(client.clone());
         }
         self.running += 1;
-        self.replace_bytes(&client, is_from_reserve, 0, waiter.bytes);
-        Some((client, waiter, is_from_reserve))
+        self.replace_bytes(&client, source, 0, waiter.bytes);
+        Some((client, waiter, source))
     }
 
     fn replace_bytes(
         &mut self,
         client: &BudgetClient,
-        is_from_reserve: bool,
+        source: Source,
         before: usize,
         after: usize,
     ) {
-        if is_from_reserve {
+        if source == Source::Reserve {
             self.reserve_bytes = self.reserve_bytes - before + after;
         }
         self.bytes = self.bytes - before + after;
@@ -257,7 +307,7 @@ impl Turn {
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.queue.update(|schedule| {
             schedule.running -= usize::from(was_running);
-            schedule.replace_bytes(&self.client, self.is_from_reserve, before, bytes);
+            schedule.replace_bytes(&self.client, self.source, before, bytes);
         });
     }
 
@@ -283,6 +333,17 @@ impl Drop for Queued<'_> {
     fn drop(&mut self) {
         self.queue.lock().remove(self.client, self.number);
     }
+}
+
+/// Attaches a guard to the bytes. It is dropped with the last reference to them.
+pub fn attach(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct GuardedBytes<G>(Bytes, G);
+    impl<G> AsRef<[u8]> for GuardedBytes<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(GuardedBytes(bytes, guard))
 }
 
 #[cfg(test)]

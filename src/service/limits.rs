@@ -1,5 +1,5 @@
-//! Limits concurrent requests and the memory of responses that clients have not read yet. Requests
-//! over a limit are rejected immediately and counted, which protects the remaining requests. Large
+//! Limits concurrent requests, and holds the budgets for their memory. Requests over the limit on
+//! their number are rejected immediately and counted, which protects the remaining requests. Large
 //! reads, writes of more than 1 KiB and responses wait for memory instead.
 //!
 //! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
@@ -7,32 +7,28 @@
 //! starts waiting (for the log, a read index or a thread), so requests that do not wait are never
 //! rejected.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
-
-use bytes::Bytes;
-use tokio::{sync::Notify, time::timeout};
 
 pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},
     config::{Config, MemoryTable},
-    service::{activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics},
+    service::{
+        activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics,
+        responses::ResponseBudget,
+    },
 };
 
-/// Responses up to this size are not counted, because each stream has at most one.
-pub const SHORT_BYTES: usize = 4096;
 /// Writes up to this size do not wait for larger ones, nor before their bodies are received.
 pub const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// The memory of a write that waits: the unread data of a large one, or the copies of a small one.
 const WAITING_REQUEST_BYTES: usize = 128 << 10;
+/// The least memory for the responses to writes, however low `max-response-bytes` is.
+const WRITE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// Returns the limit of each class, in the order of [`RequestClass::ALL`]. Keep-alive streams have
 /// the same limit as other streams.
@@ -115,30 +111,19 @@ impl RequestClass {
 #[error("too many requests")]
 pub struct LimitExceeded;
 
-/// Counts permits up to a limit. Cache-line aligned, because all threads update the counters.
-#[derive(Debug)]
+/// Counts requests or watches up to a limit. Cache-line aligned, because all threads update it.
+#[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Limiter {
     max: AtomicUsize,
     in_use: AtomicUsize,
     rejected: AtomicU64,
-    /// Notified when the limiter is no longer full.
-    has_room: Notify,
-    /// The permits of shared buffers, by their address and length.
-    shared: Mutex<BTreeMap<(usize, usize), Weak<Permit>>>,
 }
 
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        let (has_room, shared) = (Notify::new(), Mutex::default());
-        Arc::new(Limiter {
-            max: max.into(),
-            in_use: 0.into(),
-            rejected: 0.into(),
-            has_room,
-            shared,
-        })
+        Arc::new(Limiter { max: max.into(), ..Limiter::default() })
     }
 
     /// Returns the number of permits in use.
@@ -155,92 +140,14 @@ impl Limiter {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Acquires permits regardless of the limit, for an operation that cannot be undone.
-    pub fn acquire_anyway(self: &Arc<Self>, amount: usize) -> Permit {
-        self.in_use.fetch_add(amount, Ordering::Relaxed);
-        Permit { limiter: Arc::clone(self), amount }
+    pub fn acquire(self: &Arc<Self>) -> Result<Permit, LimitExceeded> {
+        self.count()?;
+        Ok(Permit(Arc::clone(self)))
     }
 
-    /// Returns whether all permits are in use.
-    pub fn is_full(&self) -> bool {
-        self.used() >= self.max()
-    }
-
-    /// Returns whether events must wait. They leave a quarter of the permits to other responses, so
-    /// that slow watchers delay no reads.
-    pub fn is_full_for_events(&self) -> bool {
-        self.used() >= self.events_max()
-    }
-
-    fn events_max(&self) -> usize {
-        self.max() - self.max() / 4
-    }
-
-    /// Waits until a response of `len` bytes may be encoded.
-    pub async fn wait_for_room(&self, len: usize) {
-        self.wait_while(len, Limiter::is_full).await;
-    }
-
-    /// Waits until the response to a write may be encoded. Writes have a reserve, so that clients that
-    /// do not read delay them only if their own responses are to writes.
-    pub async fn wait_for_write_room(&self, len: usize) {
-        const RESERVE_BYTES_MIN: usize = 1 << 20;
-        let is_full = |it: &Limiter| {
-            it.used().saturating_sub(it.max()) >= (it.max() / 16).max(RESERVE_BYTES_MIN)
-        };
-        self.wait_while(len, is_full).await;
-    }
-
-    /// Waits until events of `len` bytes may be encoded for a watcher.
-    pub async fn wait_for_event_room(&self, len: usize) {
-        self.wait_while(len, Limiter::is_full_for_events).await;
-    }
-
-    async fn wait_while(&self, len: usize, is_full: fn(&Limiter) -> bool) {
-        const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
-        if len > SHORT_BYTES && is_full(self) {
-            Box::pin(async {
-                while is_full(self) {
-                    // A stream that is blocked by its client does not pass a notification on.
-                    _ = timeout(RECHECK_INTERVAL, self.has_room.notified()).await;
-                }
-            })
-            .await; // rare; boxing keeps the futures of reads small
-            self.has_room.notify_one(); // there may be room for the next one too
-        }
-    }
-
-    /// Accounts for a response until its last byte is sent.
-    pub fn track_response(self: &Arc<Self>, response: Bytes) -> Bytes {
-        if response.len() <= SHORT_BYTES {
-            return response;
-        }
-        let permit = self.acquire_anyway(response.len());
-        attach(response, permit)
-    }
-
-    /// Like [`Self::track_response`], for a buffer that counts once however many clients receive it.
-    pub fn track_shared(self: &Arc<Self>, buffer: Bytes) -> Bytes {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        if shared.len().is_power_of_two() {
-            shared.retain(|_, permit| permit.strong_count() > 0);
-        }
-        let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
-        let permit = known.upgrade().unwrap_or_else(|| Arc::new(self.acquire_anyway(buffer.len())));
-        *known = Arc::downgrade(&permit);
-        attach(buffer, permit)
-    }
-
-    /// Acquires `amount` permits. An amount above the limit succeeds if no permit is in use.
-    pub fn acquire(self: &Arc<Self>, amount: usize) -> Result<Permit, LimitExceeded> {
-        self.count(amount)?;
-        Ok(Permit { limiter: Arc::clone(self), amount })
-    }
-
-    fn count(&self, amount: usize) -> Result<(), LimitExceeded> {
+    fn count(&self) -> Result<(), LimitExceeded> {
         let used = self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-            let sum = used.saturating_add(amount);
-            (used == 0 || sum <= self.max()).then_some(sum)
+            (used == 0 || used < self.max()).then_some(used + 1)
         });
         if used.is_err() {
             self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -250,24 +157,17 @@ impl Limiter {
     }
 }
 
-/// Acquired permits. Released when dropped.
+/// A permit of a [`Limiter`]. Released when dropped.
 #[derive(Debug)]
-pub struct Permit {
-    limiter: Arc<Limiter>,
-    amount: usize,
-}
+pub struct Permit(Arc<Limiter>);
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let before = self.limiter.in_use.fetch_sub(self.amount, Ordering::Relaxed);
-        let freed = before - self.amount + 1..=before;
-        if freed.contains(&self.limiter.max()) || freed.contains(&self.limiter.events_max()) {
-            self.limiter.has_room.notify_one();
-        }
+        self.0.in_use.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A single permit that borrows its limiter to avoid reference counting. Released when dropped.
+/// A permit that borrows its limiter to avoid reference counting. Released when dropped.
 #[derive(Debug)]
 pub struct ScopedPermit<'a>(&'a Limiter);
 
@@ -292,7 +192,12 @@ pub struct Limits {
     pub store_bytes_max: Option<u64>,
     /// The memory of compacted versions that are still in use, beyond an eighth of the store.
     pub compacted_bytes_max: u64,
-    responses: Arc<Limiter>,
+    /// The responses to other than large reads.
+    pub read_responses: Arc<ResponseBudget>,
+    /// Separate from those of reads, so that slow readers delay no writes.
+    pub write_responses: ResponseBudget,
+    /// The responses of watches and long polls, so that slow watchers delay no reads.
+    pub events: Arc<ResponseBudget>,
     watches: AtomicUsize,
     watch_events: AtomicUsize,
     /// Counts the connections on client listeners.
@@ -325,7 +230,9 @@ impl Limits {
             store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),
-            responses: Limiter::new(0),
+            read_responses: Arc::default(),
+            write_responses: ResponseBudget::default(),
+            events: Arc::default(),
             watches: AtomicUsize::default(),
             watch_events: AtomicUsize::default(),
             connections: Arc::default(),
@@ -345,8 +252,10 @@ impl Limits {
         // More threads would only take the cores from other requests.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         self.large_reads.set_limits(config.max_requests_large.min(cores), response_bytes);
-        self.responses.max.store(response_bytes, Ordering::Relaxed);
-        self.responses.has_room.notify_one();
+        // With their reserves, these take less than a sixteenth more than the other half.
+        self.read_responses.set_limit(response_bytes / 8 * 3);
+        self.write_responses.set_limit((response_bytes / 8).max(WRITE_RESPONSE_BYTES_MIN));
+        self.events.set_limit(response_bytes / 16 * 7);
         self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
         self.watch_events.store(config.mailbox_watch, Ordering::Relaxed);
     }
@@ -365,37 +274,31 @@ impl Limits {
         &self.classes[class as usize]
     }
 
-    /// Returns the byte limiter for responses other than those of large reads.
-    pub fn responses(&self) -> &Arc<Limiter> {
-        &self.responses
+    /// Returns the memory of all responses that clients have not read yet.
+    pub fn response_bytes(&self) -> usize {
+        self.large_reads.bytes() + self.responses().map(ResponseBudget::bytes).iter().sum::<usize>()
+    }
+
+    fn responses(&self) -> [&ResponseBudget; 3] {
+        [&self.read_responses, &self.write_responses, &self.events]
     }
 
     pub fn acquire(&self, class: RequestClass) -> Result<Permit, LimitExceeded> {
-        self.class(class).acquire(1)
+        self.class(class).acquire()
     }
 
     /// Like [`acquire`](Self::acquire), for a request that does not outlive the borrow of `self`.
     pub fn acquire_scoped(&self, class: RequestClass) -> Result<ScopedPermit<'_>, LimitExceeded> {
         let limiter = &self.classes[class as usize];
-        limiter.count(1)?;
+        limiter.count()?;
         Ok(ScopedPermit(limiter))
     }
 
     /// Returns whether requests have to wait because clients have not read their responses.
     pub fn is_short_of_response_memory(&self) -> bool {
-        self.responses.is_full_for_events() || self.large_reads.is_waiting_for_memory()
+        self.responses().iter().any(|budget| budget.is_short())
+            || self.large_reads.is_waiting_for_memory()
     }
-}
-
-/// Attaches a guard to the bytes. It is dropped with the last reference to them.
-pub fn attach(response: Bytes, guard: impl Send + 'static) -> Bytes {
-    struct GuardedBytes<G>(Bytes, G);
-    impl<G> AsRef<[u8]> for GuardedBytes<G> {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-    Bytes::from_owner(GuardedBytes(response, guard))
 }
 
 #[cfg(test)]
@@ -428,31 +331,6 @@ mod tests {
         }
     }
 
-    #[actix::test]
-    async fn a_long_response_is_counted_until_its_last_byte_is_sent() {
-        use futures_util::FutureExt as _;
-        let limiter = Limiter::new(200_000);
-        let mut first = limiter.track_response(Bytes::from(vec![7; 200_000]));
-        let mut waiting = [(); 2].map(|()| Box::pin(limiter.wait_for_room(100_000)));
-        assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
-        assert!(limiter.wait_for_room(SHORT_BYTES).now_or_never().is_some());
-        let piece = first.split_to(1000);
-        drop(first);
-        assert_eq!(limiter.used(), 200_000);
-        drop(piece);
-        assert_eq!(limiter.used(), 0);
-        assert!(waiting.into_iter().all(|wait| wait.now_or_never().is_some()));
-    }
-
-    #[actix::test]
-    async fn events_leave_memory_for_other_responses() {
-        use futures_util::FutureExt as _;
-        let limiter = Limiter::new(200_000);
-        let _unread = limiter.track_response(Bytes::from(vec![7; 150_000]));
-        assert!(limiter.wait_for_event_room(10_000).now_or_never().is_none());
-        assert!(limiter.wait_for_room(10_000).now_or_never().is_some());
-    }
-
     #[test]
     fn proposals_by_class() {
         let v3 = |op| Command::V3(V3Command { caller: None, op });
@@ -476,17 +354,5 @@ mod tests {
         ] {
             assert_eq!(RequestClass::of(&command), class, "{command:?}");
         }
-    }
-
-    #[test]
-    fn a_shared_buffer_counts_once() {
-        let (limiter, buffer) = (Limiter::new(0), Bytes::from(vec![0; 10_000]));
-        let [first, second] = [(); 2].map(|()| limiter.track_shared(buffer.clone()));
-        let other = limiter.track_shared(Bytes::copy_from_slice(&buffer));
-        assert_eq!(limiter.used(), 20_000);
-        drop((first, other));
-        assert_eq!(limiter.used(), 10_000);
-        drop(second);
-        assert_eq!(limiter.used(), 0);
     }
 }

@@ -43,6 +43,7 @@ pub(crate) mod memory;
 pub(crate) mod overload;
 mod page_cache;
 pub mod quota;
+pub mod responses;
 pub mod rpc_metrics;
 pub(crate) mod shared_future;
 pub mod shutdown;

@@ -19,9 +19,9 @@ use tokio::{
 use super::{
     ApiContext,
     activity::{connection::WaitingBody, trace},
-    budget::{Budget, BudgetClient, Turn},
+    budget::{Budget, BudgetClient, Turn, attach},
     error::RequestError,
-    limits::{SMALL_WRITE_BYTES, attach},
+    limits::SMALL_WRITE_BYTES,
 };
 
 /// The limit on the number of writes is enough for those up to this size.
@@ -59,8 +59,8 @@ impl ApiContext {
     pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
         let connection = trace::with(|figures| Rc::clone(&figures.connection));
         let _waiting = connection.as_ref().map(WaitingBody::new);
-        let client = BudgetClient::Connection(connection.and_then(|it| it.remote));
-        let turn = self.enter(&self.limits.large_requests, client, bytes).await?;
+        let turn =
+            self.enter(&self.limits.large_requests, BudgetClient::connection(), bytes).await?;
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         actix::spawn(hold_while_progressing(turn, Arc::clone(&received), dropped));
         Ok(BodyTurn { received, _guard: guard })

@@ -49,7 +49,25 @@ fn slow_client(addr: SocketAddr) -> Grpc {
     Grpc::connect_with(addr, ClientOptions { window_bytes: 1024, connection_window_bytes: 65_535 })
 }
 
-/// A client that does not read holds all memory for responses. Reads of every API wait until it is
+#[test]
+fn a_connection_that_does_not_read_delays_only_its_own_responses() {
+    let server = Server::start(&["--max-response-bytes=16777216", "--stalled-client-timeout=10m"]);
+    let (addr, grpc) = (server.client_addr(), Grpc::connect(server.client_addr()));
+    grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", 200_000)).unwrap();
+    let read = || grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap().count;
+    assert_eq!(read(), 1);
+    let slow_reader = slow_client(addr);
+    let _unread = [(); 100].map(|()| start(&slow_reader, RANGE, &range("/long")));
+    let received = r#"grpc_server_msg_received_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    wait_for_metric(addr, received, 101);
+
+    assert_eq!(read(), 1);
+    assert_eq!(Client::new(addr).get("/kv/long").unwrap().text().len(), 200_000);
+    let held = metric(addr, "callboard_response_bytes");
+    assert!((200_000..3_000_000).contains(&held), "{held}");
+}
+
+/// A single response that is not read takes all memory for responses. Reads of every API wait until it is
 /// disconnected, but short responses and writes do not.
 #[test]
 fn without_response_memory_reads_wait_but_writes_get_a_response() {
@@ -61,7 +79,7 @@ fn without_response_memory_reads_wait_but_writes_get_a_response() {
     let mut events = StreamingResponse::open(addr, &events, TIMEOUT).unwrap();
     let slow_reader = slow_client(addr);
     let _unread = [(); 3].map(|()| start(&slow_reader, RANGE, &range("/long")));
-    let full = || (metric(addr, "callboard_response_bytes") > 600_000).then_some(());
+    let full = || (metric(addr, "callboard_response_bytes") > 200_000).then_some(());
     poll(TIMEOUT, full).expect("the responses wait for their reader");
 
     assert_eq!(http.get("/v2/keys/none").unwrap().status(), 404, "short responses are not limited");

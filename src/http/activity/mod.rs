@@ -112,11 +112,11 @@ async fn respond(
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since
 /// it shows which client has exhausted that.
 fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
-    let responses = api.limits.responses();
-    if body.len() > CHUNK_BYTES && responses.is_full() {
+    let responses = &api.limits.read_responses;
+    if body.len() > CHUNK_BYTES && !responses.has_room(body.len()) {
         return Err(LimitExceeded);
     }
-    Ok(responses.track_response(body))
+    Ok(responses.track(body))
 }
 
 async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {

@@ -32,7 +32,7 @@ use crate::{
     service::{
         activity::{connection::TrackedConnection, trace::RequestTrace},
         auth::certificate::ClientInfo,
-        limits::SHORT_BYTES,
+        responses::SHORT_BYTES,
     },
 };
 

@@ -25,7 +25,7 @@ use crate::{
     },
     service::{
         activity::{clients::Counter, trace},
-        limits::SHORT_BYTES,
+        responses::SHORT_BYTES,
         rpc_metrics::{CallMetricsGuard, GrpcMetrics},
     },
 };

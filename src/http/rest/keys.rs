@@ -63,7 +63,7 @@ impl RestRequest {
         let mut response = if self.conditions.is_not_modified(current.mod_revision) {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
-            self.api.limits.responses().wait_for_room(current.value.len()).await;
+            self.api.limits.read_responses.wait_for_room(current.value.len()).await;
             let value = self.track_response(current.value.to_vec());
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };

@@ -135,11 +135,10 @@ impl RestRequest {
             let written = record.changes.iter().filter_map(|change| change.after.as_ref());
             let len =
                 if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
-            api.limits.responses().wait_for_event_room(len).await;
+            api.limits.events.wait_for_room(len).await;
         }
-        let body = change.bodies[values as usize].get_or_init(|| {
-            api.limits.responses().track_response(events_json(record, &watch.keys, values))
-        });
+        let body = change.bodies[values as usize]
+            .get_or_init(|| api.limits.events.track(events_json(record, &watch.keys, values)));
         let mut response = response::json(StatusCode::OK, body.clone());
         trace::attach(listing.receipt(record.revision));
         response::set_number(&mut response, &REVISION, record.revision.0);

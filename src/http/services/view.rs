@@ -113,13 +113,15 @@ impl SharedView {
         let (key, readable) = (Arc::clone(&self.key), Arc::clone(&self.readable));
         let encode = move || render(&catalog, &readable, &key.1);
         let rendered = if is_large {
-            api.limits.responses().wait_for_event_room(usize::MAX).await;
-
+            if let Some(outdated) = &mut *latest {
+                outdated.body = None; // it could hold the memory that its successor waits for
+            }
+            api.limits.events.wait_for_room(usize::MAX).await;
             run_blocking(encode).await.ok_or(RpcError::Stopped)?
         } else {
             encode()
         };
-        let body = Some(api.limits.responses().track_response(rendered.body.into()));
+        let body = Some(api.limits.events.track(rendered.body.into()));
         let same = latest.take().filter(|view| *view.etag == *rendered.etag);
         let unchanged = same.map(|view| view.unchanged).unwrap_or_default();
         unchanged.advance(revision);

@@ -33,7 +33,6 @@ use crate::{
         ApiContext,
         budget::Turn,
         error::RequestError,
-        limits::SHORT_BYTES,
         quota,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
@@ -254,9 +253,8 @@ fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Opt
         None => return None,
     };
     let body = node.map(|node| event::node_json(node, wall_clock()));
-    let is_short = !matches!(&body, Ok(EncodedResponse::Whole(bytes)) if bytes.len() > SHORT_BYTES);
-    (is_short || !api.limits.responses().is_full())
-        .then(|| read_response(api, state.revision, body, None))
+    let len = if let Ok(EncodedResponse::Whole(bytes)) = &body { bytes.len() } else { 0 };
+    api.limits.read_responses.has_room(len).then(|| read_response(api, state.revision, body, None))
 }
 
 /// Reads a large directory on the blocking pool, to avoid delaying this thread's other connections.
@@ -298,7 +296,7 @@ fn read_response(
     turn: Option<Turn>,
 ) -> ApiResponse {
     api.monitoring.v2_stats.gets.count(body.is_ok());
-    match body.map(|body| body.track(&api.limits, turn)) {
+    match body.map(|body| body.track(&api.limits.read_responses, turn)) {
         Ok(body) => {
             let mut response =
                 response::with_body(StatusCode::OK, response::JSON, body.into_body());

@@ -430,21 +430,21 @@ fn encoded<M>(
 where
     M: Encode,
 {
-    let limiter = Arc::clone(services.api.limits.responses());
+    let budget = Arc::clone(&services.api.limits.read_responses);
     let responses = responses.inspect(move |response| {
         let _permit = &permit;
         if let (Some(audit), Err(error)) = (&audit, response) {
             audit.failed(error);
         }
     });
-    Box::pin(stream::unfold((responses, limiter), move |(mut responses, limiter)| async move {
+    Box::pin(stream::unfold((responses, budget), move |(mut responses, budget)| async move {
         let encoded = match responses.next().await? {
             Ok(response) => {
-                limiter.wait_for_room(response.protobuf_len()).await;
-                Ok(limiter.track_response(codec.encode(&response)).into())
+                budget.wait_for_room(response.protobuf_len()).await;
+                Ok(budget.track(codec.encode(&response)).into())
             }
             Err(error) => Err(error),
         };
-        Some((encoded, (responses, limiter)))
+        Some((encoded, (responses, budget)))
     }))
 }

@@ -129,15 +129,14 @@ pub async fn encode(
     only_read: bool,
 ) -> Result<EncodedResponse, RpcError> {
     let limits = &api.limits;
+    let budget = if only_read { &*limits.read_responses } else { &limits.write_responses };
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
-        match turn {
-            None if only_read => limits.responses().wait_for_room(len).await,
-            None => limits.responses().wait_for_write_room(len).await,
-            Some(_) => {}
+        if turn.is_none() {
+            budget.wait_for_room(len).await;
         }
-        return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, turn));
+        return Ok(EncodedResponse::from(codec.encode(&*message)).track(budget, turn));
     }
     let encode = move || encode_long(codec, message);
     Box::pin(async move {
@@ -145,16 +144,16 @@ pub async fn encode(
             Some(turn) => turn,
             None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
             None => {
-                limits.responses().wait_for_write_room(WHOLE_BYTES_MAX).await;
-                let _encoding = limits.responses().acquire_anyway(WHOLE_BYTES_MAX);
+                budget.wait_for_room(WHOLE_BYTES_MAX).await;
+                let _encoding = budget.hold(WHOLE_BYTES_MAX);
                 return Ok(run_blocking(encode)
                     .await
                     .ok_or(RpcError::Stopped)?
-                    .track(limits, None));
+                    .track(budget, None));
             }
         };
         let (encoded, turn) = turn.run(encode).await?;
-        Ok(encoded.track(limits, Some(turn)))
+        Ok(encoded.track(budget, Some(turn)))
     })
     .await
 }

@@ -64,8 +64,8 @@ impl Services {
         codec: Option<&'static dyn Codec>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         let permit = self.api.limits.acquire(RequestClass::Held)?;
-        let response_limiter = Arc::clone(self.api.limits.responses());
-        let buffer = ResponseBuffer::new(Box::new(encode), codec, response_limiter);
+        let buffer =
+            ResponseBuffer::new(Box::new(encode), codec, Arc::clone(&self.api.limits.events));
         let (services, caller) = (self.clone(), caller.clone());
         Ok(Box::pin(queue::response_stream(buffer, async move |sender| {
             let error = WatchStream::new(services, caller, sender).run(requests).await;

@@ -94,10 +94,10 @@ impl ResponseSender {
 
     /// Waits until `--max-response-bytes` allows a response of `len` bytes.
     pub async fn wait_for_memory(&self, len: usize) {
-        if self.0.borrow().limiter().is_full_for_events() {
+        if !self.0.borrow().budget().has_room(len) {
             trace::set_blocked();
-            let limiter = Arc::clone(self.0.borrow().limiter());
-            limiter.wait_for_event_room(len).await;
+            let budget = Arc::clone(self.0.borrow().budget());
+            budget.wait_for_room(len).await;
         }
     }
 
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use crate::{
         http::v3::{codec::FrameHead, error::RpcError},
-        service::limits::{Limiter, SHORT_BYTES},
+        service::responses::SHORT_BYTES,
     };
 
     /// Creates a buffer in which every response has the maximum length that still counts as short.
@@ -179,7 +179,7 @@ mod tests {
         let encode = |response: &WatchResponse, _: Option<&RpcError>| {
             Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]))
         };
-        ResponseBuffer::new(Box::new(encode), None, Limiter::new(1)).batching(frame_head)
+        ResponseBuffer::new(Box::new(encode), None, Arc::default()).batching(frame_head)
     }
 
     fn response(watch_id: i64) -> WatchResponse {

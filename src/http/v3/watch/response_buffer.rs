@@ -18,7 +18,7 @@ use crate::{
     },
     service::{
         activity::progress::Receipt,
-        limits::{Limiter, SHORT_BYTES},
+        responses::{ResponseBudget, SHORT_BYTES},
     },
 };
 
@@ -40,7 +40,7 @@ pub struct ResponseBuffer {
     codec: Option<&'static dyn Codec>,
     /// Set if responses are Protobuf messages that can be batched.
     frame_head: Option<FrameHead>,
-    response_limiter: Arc<Limiter>,
+    budget: Arc<ResponseBudget>,
     /// Complete items, in order.
     closed: VecDeque<EncodedMessages>,
     /// The encoded part of the current batch.
@@ -63,13 +63,13 @@ impl ResponseBuffer {
     pub fn new(
         encode: EncodeResponse,
         codec: Option<&'static dyn Codec>,
-        response_limiter: Arc<Limiter>,
+        budget: Arc<ResponseBudget>,
     ) -> ResponseBuffer {
         ResponseBuffer {
             encode,
             codec,
             frame_head: codec.and_then(Codec::frame_head),
-            response_limiter,
+            budget,
             closed: VecDeque::new(),
             open: BytesMut::new(),
             run: None,
@@ -113,9 +113,9 @@ impl ResponseBuffer {
         self.push_alone(bytes, piece.is_first.into());
     }
 
-    /// Returns the limiter for the memory of unsent responses.
-    pub fn limiter(&self) -> &Arc<Limiter> {
-        &self.response_limiter
+    /// Returns the budget for the memory of unsent responses.
+    pub fn budget(&self) -> &Arc<ResponseBudget> {
+        &self.budget
     }
 
     /// Adds a response with encoded events.
@@ -133,7 +133,7 @@ impl ResponseBuffer {
             && events.len() > SHORT_BYTES
         {
             // Several watches may share these events, so avoid copying them for each.
-            let events = self.response_limiter.track_shared(events.clone());
+            let events = self.budget.track_shared(events.clone());
             let mut head = BytesMut::new();
             put_head(&mut head, len);
             changes.write_head(&mut head);
@@ -250,7 +250,7 @@ impl ResponseBuffer {
 
     /// Adds a separate item in which this many responses start.
     fn push_alone(&mut self, bytes: Bytes, messages: usize) {
-        let bytes = self.response_limiter.track_response(bytes);
+        let bytes = self.budget.track(bytes);
         self.close();
         self.closed.push_back(EncodedMessages { bytes, messages, is_last: false });
     }

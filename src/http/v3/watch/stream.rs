@@ -47,7 +47,7 @@ use crate::{
         ApiContext,
         activity::watchers::{Interest, Selection},
         caller::RequestContext,
-        limits::Permit,
+        limits::{Limiter, Permit},
     },
     storage::mvcc::State,
     types::Revision,
@@ -355,7 +355,7 @@ impl WatchStream {
         if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX {
             return Err(RpcError::TooManyRequests);
         }
-        let permit = self.caller.watches.as_ref().map(|watches| watches.acquire(1)).transpose();
+        let permit = self.caller.watches.as_ref().map(Limiter::acquire).transpose();
         let permit = permit.map_err(|_| RpcError::TooManyRequests)?;
         if request.watch_id != 0 {
             let taken = self.tags.contains_key(&request.watch_id);

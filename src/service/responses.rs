@@ -1,0 +1,126 @@
+//! Limits the memory of responses that clients have not read yet.
+//!
+//! A response waits for room before it is encoded, and then counts for its connection until its last
+//! byte is sent. A connection that does not read therefore delays only its own responses.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
+use bytes::Bytes;
+
+use super::budget::{Budget, BudgetClient, Turn, attach};
+
+/// Responses up to this size are not counted, because each stream has at most one.
+pub const SHORT_BYTES: usize = 4096;
+/// Longer responses are encoded in parts of about this size.
+const PART_BYTES: usize = 1 << 20;
+
+/// The budget for one kind of response.
+#[derive(Debug)]
+pub struct ResponseBudget {
+    budget: Arc<Budget>,
+    /// The turns of shared buffers, by their address and length.
+    shared: Mutex<BTreeMap<(usize, usize), Weak<Turn>>>,
+}
+
+impl Default for ResponseBudget {
+    fn default() -> ResponseBudget {
+        // The queue has no limit of its own, because the response to a write cannot be rejected.
+        ResponseBudget {
+            budget: Budget::new("responses", usize::MAX, None),
+            shared: <_>::default(),
+        }
+    }
+}
+
+impl ResponseBudget {
+    pub fn set_limit(&self, bytes: usize) {
+        self.budget.set_limits(usize::MAX, bytes.max(1));
+    }
+
+    /// Returns the memory of the responses that are not sent yet.
+    pub fn bytes(&self) -> usize {
+        self.budget.bytes()
+    }
+
+    /// Returns whether responses are waiting.
+    pub fn is_short(&self) -> bool {
+        self.budget.has_waiting()
+    }
+
+    /// Returns whether the current request may encode a response of `len` bytes.
+    pub fn has_room(&self, len: usize) -> bool {
+        len <= SHORT_BYTES || self.budget.has_room(&BudgetClient::connection(), len.min(PART_BYTES))
+    }
+
+    /// Waits until the current request may encode a response of `len` bytes.
+    pub async fn wait_for_room(&self, len: usize) {
+        if !self.has_room(len) {
+            // Rare; boxing keeps the futures of reads small.
+            _ = Box::pin(self.budget.wait(BudgetClient::connection(), len.min(PART_BYTES))).await;
+        }
+    }
+
+    /// Counts `bytes` for the current request until the result is dropped.
+    pub fn hold(&self, bytes: usize) -> Turn {
+        self.budget.hold(BudgetClient::connection(), bytes)
+    }
+
+    /// Counts a response until its last byte is sent.
+    pub fn track(&self, response: Bytes) -> Bytes {
+        if response.len() <= SHORT_BYTES {
+            return response;
+        }
+        let turn = self.hold(response.len());
+        attach(response, turn)
+    }
+
+    /// Like [`Self::track`], for a buffer that counts once however many clients receive it.
+    pub fn track_shared(&self, buffer: Bytes) -> Bytes {
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        if shared.len().is_power_of_two() {
+            shared.retain(|_, turn| turn.strong_count() > 0);
+        }
+        let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
+        let turn = known.upgrade().unwrap_or_else(|| Arc::new(self.hold(buffer.len())));
+        *known = Arc::downgrade(&turn);
+        attach(buffer, turn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[actix::test]
+    async fn a_long_response_is_counted_until_its_last_byte_is_sent() {
+        let budget = ResponseBudget::default();
+        budget.set_limit(400_000);
+        let mut first = budget.track(Bytes::from(vec![7; 200_000]));
+        let mut waiting = [(); 2].map(|()| Box::pin(budget.wait_for_room(100_000)));
+        assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
+        assert!(budget.wait_for_room(SHORT_BYTES).now_or_never().is_some());
+        let piece = first.split_to(1000);
+        drop(first);
+        assert_eq!((budget.bytes(), budget.is_short()), (200_000, true));
+        drop(piece);
+        assert!(waiting.into_iter().all(|wait| wait.now_or_never().is_some()));
+        assert_eq!((budget.bytes(), budget.is_short()), (0, false));
+    }
+
+    #[test]
+    fn a_shared_buffer_counts_once() {
+        let (budget, buffer) = (ResponseBudget::default(), Bytes::from(vec![0; 10_000]));
+        let [first, second] = [(); 2].map(|()| budget.track_shared(buffer.clone()));
+        let other = budget.track_shared(Bytes::copy_from_slice(&buffer));
+        assert_eq!(budget.bytes(), 20_000);
+        drop((first, other));
+        assert_eq!(budget.bytes(), 10_000);
+        drop(second);
+        assert_eq!(budget.bytes(), 0);
+    }
+}
