@@ -3,12 +3,14 @@
 //! etcd's clients do not retry a rejected request, so one is rejected only when the queue is full.
 //! A request gets its turn when a thread is free and its client holds less memory than remains
 //! free. One client can therefore take at most half of the memory, and delays another by one turn.
+//! One of its connections can take at most a third, so that a frozen one does not stop its others.
 //! Large responses to slow clients can still exhaust the memory for a long time, so a reserve serves
 //! the requests that need little.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
+    rc::Rc,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -36,14 +38,34 @@ pub enum BudgetClient {
     User(String),
     /// An address, or `None` for a Unix socket.
     Address(Option<IpAddr>),
-    /// One connection, or `None` for a Unix socket.
-    Connection(Option<SocketAddr>),
+    /// One connection, by the address of its record in memory.
+    Connection(usize),
 }
 
 impl BudgetClient {
     /// Returns the connection of the current request.
     pub fn connection() -> BudgetClient {
-        BudgetClient::Connection(trace::with(|figures| figures.connection.remote).flatten())
+        BudgetClient::Connection(current_connection().unwrap_or(0))
+    }
+}
+
+fn current_connection() -> Option<usize> {
+    trace::with(|figures| Rc::as_ptr(&figures.connection).addr())
+}
+
+/// The client for which memory counts, and its connection if it can have several.
+#[derive(Clone, Debug)]
+struct Holder {
+    client: BudgetClient,
+    connection: Option<BudgetClient>,
+}
+
+impl Holder {
+    /// Returns the holder for the current request.
+    fn new(client: BudgetClient) -> Holder {
+        let has_several = !matches!(client, BudgetClient::Connection(_));
+        let connection = current_connection().filter(|_| has_several).map(BudgetClient::Connection);
+        Holder { client, connection }
     }
 }
 
@@ -66,7 +88,7 @@ struct Schedule {
     bytes_max: usize,
     /// The part of `bytes` that was granted from the reserve.
     reserve_bytes: usize,
-    /// The part of `bytes` that each client holds.
+    /// The part of `bytes` that each client and each connection holds.
     held: BTreeMap<BudgetClient, usize>,
     /// The waiting requests of each client, by order of arrival.
     waiting: BTreeMap<BudgetClient, BTreeMap<u64, Waiter>>,
@@ -77,6 +99,7 @@ struct Schedule {
 
 #[derive(Debug)]
 struct Waiter {
+    holder: Holder,
     bytes: usize,
     turn: oneshot::Sender<Turn>,
     _permit: MailboxPermit,
@@ -86,7 +109,7 @@ struct Waiter {
 #[derive(Debug)]
 pub struct Turn {
     queue: Arc<Budget>,
-    client: BudgetClient,
+    holder: Holder,
     bytes: usize,
     source: Source,
     is_running: bool,
@@ -150,7 +173,8 @@ impl Budget {
                 Err(_) if schedule.displace_for(&client) => self.mailbox.force_acquire(),
                 Err(_) => return None,
             };
-            Some(schedule.add(&client, Waiter { bytes, turn, _permit: permit }))
+            let holder = Holder::new(client.clone());
+            Some(schedule.add(&client, Waiter { holder, bytes, turn, _permit: permit }))
         });
         let number = number.ok_or(RequestError::LimitExceeded)?;
         let _queued = Queued { queue: self, client: &client, number };
@@ -158,16 +182,16 @@ impl Budget {
     }
 
     /// Returns whether the memory allows `client` to take `bytes` without waiting.
-    pub fn has_room(&self, client: &BudgetClient, bytes: usize) -> bool {
-        self.lock().source_for(client, bytes).is_some()
+    pub fn has_room(&self, client: BudgetClient, bytes: usize) -> bool {
+        self.lock().source_for(&Holder::new(client), bytes).is_some()
     }
 
     /// Counts memory that is in use already, whatever the limit is.
     pub fn hold(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Turn {
-        let mut schedule = self.lock();
-        let source = schedule.source_for(&client, bytes).unwrap_or(Source::Budget);
-        schedule.replace_bytes(&client, source, 0, bytes);
-        Turn { queue: Arc::clone(self), client, bytes, source, is_running: false }
+        let (holder, mut schedule) = (Holder::new(client), self.lock());
+        let source = schedule.source_for(&holder, bytes).unwrap_or(Source::Budget);
+        schedule.replace_bytes(&holder, source, 0, bytes);
+        Turn { queue: Arc::clone(self), holder, bytes, source, is_running: false }
     }
 
     /// Returns the number of running requests.
@@ -209,9 +233,9 @@ impl Budget {
         let result = change(&mut schedule);
         let started: Vec<_> = std::iter::from_fn(|| schedule.start_next()).collect();
         drop(schedule); // a turn that cannot be delivered is dropped, which takes the lock
-        for (client, Waiter { bytes, turn, .. }, source) in started {
+        for (Waiter { holder, bytes, turn, .. }, source) in started {
             let queue = Arc::clone(self);
-            _ = turn.send(Turn { queue, client, bytes, source, is_running: true });
+            _ = turn.send(Turn { queue, holder, bytes, source, is_running: true });
         }
         result
     }
@@ -245,10 +269,15 @@ impl Schedule {
         longest.filter(|requests| requests.len() > own + 1).and_then(BTreeMap::pop_last).is_some()
     }
 
-    /// Returns where `client` can get `bytes` from, or `None` if it has to wait.
-    fn source_for(&self, client: &BudgetClient, bytes: usize) -> Option<Source> {
-        let held = self.held.get(client).copied().unwrap_or(0);
-        if held + self.bytes < self.bytes_max {
+    fn held_by(&self, client: &BudgetClient) -> usize {
+        self.held.get(client).copied().unwrap_or(0)
+    }
+
+    /// Returns where `holder` can get `bytes` from, or `None` if it has to wait.
+    fn source_for(&self, holder: &Holder, bytes: usize) -> Option<Source> {
+        let held = self.held_by(&holder.client);
+        let on_connection = holder.connection.as_ref().map_or(0, |it| self.held_by(it));
+        if on_connection + held + self.bytes < self.bytes_max {
             return Some(Source::Budget);
         }
         let share = self.bytes_max / RESERVE_DIVISOR / RESERVE_SHARE_DIVISOR;
@@ -260,42 +289,43 @@ impl Schedule {
     }
 
     /// Returns the next request that can run.
-    fn start_next(&mut self) -> Option<(BudgetClient, Waiter, Source)> {
+    fn start_next(&mut self) -> Option<(Waiter, Source)> {
         if self.running >= self.running_max || (self.bytes >= self.bytes_max && !self.has_reserve())
         {
             return None;
         }
-        let (at, source) = self.order.iter().enumerate().find_map(|(at, client)| {
-            let needed = self.waiting.get(client)?.first_key_value()?.1.bytes;
-            Some((at, self.source_for(client, needed)?))
+        let (at, number, source) = self.order.iter().enumerate().find_map(|(at, client)| {
+            // A request passes earlier ones of its client that wait only for their own connection.
+            let has_room = self.held_by(client) + self.bytes < self.bytes_max;
+            let mut candidates =
+                self.waiting.get(client)?.iter().take(if has_room { usize::MAX } else { 1 });
+            candidates.find_map(|(number, waiter)| {
+                Some((at, *number, self.source_for(&waiter.holder, waiter.bytes)?))
+            })
         })?;
         let client = self.order.remove(at)?;
         let requests = self.waiting.get_mut(&client)?;
-        let (_, waiter) = requests.pop_first()?;
+        let waiter = requests.remove(&number)?;
         if requests.is_empty() {
             self.waiting.remove(&client);
         } else {
-            self.order.push_back(client.clone());
+            self.order.push_back(client);
         }
         self.running += 1;
-        self.replace_bytes(&client, source, 0, waiter.bytes);
-        Some((client, waiter, source))
+        self.replace_bytes(&waiter.holder, source, 0, waiter.bytes);
+        Some((waiter, source))
     }
 
-    fn replace_bytes(
-        &mut self,
-        client: &BudgetClient,
-        source: Source,
-        before: usize,
-        after: usize,
-    ) {
+    fn replace_bytes(&mut self, holder: &Holder, source: Source, before: usize, after: usize) {
         if source == Source::Reserve {
             self.reserve_bytes = self.reserve_bytes - before + after;
         }
         self.bytes = self.bytes - before + after;
-        let held = self.held.remove(client).unwrap_or(0) - before + after;
-        if held > 0 {
-            self.held.insert(client.clone(), held);
+        for client in holder.connection.iter().chain([&holder.client]) {
+            let held = self.held.remove(client).unwrap_or(0) - before + after;
+            if held > 0 {
+                self.held.insert(client.clone(), held);
+            }
         }
     }
 }
@@ -307,7 +337,7 @@ impl Turn {
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.queue.update(|schedule| {
             schedule.running -= usize::from(was_running);
-            schedule.replace_bytes(&self.client, self.source, before, bytes);
+            schedule.replace_bytes(&self.holder, self.source, before, bytes);
         });
     }
 

@@ -52,7 +52,7 @@ impl ResponseBudget {
 
     /// Returns whether the current request may encode a response of `len` bytes.
     pub fn has_room(&self, len: usize) -> bool {
-        len <= SHORT_BYTES || self.budget.has_room(&BudgetClient::connection(), len.min(PART_BYTES))
+        len <= SHORT_BYTES || self.budget.has_room(BudgetClient::connection(), len.min(PART_BYTES))
     }
 
     /// Waits until the current request may encode a response of `len` bytes.

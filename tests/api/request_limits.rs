@@ -49,22 +49,26 @@ fn slow_client(addr: SocketAddr) -> Grpc {
     Grpc::connect_with(addr, ClientOptions { window_bytes: 1024, connection_window_bytes: 65_535 })
 }
 
+/// The larger value makes a large read, whose memory also counts for the address.
 #[test]
 fn a_connection_that_does_not_read_delays_only_its_own_responses() {
-    let server = Server::start(&["--max-response-bytes=16777216", "--stalled-client-timeout=10m"]);
-    let (addr, grpc) = (server.client_addr(), Grpc::connect(server.client_addr()));
-    grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", 200_000)).unwrap();
-    let read = || grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap().count;
-    assert_eq!(read(), 1);
-    let slow_reader = slow_client(addr);
-    let _unread = [(); 100].map(|()| start(&slow_reader, RANGE, &range("/long")));
-    let received = r#"grpc_server_msg_received_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
-    wait_for_metric(addr, received, 101);
+    const RECEIVED: &str = r#"grpc_server_msg_received_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    for len in [200_000, 600_000] {
+        let server =
+            Server::start(&["--max-response-bytes=16777216", "--stalled-client-timeout=10m"]);
+        let (addr, grpc) = (server.client_addr(), Grpc::connect(server.client_addr()));
+        grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", len)).unwrap();
+        let read = || grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap().count;
+        assert_eq!(read(), 1);
+        let slow_reader = slow_client(addr);
+        let _unread = [(); 100].map(|()| start(&slow_reader, RANGE, &range("/long")));
+        wait_for_metric(addr, RECEIVED, 101);
 
-    assert_eq!(read(), 1);
-    assert_eq!(Client::new(addr).get("/kv/long").unwrap().text().len(), 200_000);
-    let held = metric(addr, "callboard_response_bytes");
-    assert!((200_000..3_000_000).contains(&held), "{held}");
+        assert_eq!(read(), 1);
+        assert_eq!(Client::new(addr).get("/kv/long").unwrap().text().len(), len);
+        let held = metric(addr, "callboard_response_bytes");
+        assert!(held < 6_000_000, "{held}");
+    }
 }
 
 /// A single response that is not read takes all memory for responses. Reads of every API wait until it is

@@ -14,7 +14,7 @@ use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_reques
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    grpc::{Call, Grpc, frame, framed},
+    grpc::{Call, ClientOptions, Grpc, frame, framed},
     http::{Client, Request, StreamingResponse},
     server::Server,
 };
@@ -252,6 +252,25 @@ fn compressed_writes_are_decompressed_in_turns() {
     }
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}
+
+#[test]
+fn frozen_watchers_that_catch_up_encode_no_events_while_they_wait() {
+    let server = Server::start(&["--max-response-bytes=16777216", "--stalled-client-timeout=1s"]);
+    put_all(&Grpc::connect(server.client_addr()), ["a".to_owned()].into_iter(), MIB);
+    let before = memory(&server, "VmHWM:");
+    let create =
+        pb::WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let options = || ClientOptions { window_bytes: 1024, connection_window_bytes: 1 << 20 };
+    let clients = [(); 10].map(|()| Grpc::connect_with(server.client_addr(), options()));
+    let open = |at: usize| clients[at % 10].stream("/etcdserverpb.Watch/Watch");
+    let mut watches: Vec<_> = (0..200).map(open).collect();
+    watches.iter_mut().for_each(|watch| watch.send(&create));
+    let are_ended = || (server.log().matches("does not read").count() >= 12).then_some(());
+    poll(WAIT, are_ended).expect("the first watches make room for others");
+    let grown = memory(&server, "VmHWM:") - before;
+    assert!(grown < 100 * MIB, "{} MiB more", grown / MIB);
 }
 
 #[test]

@@ -64,6 +64,7 @@ impl WatchStream {
                 continue;
             }
             let events = watch.filter.shared_events(&watch.keys, shared);
+            self.sender.wait_for_memory(events.iter().map(|events| events.len()).sum()).await;
             self.send_events(*tag, header, events, tags.len(), Some(revision)).await?;
         }
         self.group = self.group_of(tags, revision);
@@ -160,8 +161,8 @@ impl WatchStream {
 
     /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has
     /// ended or may no longer read its keys. `watch_count` is the number of watches receiving these
-    /// events, and `up_to` the revision that they complete, if any. The caller must then wait for
-    /// buffer space.
+    /// events, and `up_to` the revision that they complete, if any. The caller must have waited
+    /// for memory, and must then wait for buffer space.
     pub(super) async fn send_events<'a>(
         &mut self,
         tag: u64,
@@ -173,7 +174,6 @@ impl WatchStream {
         if events.iter().all(|events| events.is_empty()) {
             return Ok(());
         }
-        self.sender.wait_for_memory(events.iter().map(|events| events.len()).sum()).await;
         if !self.is_authorized(tag).await? {
             return Ok(());
         }
