@@ -2,7 +2,10 @@
 
 use test_support::server::Server;
 
-use crate::harness::{check_session, command, output_of, run};
+use crate::{
+    harness::{check_session, command, output_of, run},
+    running::{self, wrapped},
+};
 
 #[test]
 fn earlier_values_are_shown_and_restored() {
@@ -43,4 +46,35 @@ fn a_folder_needs_no_slash_for_a_user_who_may_read_only_it() {
         let output = run(&server, &line.split(' ').collect::<Vec<_>>());
         assert_eq!(output.status, 0, "{line}: {output:?}");
     }
+}
+
+#[test]
+fn a_revision_that_arrives_in_fragments_is_listed_completely() {
+    let server = Server::start(&[]);
+    // Their deletion takes 3 MB, and a fragment holds 2 MiB.
+    for number in 0..30 {
+        let key = format!("/app/{number}{}", "x".repeat(100_000));
+        assert_eq!(run(&server, &["put", &key, "1"]).status, 0);
+    }
+    assert_eq!(run(&server, &["del", "--prefix", "/app/", "--yes"]).status, 0);
+    let output = run(&server, &["history", "/app/", "--limit=0"]);
+    let counts = ["\tnew\t", "\tdeleted\t"].map(|kind| output.stdout.matches(kind).count());
+    assert_eq!((output.status, counts), (0, [30, 30]), "{}", output.stderr);
+}
+
+#[test]
+fn revert_keeps_a_value_that_is_written_during_its_prompt() {
+    let server = Server::start(&[]);
+    let put = |value: &str| assert_eq!(run(&server, &["put", "/color", value]).status, 0);
+    put("red");
+    put("green");
+    let script = r#"exec script -qec 'exec "$BIN" revert /color --to=2' /dev/null"#;
+    let mut revert = running::spawn(&mut wrapped(&server, &["sh", "-c"], script));
+    // The diff shows that the key has been read.
+    revert.wait_for_line("color");
+    put("blue");
+    revert.write_input("y\n");
+    revert.wait_for_line("was modified concurrently");
+    assert_eq!(revert.wait_exit().code(), Some(1));
+    assert_eq!(run(&server, &["get", "/color", "--print-value-only"]).stdout, "blue\n");
 }

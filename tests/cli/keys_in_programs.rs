@@ -1,9 +1,9 @@
 //! Passing keys to programs: in files with `render`, and in environment variables with `run`.
 
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, iter, os::unix::fs::PermissionsExt as _, sync::mpsc};
 
 use rustix::process::Signal;
-use test_support::server::Server;
+use test_support::{gate, process::WAIT, server::Server};
 
 use crate::{
     harness::{Output, run, run_with_input},
@@ -82,4 +82,30 @@ fn run_passes_keys_as_variables() {
     let clash = run(&server, &["run", "/app", "env"]);
     let message = "callboard: /app/db-host and /app/db/host both map to the variable DB_HOST\n";
     assert!(clash.stderr.starts_with(message), "{clash:?}");
+}
+
+#[test]
+fn run_does_not_restart_the_program_when_a_value_is_rewritten_unchanged() {
+    let server = Server::start(&[]);
+    let put = || assert_eq!(run(&server, &["put", "/app/host", "a"]).status, 0);
+    put();
+    // Both a read and a watch of the folder contain the end of its range.
+    let (sender, requests) = mpsc::channel();
+    let proxy = gate::start(server.endpoint(), move |request| {
+        if String::from_utf8_lossy(request).contains("/app0") {
+            _ = sender.send(());
+        }
+        false
+    });
+    let wait_for_read_and_watch = || (0..2).for_each(|_| requests.recv_timeout(WAIT).unwrap());
+    let script = "echo host $HOST; exec sleep 100";
+    let args = ["--endpoints", &proxy, "run", "/app/", "--restart", "--", "sh", "-c", script];
+    let mut program = running::start(&server, &args);
+    program.wait_for_line("host a");
+    wait_for_read_and_watch();
+    put();
+    wait_for_read_and_watch();
+    program.terminate();
+    let lines: Vec<String> = iter::from_fn(|| program.next_line(WAIT)).collect();
+    assert!(!lines.iter().any(|line| line.contains("restarting")), "{lines:?}");
 }

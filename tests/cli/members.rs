@@ -7,7 +7,9 @@ use std::{
 
 use test_support::{clock::poll, process::Process, server::Server};
 
-use crate::harness::{check_session, command, eventually, run, run_as_etcdctl, start_cluster};
+use crate::harness::{
+    check_session, command, eventually, run, run_as_etcdctl, start_cluster, wait_for_output,
+};
 
 /// Membership changes are rejected until all members have been connected for several seconds.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -29,6 +31,14 @@ fn a_lost_member_is_replaced_in_steps() {
         output.stderr
     );
     lost.kill();
+
+    // Half of the remaining members are not a quorum. The two may have to elect a leader first.
+    wait_for_output(&server, &["del", "k"], "0\n");
+    eventually(|| {
+        let output = run(&server, &["member", "replace", "n2"]);
+        let message = "without n2, only 1 of 2 members are healthy";
+        if output.status == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
+    });
 
     // The first attempt is killed while it waits for the replacement to start.
     let start = |server| {

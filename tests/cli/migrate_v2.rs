@@ -139,10 +139,15 @@ fn check_migration_from(old: &str) {
         "set /app/port 81",
         "rm --recursive /queue",
         "set --ttl 500 /app/ttl x",
+        "set /app/lock owner",
+        "rm --with-value owner /app/lock",
         "mkdir /empty/not",
     ] {
         at_old(line);
     }
+    // Changes are copied in order, so the lock is gone without a later comparison of the trees.
+    expect(&new, "ls /empty", "/empty/not\n");
+    assert_eq!(v2(&new, "ls --sort /app").stdout, "/app/port\n/app/ttl\n");
     expect(&new, "ls --sort --recursive -p", "/app/\n/app/port\n/app/ttl\n/empty/\n/empty/not/\n");
     assert_eq!(v2(&new, "get /app/port").stdout, "81\n");
     drop(migration);

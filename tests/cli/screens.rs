@@ -39,6 +39,16 @@ fn a_member_that_fails_is_shown_with_what_to_do() {
 }
 
 #[test]
+fn advice_alone_does_not_make_doctor_fail() {
+    let (status, diagnosis) = json(&Server::start(&[]), &["doctor"]);
+    let problems = diagnosis["problems"].as_array().unwrap();
+    let is_advice = |problem: &Value| problem["severity"] == "advice";
+    // A single member always gets advice. A very slow disk adds a warning.
+    assert!(problems.iter().any(is_advice), "{diagnosis}");
+    assert_eq!(status, i32::from(!problems.iter().all(is_advice)), "{diagnosis}");
+}
+
+#[test]
 fn members_answer_as_much_as_a_user_may_know() {
     let server = Server::start(&["--metrics-auth=true"]);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {

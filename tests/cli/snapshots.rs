@@ -66,6 +66,19 @@ fn a_bumped_revision_reveals_the_restore_to_clients() {
 }
 
 #[test]
+fn a_longer_partial_file_from_an_interrupted_save_is_replaced() {
+    let server = Server::start(&[]);
+    assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
+    let (partial, stale) = (server.dir().join("a.db.part"), vec![0xff_u8; 4 << 20]);
+    fs::write(&partial, &stale).unwrap();
+    assert_eq!(run(&server, &["snapshot", "save", "a.db"]).status, 0);
+    assert!(!partial.exists());
+    assert!(fs::read(server.dir().join("a.db")).unwrap().len() < stale.len());
+    let output = run(&server, &["snapshot", "restore", "a.db", "--data-dir=copy"]);
+    assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
+}
+
+#[test]
 fn the_log_shows_who_changed_a_key() {
     let mut server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);

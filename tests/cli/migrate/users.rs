@@ -138,3 +138,18 @@ fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
     clusters.migrate("--switch").exits(0, &["deleted the user ann"]);
     assert_eq!(new.ok("user list"), "local\n");
 }
+
+#[test]
+fn a_permission_that_was_reduced_in_etcd_is_reduced_in_the_new_cluster() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    for line in ["role add app", "role grant-permission app readwrite /app/ --prefix", "put a 1"] {
+        clusters.old().ok(line);
+    }
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok("role grant-permission app read /app/ --prefix");
+    let reduced = old.ok("role get app");
+    assert_ne!(new.ok("role get app"), reduced);
+    clusters.migrate("--switch").exits(0, &[]);
+    assert_eq!(new.ok("role get app"), reduced);
+}

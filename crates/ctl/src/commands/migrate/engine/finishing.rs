@@ -39,3 +39,21 @@ pub async fn finish<'a, C: Cluster>(old: &'a C, new: &'a C) -> Result<&'a C, Err
     active.commit(None, vec![delete(POSITION_KEY), delete(MARK_KEY)]).await?;
     Ok(active)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_cutover_retires_a_cluster() {
+        for (phase, is_retired) in [
+            (Phase::Copying, false),
+            (Phase::Switching, false),
+            (Phase::Switched, true),
+            (Phase::Reversed, true),
+        ] {
+            let result = check_retired(State { phase, ..State::default() });
+            assert_eq!(result.is_ok(), is_retired, "{phase:?}");
+        }
+    }
+}
