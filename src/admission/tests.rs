@@ -308,6 +308,18 @@ fn mismatch_is_an_error_only_in_a_current_view() {
 }
 
 #[test]
+fn a_joiner_must_list_every_member() {
+    let mut admission = applicant(3, false);
+    for id in 2..=4 {
+        report(&mut admission, id, |view| view.members.push(member(4)));
+    }
+    assert_eq!(
+        decide(&mut admission),
+        Err(AdmissionError::MemberCount { configured: 3, actual: 4 })
+    );
+}
+
+#[test]
 fn quorum_is_enough_on_request() {
     let mut admission = applicant(3, true);
     admission.applicant.policy = AdmissionPolicy::AnyQuorum;

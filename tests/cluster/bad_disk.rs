@@ -53,11 +53,11 @@ fn post(path: &str, body: &str) -> Request {
     Request::new("POST", path).body(body)
 }
 
-/// Starts three members. The first is the leader, and has a small disk.
-fn start() -> Cluster {
+/// Starts three members. The first is the leader, and member `small` has a small disk.
+fn start(small: usize) -> Cluster {
     let mut members = fixed_leader::prepare(None);
-    let args = on_small_disk(&members[0].data_dir(), env!("CARGO_BIN_EXE_callboard"));
-    members[0]
+    let args = on_small_disk(&members[small].data_dir(), env!("CARGO_BIN_EXE_callboard"));
+    members[small]
         .set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
     fixed_leader::start(members)
 }
@@ -67,7 +67,7 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     if !can_mount() {
         return;
     }
-    let mut members = start();
+    let mut members = start(0);
     let (full, healthy) = (&members[0], &members[1]);
     let watch_requests = [
         post("/v3/watch", r#"{"create_request":{"key":"L2s="}}"#),
@@ -132,12 +132,35 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     assert_eq!(value_of(&read).as_deref(), Some("v"));
 }
 
+/// The follower still responds to heartbeats, so the leader keeps its quorum.
+#[test]
+fn a_leader_whose_only_follower_has_a_full_disk_fails_the_replication_check() {
+    if !can_mount() {
+        return;
+    }
+    let mut members = start(1);
+    members[2].kill();
+    let filler = fill_disk(&members[1]);
+    let value = "x".repeat(256 << 10);
+    let is_written = |_| {
+        members[0].client().put("/large", &[("value", &value)]).is_ok_and(|it| it.status() < 300)
+    };
+    assert!(!(0..12).all(is_written), "the follower's WAL does not fill up");
+    let failed = members.eventually(0, |client| {
+        client.get("/readyz/replication").ok().filter(|response| response.status() == 503)
+    });
+    assert!(failed.text().contains("cannot commit writes"), "{failed:?}");
+
+    fs::remove_file(filler).unwrap();
+    members[0].wait_for_ok("/readyz/replication", SETTLE);
+}
+
 #[test]
 fn a_lock_is_renewed_although_its_user_cannot_log_in() {
     if !can_mount() {
         return;
     }
-    let (members, dir) = (start(), tempfile::tempdir().unwrap());
+    let (members, dir) = (start(0), tempfile::tempdir().unwrap());
     let [full, healthy] = [0, 1].map(|n| format!("--endpoints={}", members[n].client_addr()));
     let run = |command: &str| {
         let arguments: Vec<_> =

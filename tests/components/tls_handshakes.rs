@@ -17,6 +17,7 @@ use callboard::tls::{
     TlsError, Version, client_config, handshake_failure, port_certificates, self_signed,
     server_config,
 };
+use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use test_support::certs::{self, CertificateSpec, VALID};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -172,6 +173,36 @@ async fn certificates_are_accepted_or_rejected_as_configured() {
             assert_eq!(protocol, "h2", "{name}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_certificate_from_a_revoked_intermediate_ca_is_rejected() {
+    let dir = dir();
+    let ca = CaFixture::new(dir.path(), "ours");
+    let spec = CertificateSpec { name: "intermediate", serial: 0x42, is_ca: true, ..VALID };
+    let (cert_file, key_file) = ca.sign(spec);
+    let read = |file: Option<FileSetting>| fs::read_to_string(file.unwrap().path).unwrap();
+    let (intermediate, its_key) = (read(cert_file), KeyPair::from_pem(&read(key_file)).unwrap());
+    let issuer = Issuer::from_ca_cert_pem(&intermediate, its_key).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    let chain = params.signed_by(&key, &issuer).unwrap().pem() + &intermediate;
+    let client = TlsConfig {
+        ca_file: ca.ca_file(),
+        cert_file: write(dir.path(), "cert-file", &chain),
+        key_file: write(dir.path(), "key-file", &key.serialize_pem()),
+        ..TlsConfig::default()
+    };
+    let revoking = |serial| TlsConfig {
+        ca_file: ca.ca_file(),
+        client_cert_auth: true,
+        crl_file: ca.revoke(serial),
+        ..with_certificate(ca.sign(VALID))
+    };
+    handshake(&revoking(0x43), &client, "localhost").await.unwrap();
+    let (result, _) = handshake_results(&revoking(0x42), &client, "localhost").await.unwrap();
+    let message = result.unwrap_err();
+    assert!(message.contains("serial number 42 is revoked"), "{message}");
 }
 
 #[tokio::test]

@@ -279,3 +279,73 @@ impl From<std::io::Error> for LogError {
         LogError::Io(error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::{Command, ProposalId, V3Command, V3Op},
+        storage::{
+            backup::{
+                DirectoryTarget,
+                archive::{LogEncoder, encode_full},
+            },
+            sim_disk::SimDisk,
+            test_store,
+        },
+        types::{ClusterId, MemberId, Term},
+    };
+
+    fn put(value: &str) -> Proposal {
+        let op = V3Op::Put(test_store::put("k", value));
+        let command = Command::V3(V3Command { caller: None, op });
+        Proposal { id: ProposalId(1), member: MemberId(1), time: UnixNanos(1), command }
+    }
+
+    fn store_full(target: &mut dyn BackupTarget, state: &State) -> FileName {
+        let name = FileName {
+            cluster: ClusterId(7),
+            generation: 0,
+            last: state.applied_index,
+            first: None,
+            term: state.applied_term,
+            revision: state.revision,
+            time: UnixNanos(0),
+        };
+        let (sim, dir) = (SimDisk::new(), Path::new("/snapshots"));
+        let disk: Arc<dyn Disk> = Arc::new(sim.clone());
+        disk.create_dir(dir).unwrap();
+        let meta = state_file::meta_of(state, name.cluster, MemberId(1));
+        state_file::save(&disk, dir, &meta, state).unwrap();
+        let snapshot = sim.contents(&name.snapshot().path(dir)).unwrap();
+        target.put(&name.to_string(), &mut encode_full(&snapshot[..])).unwrap();
+        name
+    }
+
+    /// Verifies a full backup that has the value `new`, after a log that has written `logged`.
+    fn verify_after(logged: &str) -> Result<(), BackupError> {
+        let (disk, scratch): (Arc<dyn Disk>, _) = (Arc::new(SimDisk::new()), Path::new("/scratch"));
+        disk.create_dir(scratch).unwrap();
+        let mut target = DirectoryTarget::new(Arc::clone(&disk), Path::new("/backup"), MemberId(1));
+        let mut state = State::new(Vec::new());
+        state.apply(Index(1), Term(1), Some(&put("old")));
+        let earlier = store_full(&mut target, &state);
+        state.apply(Index(2), Term(1), Some(&put("new")));
+        let full = store_full(&mut target, &state);
+
+        let log = FileName { first: Some(Index(2)), ..full };
+        let mut encoder = LogEncoder::default();
+        let data = rmp_serde::to_vec(&put(logged)).unwrap().into();
+        encoder.add(&Entry { term: Term(1), index: Index(2), data, ..Entry::default() });
+        target.put(&log.to_string(), &mut &encoder.finish()[..]).unwrap();
+        let catalog = BackupCatalog::new(vec![earlier, log, full]);
+        verify_full_backup(&mut target, &catalog, &full, &disk, scratch)
+    }
+
+    #[test]
+    fn a_full_backup_that_differs_from_the_log_fails_verification() {
+        verify_after("new").unwrap();
+        let result = verify_after("other");
+        assert!(matches!(result, Err(BackupError::Differs(_))), "{result:?}");
+    }
+}

@@ -1,8 +1,11 @@
-//! Senders whose roster conflicts with the receiver's.
+//! Senders whose roster conflicts with the receiver's, or that no quorum has recorded.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard::{
-    types::ClusterId,
+    storage::mvcc::State,
+    types::{ClusterId, MemberId},
     wire::{self, Hello, PeerFrame, introduction::Introduction},
 };
 use tokio::{
@@ -10,7 +13,9 @@ use tokio::{
     time::timeout,
 };
 
-use super::{TIMEOUT, heartbeat, hello, listener, send_handshake, send_handshake_to, start_member};
+use super::{
+    TIMEOUT, heartbeat, hello, listener, members, send_handshake, send_handshake_to, start_member,
+};
 
 fn with_roster(roster: &str) -> Hello {
     let introduction = Introduction { roster: roster.parse().unwrap(), ..Introduction::default() };
@@ -42,4 +47,23 @@ async fn nothing_that_follows_a_conflicting_roster_is_handled() {
         }
     }
     assert!(member.received.try_recv().is_err());
+}
+
+#[actix_rt::test]
+async fn a_new_member_is_accepted_only_once_a_quorum_has_recorded_it() {
+    let own = listener(None);
+    let address = own.local_addr().unwrap();
+    let addresses = [1, 2, 3, 4, 5].map(|id| (id, address));
+    let member = start_member(2, own, &addresses, &[], 4096);
+    let mut voters = members(&addresses);
+    voters[0].client_urls.clear(); // member 1 has not published itself
+    member.published.state.store(Arc::new(State::new(voters)));
+    // The receiver counts as a witness too.
+    for (ids, status) in [(vec![1], 503), (vec![1, 3], 101)] {
+        let witnesses = Some(ids.into_iter().map(MemberId).collect());
+        let introduction = Some(Introduction { witnesses, ..Introduction::default() });
+        let hello = Hello { introduction, ..hello(1, 2) };
+        let (head, _tcp) = send_handshake(member.address, &hello).await;
+        assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{hello:?}: {head}");
+    }
 }
