@@ -155,6 +155,10 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
     denied(not_taken);
     let compare = pb::Compare { key: "out".into(), ..pb::Compare::default() };
     denied(pb::TxnRequest { compare: vec![compare], ..pb::TxnRequest::default() });
+    // An empty transaction needs no token, but it must not have an invalid one.
+    call(&grpc, None, "/etcdserverpb.KV/Txn", &[]).unwrap();
+    let forged = call(&grpc, Some("forged.1"), "/etcdserverpb.KV/Txn", &[]);
+    assert!(is_rejected(&forged, BAD_TOKEN), "{forged:?}");
     let read = |key: &str, end: &str| {
         let request = range(key, end).encode_to_vec();
         call(&grpc, Some(&bob), "/etcdserverpb.KV/Range", &request)

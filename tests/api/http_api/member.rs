@@ -2,9 +2,10 @@
 //! actor that commits every proposal at once.
 
 use std::{
+    collections::VecDeque,
     net::{SocketAddr, TcpListener},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,7 +22,7 @@ use callboard::{
         mailbox::{Envelope, Mailbox, MailboxLimiter},
         raft_node::{Propose, ReadIndex, SendToPeer, TransferLeadership},
         store::{
-            ApplyBatch,
+            ApplyBatch, RequestProgress, Subscribe,
             actor::Store,
             apply_timer::ApplyTimer,
             compactor::{Compactor, HistoryLimit, Retention},
@@ -60,7 +61,28 @@ struct Log {
     store: Addr<Store>,
     hold: Arc<AtomicBool>,
     kept: Vec<Envelope<Propose>>,
+    overtaking: Arc<Mutex<VecDeque<Command>>>,
     last: Index,
+}
+
+impl Log {
+    /// Returns the next entry, and the ID of its proposal.
+    fn append(&mut self, command: Command) -> (ProposalId, Committed) {
+        self.last = self.last.next();
+        let id = ProposalId(self.last.0);
+        let proposal = Proposal { id, member: MemberId(0xa), time: NOW, command };
+        let data = rmp_serde::to_vec(&proposal)
+            .expect("encoding plain data into memory cannot fail")
+            .into();
+        (id, Committed { index: self.last, term: Term(1), data })
+    }
+
+    /// Commits the next command of [`Member::overtake`], if there is one.
+    fn commit_overtaking(&mut self) {
+        let Some(command) = self.overtaking.lock().unwrap().pop_front() else { return };
+        let (_, entry) = self.append(command);
+        self.store.do_send(ApplyBatch { entries: vec![entry], waiting: AscendingMap::default() });
+    }
 }
 
 impl Actor for Log {
@@ -75,14 +97,28 @@ impl Handler<Envelope<Propose>> for Log {
             return self.kept.push(envelope);
         }
         let (Propose(command), reply) = envelope.take();
-        self.last = self.last.next();
-        let id = ProposalId(self.last.0);
-        let proposal = Proposal { id, member: MemberId(0xa), time: NOW, command };
-        let data = rmp_serde::to_vec(&proposal)
-            .expect("encoding plain data into memory cannot fail")
-            .into();
-        let entries = vec![Committed { index: self.last, term: Term(1), data }];
+        self.commit_overtaking();
+        let (id, entry) = self.append(command);
+        let entries = vec![entry];
         self.store.do_send(ApplyBatch { entries, waiting: AscendingMap::from_iter([(id, reply)]) });
+    }
+}
+
+impl Handler<Envelope<Subscribe>> for Log {
+    type Result = ();
+
+    fn handle(&mut self, envelope: Envelope<Subscribe>, _ctx: &mut Context<Self>) {
+        self.commit_overtaking();
+        self.store.do_send(envelope);
+    }
+}
+
+impl Handler<RequestProgress> for Log {
+    type Result = ();
+
+    fn handle(&mut self, request: RequestProgress, _ctx: &mut Context<Self>) {
+        self.commit_overtaking();
+        self.store.do_send(request);
     }
 }
 
@@ -114,6 +150,7 @@ pub struct Member {
     pub clients: SocketAddr,
     pub probes: SocketAddr,
     pub hold: Arc<AtomicBool>,
+    overtaking: Arc<Mutex<VecDeque<Command>>>,
     http: Addr<HttpServer>,
 }
 
@@ -125,6 +162,8 @@ pub struct Limits {
     pub propose_capacity: usize,
     /// Whether the member is a learner, which has no vote.
     pub learner: bool,
+    /// Whether [`Member::overtake`] also applies to subscriptions and progress requests.
+    pub overtakes_watches: bool,
 }
 
 impl Default for Limits {
@@ -135,6 +174,7 @@ impl Default for Limits {
             watch_progress_interval: Duration::from_mins(10),
             propose_capacity: 64,
             learner: false,
+            overtakes_watches: false,
         }
     }
 }
@@ -172,8 +212,20 @@ impl Member {
         };
         let store = Store::new(StoreDriver::new(engine, driver_config)).start();
         let hold = Arc::new(AtomicBool::new(false));
-        let log =
-            Log { store: store.clone(), hold: Arc::clone(&hold), kept: Vec::new(), last }.start();
+        let overtaking = Arc::new(Mutex::default());
+        let log = Log {
+            store: store.clone(),
+            hold: Arc::clone(&hold),
+            kept: Vec::new(),
+            overtaking: Arc::clone(&overtaking),
+            last,
+        }
+        .start();
+        let (subscribe, request_progress) = if limits.overtakes_watches {
+            (log.clone().recipient(), log.clone().recipient())
+        } else {
+            (store.clone().recipient(), store.clone().recipient())
+        };
         let raft_limiter = MailboxLimiter::new("raft-node", limits.propose_capacity);
         let store_limiter = MailboxLimiter::new("store", 64);
         metrics.register_mailbox(Arc::clone(&raft_limiter));
@@ -208,8 +260,8 @@ impl Member {
             page_cache: Arc::default(),
             history_index: Arc::new(callboard::service::history_index::HistoryIndex::new(16 << 20)),
             store: StoreHandle {
-                subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
-                request_progress: store.clone().recipient(),
+                subscribe: Mailbox::new(subscribe, Arc::clone(&store_limiter)),
+                request_progress,
                 cancel: store.clone().recipient(),
                 lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
                 relocate_keys: store.recipient(),
@@ -248,7 +300,13 @@ impl Member {
             local: Vec::new(),
         };
         http.send(start).await.expect("an actor").expect("a server");
-        Member { api, clients, probes, hold, http }
+        Member { api, clients, probes, hold, overtaking, http }
+    }
+
+    /// Commits one of these commands just before each of the next proposals, as if another member
+    /// had been faster.
+    pub fn overtake(&self, commands: impl IntoIterator<Item = Command>) {
+        self.overtaking.lock().unwrap().extend(commands);
     }
 
     /// Commits a command directly, without HTTP.

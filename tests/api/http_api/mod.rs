@@ -8,6 +8,7 @@ mod keys;
 mod member;
 mod members;
 mod other_paths;
+mod overtaken;
 mod watch_chunks;
 mod watch_v3;
 mod watch_v3_model;

@@ -2,6 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use callboard::http::{grpc::health, v3::pb::grpc::health::v1::HealthCheckResponse};
+use prost::Message as _;
+
 use super::{
     client::Client,
     member::{Limits, Member},
@@ -122,8 +126,21 @@ async fn health_reports_a_missing_leader() {
     let expected = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";
     assert_eq!((response.status, &*response.body), (503, expected));
     assert_eq!(client.request("GET", "/health?serializable=true", "").await.status, 200);
+    assert_eq!(client.request("GET", "/health?serializable=false", "").await.status, 503);
     assert_eq!(client.request("GET", "/v2/members/leader", "").await.status, 503);
     assert_eq!(client.request("GET", "/v2/stats/leader", "").await.status, 403);
+}
+
+#[actix_rt::test]
+async fn grpc_health_reports_a_stopping_member_as_not_serving() {
+    let member = Member::start(Limits::default()).await;
+    let status = || {
+        let framed = health::check(&member.api, Bytes::new()).unwrap();
+        HealthCheckResponse::decode(&framed[5..]).unwrap().status
+    };
+    assert_eq!(status(), 1, "serving");
+    member.api.published.obstacles.is_stopping.store(true, Ordering::Release);
+    assert_eq!(status(), 2, "not serving");
 }
 
 #[actix_rt::test]

@@ -63,3 +63,26 @@ async fn a_slow_watch_sees_both_sides_of_the_end_of_every_chunk() {
     run(Client::new(&Member::start(limits()).await)).await;
     run(Client::new_grpc(&Member::start(limits()).await)).await;
 }
+
+/// When the channel overflows, its revisions are also read from the history. Each value fills a
+/// chunk, so every queued revision is the one that the watch has just read.
+#[actix_rt::test]
+async fn a_queued_revision_that_was_read_from_the_history_is_not_repeated() {
+    let member = Member::start(Limits { watch_capacity: 2, ..Limits::default() }).await;
+    let mut client = Client::new(&member);
+    client.watch(watch_range_from("k", "", 0));
+    assert!(client.next_response().await.created);
+    client.request_progress();
+    client.next_response().await; // the watch is live
+    let value = "v".repeat(3 * VALUE_BYTES);
+    let (mut written, mut seen) = (Vec::new(), Vec::new());
+    for _ in 0..12 {
+        written.push(client.put("k", &value).await);
+    }
+    while seen.len() < written.len() {
+        for event in &client.next_response().await.events {
+            seen.push(event.kv.as_ref().unwrap().to_message().mod_revision);
+        }
+    }
+    assert_eq!(seen, written);
+}

@@ -280,6 +280,22 @@ async fn watches_of_the_same_key_all_get_its_events() {
     }
 }
 
+#[actix_rt::test]
+async fn watches_of_the_same_key_all_filter_out_deletions() {
+    let member = Member::start(Limits::default()).await;
+    let mut client = Client::new_grpc(&member);
+    for _ in 0..2 {
+        let filters = vec![FilterType::Nodelete.into()];
+        client.watch(WatchCreateRequest { filters, ..watch_range("k", "") });
+    }
+    client.request_progress();
+    assert_responses!(client, ["0 @1 created", "1 @1 created", "-1 @1"]);
+    client.put("k", "1").await;
+    client.delete("k", "").await;
+    client.put("k", "2").await;
+    assert_responses!(client, ["0 @2 +k=1@2", "1 @2 +k=1@2", "0 @4 +k=2@4", "1 @4 +k=2@4"]);
+}
+
 /// Watches that share an encoding fall behind, and each continues from its own position.
 #[actix_rt::test]
 async fn watches_of_the_same_key_catch_up_separately() {
@@ -455,6 +471,9 @@ async fn send_initial_returns_existing_keys_first() {
         }
     }
     assert_eq!(seen, 2500);
+    // The initial keys are sent as puts, so the filter applies to them.
+    client.watch(WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..first(0) });
+    assert_responses!(client, ["4 @2506 created", "4 @2506 initial-done"]);
 }
 
 #[actix_rt::test]

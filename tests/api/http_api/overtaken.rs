@@ -1,0 +1,87 @@
+//! Requests that are overtaken by a change to keys or permissions while they are in progress.
+
+use callboard::{
+    command::{AuthChange, Command, V3Command, V3Op, V3Put},
+    http::v3::{
+        Services,
+        pb::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest},
+    },
+    service::caller::RequestContext,
+};
+
+use super::{
+    client::Client,
+    member::{Limits, Member},
+    watch_v3::{self, watch_range},
+};
+
+fn command(op: V3Op) -> Command {
+    Command::V3(V3Command { caller: None, op })
+}
+
+/// Adds the user `root`. Returns the command that enables authentication, which revokes all
+/// permissions of clients without credentials.
+async fn prepare_revocation(member: &Member) -> Command {
+    let (services, caller) = (Services::new(member.api.clone()), RequestContext::default());
+    let (name, password) = ("root".to_owned(), "pw-root".to_owned());
+    let user = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };
+    services.user_add(&caller, user).await.unwrap();
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    services.user_grant_role(&caller, grant).await.unwrap();
+    command(V3Op::Auth(AuthChange::Enable))
+}
+
+#[actix_rt::test]
+async fn a_v2_write_fails_if_a_revocation_is_committed_before_it() {
+    let member = Member::start(Limits::default()).await;
+    let revocation = prepare_revocation(&member).await;
+    member.overtake([revocation]);
+    let mut client = Client::connect(member.clients).await;
+    let response = client.request("PUT", "/v2/keys/k", "value=v").await;
+    assert_eq!(response.status, 401, "{}", response.body);
+}
+
+/// The stream waits for its client between the watches that share an event.
+#[actix_rt::test]
+async fn a_revocation_stops_an_event_that_only_some_watches_have_received() {
+    const WATCHES: usize = 40;
+    let member = Member::start(Limits::default()).await;
+    let revocation = prepare_revocation(&member).await;
+    let mut client = watch_v3::Client::new(&member);
+    for _ in 0..WATCHES {
+        client.watch(watch_range("k", ""));
+        assert!(client.next_response().await.created);
+    }
+    client.request_progress();
+    client.next_response().await; // all watches are live
+    // The watches form a group at the first event. The client reads one response with the second.
+    for responses in [WATCHES, 1] {
+        client.put("k", "v").await;
+        for _ in 0..responses {
+            assert_eq!(client.next_response().await.events.len(), 1);
+        }
+    }
+    member.propose(revocation).await;
+    let (mut canceled, mut events) = (0, 0);
+    while canceled < WATCHES {
+        let response = client.next_response().await;
+        canceled += usize::from(response.canceled);
+        events += response.events.len();
+    }
+    assert!(events < WATCHES / 2, "{events} events are more than can have been buffered");
+}
+
+#[actix_rt::test]
+async fn a_poll_that_times_out_as_its_key_changes_does_not_skip_the_change() {
+    let member = Member::start(Limits { overtakes_watches: true, ..Limits::default() }).await;
+    let put = |key: &'static str| command(V3Op::Put(V3Put { key: key.into(), ..V3Put::default() }));
+    // Revision 2 is committed as the poll subscribes. At its timeout the poll is therefore behind
+    // and requests progress, which revision 3 overtakes.
+    member.overtake([put("/other"), put("/k")]);
+    let mut client = Client::connect(member.clients).await;
+    let timed_out = client.request("GET", "/kv/k?wait&since=1&timeout=1", "").await;
+    assert_eq!(timed_out.status, 204, "{}", timed_out.body);
+    let since = timed_out.header("Callboard-Revision").unwrap();
+    let next = client.request("GET", &format!("/kv/k?wait&since={since}&timeout=5"), "").await;
+    assert_eq!((next.status, next.header("Callboard-Revision")), (200, Some("3")), "since {since}");
+}
