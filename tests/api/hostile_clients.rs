@@ -270,7 +270,8 @@ fn unread_responses_use_bounded_memory() {
     assert!(grown < 192 * MIB, "{} MiB more", grown / MIB);
     assert_healthy(addr);
 
-    let freed = poll(TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
+    // Every waiting response is encoded first, which is slow in a debug build.
+    let freed = poll(4 * TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
     assert!(freed.is_some(), "stalled clients are disconnected");
     let response: pb::RangeResponse = grpc.unary(RANGE, &range("/big/", "/big0")).unwrap();
     assert_eq!(response.kvs.len(), 8);
