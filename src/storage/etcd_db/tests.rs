@@ -3,6 +3,7 @@
 use std::{fmt::Write as _, ops::ControlFlow, path::Path};
 
 use bytes::Bytes;
+use test_support::random::Random;
 
 use super::{
     EtcdDbError, ImportedDatabase, bucket, export, load,
@@ -27,11 +28,6 @@ use crate::{
     },
     types::{ClusterId, LeaseId, MemberId, Revision, UnixNanos},
 };
-
-#[path = "../../../tests/support/random.rs"]
-#[allow(dead_code, reason = "other tests use the rest")]
-mod random;
-use random::Random;
 
 const PATH: &str = "/backup.db";
 
