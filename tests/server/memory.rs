@@ -266,7 +266,9 @@ fn frozen_watchers_that_catch_up_encode_no_events_while_they_wait() {
     let clients = [(); 10].map(|()| Grpc::connect_with(server.client_addr(), options()));
     let open = |at: usize| clients[at % 10].stream("/etcdserverpb.Watch/Watch");
     let mut watches: Vec<_> = (0..200).map(open).collect();
-    watches.iter_mut().for_each(|watch| watch.send(&create));
+    for watch in &mut watches {
+        watch.send(&create);
+    }
     let are_ended = || (server.log().matches("does not read").count() >= 12).then_some(());
     poll(WAIT, are_ended).expect("the first watches make room for others");
     let grown = memory(&server, "VmHWM:") - before;

@@ -282,7 +282,9 @@ fn cutover_to_another_cluster_is_not_confirmed_for_a_stale_copy() {
     let mut world = quiet(true);
     put(&mut world, 0, "e");
     replicate_once(&mut world);
-    ["f", "g", "h"].into_iter().for_each(|key| put(&mut world, 0, key));
+    for key in ["f", "g", "h"] {
+        put(&mut world, 0, key);
+    }
     world.model(0).compact(i64::MAX);
     world.model(0).access = Access::Switched;
     world.may_renumber = true;
