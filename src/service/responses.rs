@@ -1,7 +1,7 @@
 //! Limits the memory of responses that clients have not read yet.
 //!
 //! A response waits for room before it is encoded, and then counts for its connection until its last
-//! byte is sent. A connection that does not read therefore delays only its own responses.
+//! byte is sent. One connection that does not read therefore delays only its own responses.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ pub struct ResponseBudget {
 
 impl Default for ResponseBudget {
     fn default() -> ResponseBudget {
-        // The queue has no limit of its own, because the response to a write cannot be rejected.
+        // The queue is never full, because the response to a write cannot be rejected.
         ResponseBudget {
             budget: Budget::new("responses", usize::MAX, None),
             shared: <_>::default(),
