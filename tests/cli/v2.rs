@@ -80,13 +80,15 @@ fn changes_are_printed_and_run_commands() {
             ("rm /w/a", 0, "PrevNode.Value: 1\n"),
             ("watch /w/a --after-index 1", 0, "1\n"),
             ("watch --recursive --after-index 2 /w", 0, "[delete] /w/a\nPrevNode.Value: 1\n"),
+            ("set /w/b 5", 0, "5\n"),
         ],
     );
+    // The key has only one change, because the commands for several changes run concurrently.
     let script = "echo $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE $ETCD_WATCH_MODIFIED_INDEX; \
                   kill -INT $PPID";
-    let args = ["exec-watch", "--after-index=1", "/w/a", "--", "sh", "-c", script];
+    let args = ["exec-watch", "--after-index=1", "/w/b", "--", "sh", "-c", script];
     let output = output_of(command_as_etcdctl(&server, &args).env("ETCDCTL_API", "2"), b"");
-    assert_eq!((output.status, output.stdout.lines().next()), (0, Some("set /w/a 1 2")));
+    assert_eq!((output.status, output.stdout.as_str()), (0, "set /w/b 5 4\n"));
 }
 
 #[test]
