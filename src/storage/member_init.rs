@@ -63,8 +63,9 @@ pub enum MemberInitError {
     /// The member has had a log, but it is gone.
     #[error(
         "this member has run before, but {} holds no log; check that wal-dir is correct and mounted. \
-         Otherwise restore the newest snapshot in {}, if there is one, into an empty directory with \
-         `callboard restore`, or move the whole data directory aside and replace the member",
+         If a restore has failed, empty the directory and repeat it. Otherwise restore the newest \
+         snapshot in {}, if there is one, into an empty directory with `callboard restore`, or move \
+         the whole data directory aside and replace the member",
         .wal.display(), .snapshots.display()
     )]
     LogMissing {
@@ -212,6 +213,8 @@ pub fn restore(
     }
     // An unfinished rejoin would otherwise resume, and move the restored files aside.
     RejoinRecord::remove(&**disk, &data_dir)?;
+    // If the rest fails, a member must not start on this directory as an empty cluster.
+    data_dir.create_log_marker(&**disk)?;
     let meta = WalMeta {
         cluster_id: cluster,
         member_id: member.id,
@@ -267,7 +270,7 @@ pub fn load(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::sim_disk::SimDisk;
+    use crate::storage::sim_disk::{InjectedFault, SimDisk};
 
     #[test]
     fn a_missing_log_is_reported_although_there_is_no_newer_snapshot() {
@@ -280,5 +283,26 @@ mod tests {
         init_with_wal_dir("/mounted").unwrap();
         let result = init_with_wal_dir("/not-mounted");
         assert!(matches!(result, Err(MemberInitError::LogMissing { .. })), "{result:?}");
+    }
+
+    #[test]
+    fn a_restore_that_cannot_write_its_snapshot_leaves_no_directory_for_a_new_cluster() {
+        let (root, mut failures) = (Path::new("/data"), 0);
+        for step in 0.. {
+            let faulty = SimDisk::new();
+            faulty.fail_at(step, InjectedFault::NoSpace);
+            let disk: Arc<dyn Disk> = Arc::new(faulty);
+            let members = vec![("n1".to_owned(), vec!["http://n1:2380".to_owned()])];
+            let (token, seed) = ("token", IdSeed::Snapshot);
+            let cluster = NewCluster { members, own: 0, token, seed, bump_revision: None };
+            match restore(&disk, State::new(Vec::new()), cluster, root, None) {
+                Ok(_) => break,
+                Err(MemberInitError::Snapshot(_) | MemberInitError::Source(_)) => failures += 1,
+                Err(_) => continue,
+            }
+            let data_dir = DataDir::open(&*disk, root, None).unwrap();
+            assert!(check_never_had_log(&disk, &data_dir, Index(1)).is_err(), "step {step}");
+        }
+        assert!(failures > 0);
     }
 }
