@@ -137,11 +137,12 @@ pub enum RunOutcome {
     Restart,
 }
 
-/// Checks that the certificates and keys named in `config` can be loaded. Writes nothing.
+/// Checks that the certificates and keys named in `config` can be loaded, and that the backup's
+/// settings are valid. Writes nothing.
 pub fn check_files(config: &Config) -> Result<(), RunError> {
     listening::check_certificates(config)?;
     http_setup::authenticator(config)?;
-    Ok(())
+    backup::check_settings(config).map_err(system("checking the backup's settings"))
 }
 
 /// Runs a member until it stops. SIGHUP reloads `file`, from which `config` was read.

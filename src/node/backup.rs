@@ -34,6 +34,7 @@ use crate::{
         disk::Disk,
         mvcc::record::KeyRecord,
     },
+    types::MemberId,
 };
 
 /// How long shutdown waits for the last changes to be uploaded.
@@ -125,6 +126,14 @@ impl BackupHandle {
             tracing::warn!("shutting down before the latest changes were backed up");
         }
     }
+}
+
+/// Checks what [`BackupHandle::start`] would reject. Does not access the destination.
+pub(super) fn check_settings(config: &Config) -> io::Result<()> {
+    let Some(to) = &config.backup_to else { return Ok(()) };
+    config.backup_key_file.as_deref().map(read_key).transpose()?;
+    let target = Destination::parse(to).map_err(io::Error::other)?.open_writer(MemberId(0), None);
+    target.map(drop).map_err(|error| io::Error::other(format!("{to}: {error}")))
 }
 
 fn read_key(path: &Path) -> io::Result<BackupKey> {

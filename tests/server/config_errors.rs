@@ -155,3 +155,24 @@ fn no_store_is_created_while_an_ignored_setting_leads_to_one() {
         assert!(callboard(&args, &[("ETCD_DATA_DIR", data)], dir.path()).status.success());
     }
 }
+
+#[test]
+fn the_check_covers_the_settings_of_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    for (flag, endpoint, expected) in [
+        ("--name=n1", "http://127.0.0.1:1", None),
+        ("--name=n1", "127.0.0.1:1", Some("invalid AWS_ENDPOINT_URL")),
+        ("--backup-key-file=missing.key", "http://127.0.0.1:1", Some("missing.key")),
+    ] {
+        let env = [
+            ("AWS_ENDPOINT_URL", endpoint),
+            ("AWS_ACCESS_KEY_ID", "dummy"),
+            ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ];
+        let args = ["serve", "--check-config", "--backup-to=s3://bucket", flag];
+        let output = callboard(&args, &env, dir.path());
+        let err = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.success(), expected.is_none(), "{err}");
+        assert!(err.contains(expected.unwrap_or("")), "{err}");
+    }
+}
