@@ -177,6 +177,12 @@ impl Instance {
         self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }
 
+    /// Whether the instance has all of these comma-separated tags, or one tag with the commas.
+    pub fn has_tags(&self, list: &str) -> bool {
+        let mut tags = list.split(',').map(str::trim).filter(|tag| !tag.is_empty());
+        tags.all(|tag| self.has_tag(tag)) || self.has_tag(list)
+    }
+
     fn from_object(object: &Map<String, Value>) -> Result<Self, InstanceError> {
         let field = |name: &str| {
             let is_set = |value: &Value| {

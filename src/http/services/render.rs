@@ -88,7 +88,7 @@ pub fn render(catalog: &ServiceCatalog, readable: &[KeySpan], selection: &Select
         .names()
         .flat_map(|name| catalog.instances(name))
         .filter(|found| is_in_spans(readable, &found.key))
-        .filter(|found| selection.tags.iter().all(|tag| found.instance.has_tag(tag)))
+        .filter(|found| selection.tags.iter().all(|tag| found.instance.has_tags(tag)))
         .collect();
     if selection.format == Format::Json && !selection.includes_drained {
         selected.retain(|found| !catalog.is_drained(found));

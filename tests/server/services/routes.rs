@@ -60,6 +60,8 @@ fn instances_are_listed_in_every_format() {
         ("/services/web/?tag=&serializable", json!([a, b])),
         ("/services/web?tag=V2&tag=eu", json!([b])),
         ("/services/web?tag=v2&tag=us", json!([])),
+        ("/services/web?tag=V2,%20eu,", json!([b])),
+        ("/services/web?tag=v2,us", json!([])),
         ("/services/we", json!([])),
     ] {
         assert_eq!(
