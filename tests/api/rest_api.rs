@@ -108,6 +108,17 @@ fn a_key_is_written_read_and_deleted_with_conditions() {
 }
 
 #[test]
+fn a_part_of_a_value_does_not_replace_it() {
+    let mut rest = RestClient::start(&[]);
+    rest.check("PUT /kv/a | Content-Range: bytes 0-3/4 | = abcd", (201, Some("\"2\""), ""));
+    for range in ["2-3/4", "0-1/4", "0-1/*"] {
+        let line = format!("PUT /kv/a | Content-Range: bytes {range} | = xy");
+        rest.check(&line, (400, None, "a part of a value cannot be written"));
+    }
+    rest.check("GET /kv/a", (200, Some("\"2\""), "abcd"));
+}
+
+#[test]
 fn headers_describe_the_key() {
     let mut rest = RestClient::start(&[]);
     rest.check("PUT /kv/a | = 1", (201, Some("\"2\""), ""));

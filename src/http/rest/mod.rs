@@ -13,7 +13,7 @@ use actix_web::{
     HttpRequest, HttpResponse,
     http::{
         Method, StatusCode,
-        header::{self, HeaderValue},
+        header::{self, ContentRangeSpec, HeaderValue},
     },
     web::{self, ServiceConfig},
 };
@@ -147,6 +147,9 @@ fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestReq
         return Err(RestError::bad("a key is required, as in /kv/a/b or /kv?key=a"));
     }
     let headers = request.head().headers();
+    if !headers.get(header::CONTENT_RANGE).is_none_or(is_whole_value) {
+        return Err(RestError::bad("a part of a value cannot be written; omit Content-Range"));
+    }
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("");
     Ok(RestRequest {
         api: Arc::clone(api),
@@ -160,6 +163,13 @@ fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestReq
         last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),
         base_path: headers.get("x-forwarded-prefix").and_then(base_path).unwrap_or_default(),
     })
+}
+
+/// Whether a `Content-Range` covers the whole value, as with `curl -C - -T FILE`.
+fn is_whole_value(header: &HeaderValue) -> bool {
+    let spec = header.to_str().ok().and_then(|text| text.parse().ok());
+    matches!(spec, Some(ContentRangeSpec::Bytes { range: Some((0, last)), instance_length })
+        if instance_length == last.checked_add(1))
 }
 
 /// Parses `X-Forwarded-Prefix`. Returns `None` unless it is a plain path, so that a link that
