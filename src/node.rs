@@ -16,6 +16,7 @@ mod dns;
 mod force_new_cluster;
 mod greeting;
 mod http_setup;
+mod huge_pages;
 mod listening;
 mod machine;
 mod peering;
@@ -53,6 +54,7 @@ use crate::{
 
 pub use adoption::{AdoptionError, check as check_adoption};
 pub use boot::BootError;
+pub use huge_pages::disable_huge_pages;
 
 /// Why a member failed or could not start.
 #[derive(Debug, thiserror::Error)]

@@ -23,6 +23,7 @@ pub(super) fn load_config(
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
+    node::disable_huge_pages();
     let (mut notices, mut is_check) = (Vec::new(), false);
     let loaded = match flags::parse(args) {
         Ok(ParsedArgs::Help) => {

@@ -10,7 +10,7 @@ use callboard_common::sizes::{format_size, memory_for_quota};
 use raft::eraftpb;
 use slog::Drain;
 
-use super::force_new_cluster;
+use super::{force_new_cluster, huge_pages::HugePages};
 
 use crate::{
     actors::{
@@ -206,14 +206,18 @@ pub fn open(
         tracing::warn!(%error, "cannot protect the data directory from etcd; will retry at the next startup");
     }
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
-    let mut progress = ProgressLog::default();
+    let (mut progress, mut huge_pages) = (ProgressLog::default(), None);
+    let memory = memory_limit().unwrap_or(0);
+    let on_progress = move |stage| {
+        let (what, done, total) = match stage {
+            Stage::Snapshot(done, total) => ("snapshot", done, total),
+            Stage::Log(done, total) => ("log", done, total),
+        };
+        huge_pages = huge_pages.take().or_else(|| HugePages::for_loading(total, memory));
+        progress.update(what, done, total);
+    };
     let (mut recovered, mut wal) =
-        recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, |stage| {
-            match stage {
-                Stage::Snapshot(done, total) => progress.update("snapshot", done, total),
-                Stage::Log(done, total) => progress.update("log", done, total),
-            }
-        })?;
+        recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, on_progress)?;
     log_recovery(&recovered, data_dir.wal());
     let own = recovered.meta.member_id;
     let mut known_peers = KnownPeers::open(disk, data_dir)?;
