@@ -9,7 +9,8 @@ use super::{Config, build::QUOTA_DEFAULT_BYTES};
 
 /// The parts into which the memory is divided. With the default quota, a part is 4 MiB.
 const PARTS: u64 = 160;
-const SMALL_WRITES_MAX: u64 = 256 << 20;
+/// The most that a limit gets from memory beyond the bound.
+const SPARE_SHARE_MAX: u64 = 256 << 20;
 
 /// The limits on a member's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +25,14 @@ pub struct MemoryTable {
     pub large_requests: usize,
     /// The large writes that this member has proposed. Those of five members fit in `raft_log`.
     pub large_writes: usize,
-    /// The smaller writes in flight. Like connections, they come on top of the bound, so they get
-    /// little unless the member has memory to spare.
+    /// The smaller ones. With the large ones, those of three members fit in `raft_log`.
     pub small_writes: usize,
+    /// The bodies of smaller requests. Like connections, they come on top of the bound.
+    pub small_requests: usize,
+    /// The writes that wait for a turn. They too come on top, so they get little unless the member
+    /// has memory to spare.
+    pub queued_large_writes: usize,
+    pub queued_small_writes: usize,
     /// The entries of the Raft log that are in memory, and so the uncommitted ones.
     pub raft_log: usize,
     /// The queued messages to peers, and likewise those from peers.
@@ -49,6 +55,7 @@ impl MemoryTable {
         let spare = memory.saturating_sub(memory_for_quota(quota, has_backup));
         let quota = quota.min(QUOTA_DEFAULT_BYTES); // larger queues would gain nothing
         let part = ((base_memory(memory) + quota / 16 * 3) / PARTS) as usize;
+        let spare_share = (spare / 8).min(SPARE_SHARE_MAX) as usize;
         // The remaining parts are for the program, its threads and its file buffers.
         MemoryTable {
             store,
@@ -56,7 +63,10 @@ impl MemoryTable {
             responses: 32 * part,
             large_requests: 6 * part,
             large_writes: 3 * part,
-            small_writes: (4 * part).max((spare / 8).min(SMALL_WRITES_MAX) as usize),
+            small_writes: 2 * part,
+            small_requests: 4 * part,
+            queued_large_writes: (48 * part).max(spare_share),
+            queued_small_writes: (32 * part).max(spare_share),
             raft_log: 16 * part,
             peer_messages: 16 * part,
             backup_log: 16 * part,
@@ -99,7 +109,10 @@ mod tests {
             responses,
             large_requests,
             large_writes,
-            small_writes: _,
+            small_writes: _, // a part of `raft_log`
+            small_requests: _,
+            queued_large_writes: _,
+            queued_small_writes: _,
             raft_log,
             peer_messages,
             backup_log,
@@ -136,7 +149,8 @@ mod tests {
         for memory in [256, 384, 512, 1024, 3000].map(|memory| memory * MIB) {
             let table = MemoryTable::new(Some(QUOTA_DEFAULT_BYTES), memory, false);
             assert!(total(table, table.store) <= memory, "{memory}");
-            assert!(table.small_writes as u64 <= memory / 64, "{memory}");
+            assert!(table.small_requests as u64 <= memory / 64, "{memory}");
+            assert!(3 * (table.small_writes + table.large_writes) < table.raft_log);
             assert!(table.large_writes > 2 << 20 && 5 * table.large_writes < table.raft_log);
         }
     }

@@ -22,7 +22,7 @@ use crate::service::{
         trace::{self, Stage},
     },
     error::RequestError,
-    limits::SMALL_WRITE_BYTES,
+    write_turns::{BUFFERED_BODY_BYTES, SMALL_WRITE_BYTES},
 };
 
 /// How long a client may take to send a body.
@@ -77,8 +77,8 @@ pub fn declared_len(head: &RequestHead) -> Option<u64> {
     head.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.trim().parse().ok()
 }
 
-/// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A body
-/// that arrives in one chunk is not copied. With `api`, a large body waits for its turn, which
+/// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A short
+/// body that arrives in one chunk is not copied. With `api`, a longer one waits for its turn, which
 /// lasts as long as the result.
 pub async fn read(
     mut payload: Payload,
@@ -90,44 +90,58 @@ pub async fn read(
         return Err(BodyError::TooLarge);
     }
     let _stage = Stage::Receive.start();
-    let mut deadline = Instant::now() + BODY_TIMEOUT;
-    let mut body = next_chunk(&mut payload, deadline, limit).await?.unwrap_or_default();
-    if let Some(mut chunk) = next_chunk(&mut payload, deadline, limit - body.len()).await? {
-        let (mut whole, mut turn) = (BytesMut::from(&body[..]), None);
-        let mut waited = Duration::ZERO;
-        loop {
-            if whole.len() + chunk.len() > SMALL_WRITE_BYTES
-                && let (None, Some(api)) = (&turn, api)
-            {
-                let (len, started) = (declared.map_or(limit, |len| len as usize), Instant::now());
-                turn = Some(Box::pin(api.body_turn(len)).await?);
-                waited = started.elapsed();
-                deadline += waited;
-                whole.reserve((declared.unwrap_or(0) as usize).saturating_sub(whole.len()));
-            }
-            whole.extend_from_slice(&chunk);
-            if let Some(turn) = &turn {
-                turn.count_received(chunk.len());
-            }
-            match next_chunk(&mut payload, deadline, limit - whole.len()).await? {
-                Some(next) => chunk = next,
-                None => break,
-            }
-        }
-        if waited > trace::HALF_CLOSE_GRACE {
-            // If the client has left meanwhile, that shows only behind the body.
-            Box::pin(sleep(Duration::from_millis(5))).await;
-            if trace::half_closed_at().is_some() {
-                return Err(RequestError::LimitExceeded.into());
-            }
-        }
-        body = match turn {
-            Some(turn) => turn.attach_to(whole.freeze()),
-            None => whole.freeze(),
-        };
+    let deadline = Instant::now() + BODY_TIMEOUT;
+    let declared = declared.map(|len| len as usize);
+    let mut body = Bytes::new();
+    if declared.is_some_and(|len| (1..=BUFFERED_BODY_BYTES).contains(&len)) {
+        body = next_chunk(&mut payload, deadline, limit).await?.unwrap_or_default();
+    }
+    let is_complete =
+        declared == Some(body.len()) && next_chunk(&mut payload, deadline, 0).await?.is_none();
+    if !is_complete {
+        body = Box::pin(read_rest(payload, body.into(), declared, limit, deadline, api)).await?;
     }
     trace::count(Counter::ReceivedBytes, body.len());
     Ok(body)
+}
+
+/// Appends the remaining chunks to `body`.
+async fn read_rest(
+    mut payload: Payload,
+    mut body: BytesMut,
+    declared: Option<usize>,
+    limit: usize,
+    deadline: Instant,
+    api: Option<&ApiContext>,
+) -> Result<Bytes, BodyError> {
+    let (mut turn, mut waited) = (None, Duration::ZERO);
+    loop {
+        // A body of unknown length counts as the largest possible once it is not small.
+        let len = declared.or((body.len() > SMALL_WRITE_BYTES).then_some(limit)).unwrap_or(0);
+        if let Some(api) = api.filter(|_| turn.is_none() && len > BUFFERED_BODY_BYTES) {
+            let started = Instant::now();
+            turn = Some(api.body_turn(len).await?);
+            waited = started.elapsed();
+            body.reserve(declared.unwrap_or(0));
+        }
+        let chunk = next_chunk(&mut payload, deadline + waited, limit - body.len()).await?;
+        let Some(chunk) = chunk else { break };
+        body.extend_from_slice(&chunk);
+        if let Some(turn) = &turn {
+            turn.count_received(chunk.len());
+        }
+    }
+    if waited > trace::HALF_CLOSE_GRACE {
+        // If the client has left meanwhile, that shows only behind the body.
+        sleep(Duration::from_millis(5)).await;
+        if trace::half_closed_at().is_some() {
+            return Err(RequestError::LimitExceeded.into());
+        }
+    }
+    Ok(match turn {
+        Some(turn) => turn.attach_to(body.freeze()),
+        None => body.freeze(),
+    })
 }
 
 async fn next_chunk(

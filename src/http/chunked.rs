@@ -8,9 +8,10 @@ use bytes::Bytes;
 use futures_util::stream;
 use tokio::runtime::Handle;
 
-use super::{blocking::run_blocking, response::ApiBody};
+use super::response::ApiBody;
 use crate::service::{
     budget::{Turn, attach},
+    jobs::JOBS,
     responses::ResponseBudget,
 };
 
@@ -79,7 +80,7 @@ impl EncodedResponse {
             EncodedResponse::Chunked(chunks) => {
                 let len = chunks.len as u64;
                 let chunks = stream::unfold(chunks, async |mut chunks| {
-                    run_blocking(move || Some((chunks.next()?, chunks))).await?
+                    JOBS.encodings.run(move || Some((chunks.next()?, chunks))).await.ok()?
                 });
                 ApiBody::Chunked(len, Box::pin(chunks))
             }

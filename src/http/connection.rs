@@ -75,6 +75,8 @@ pub struct ConnectionState {
     is_body_unwanted: Cell<bool>,
     /// Whether the last request's body is incomplete.
     is_in_body: Cell<bool>,
+    /// Whether the handler has yet to see the last piece of that body.
+    has_new_piece: Cell<bool>,
     /// Whether the client has half-closed the connection or disconnected.
     is_half_closed: Cell<bool>,
     /// The stream's waker, if it is waiting for a response.
@@ -114,9 +116,35 @@ impl ConnectionState {
         self.is_body_unwanted.get()
     }
 
-    /// Records whether the last request's body is incomplete.
-    pub fn set_in_body(&self, is_in_body: bool) {
+    /// Records that the parser has read more, and whether the last request's body is incomplete.
+    pub fn record_read(&self, is_in_body: bool) {
         self.is_in_body.set(is_in_body);
+        self.has_new_piece.set(is_in_body);
+    }
+
+    /// Ready when the parser may read more. It gets a body piece by piece, and none of it while the
+    /// request waits for its turn. It would otherwise buffer 128 KiB, and keep that memory.
+    pub fn poll_may_read(&self, cx: &Context<'_>) -> Poll<()> {
+        let must_wait = |connection: &Rc<TrackedConnection>| {
+            self.has_new_piece.get() || connection.poll_waiting_bytes(cx) > 0
+        };
+        if self.is_in_body.get() && self.tracked.get().is_some_and(must_wait) {
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    /// Runs a tracked connection. It is polled again after each piece of a body, because waiting for
+    /// all other tasks each time would make uploads slow on a busy thread.
+    pub fn drive<F: Future>(&self, mut connection: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |cx| {
+            loop {
+                let polled = connection.as_mut().poll(cx);
+                if polled.is_ready() || !self.has_new_piece.take() {
+                    return polled;
+                }
+            }
+        })
     }
 
     /// Whether the last request's body is incomplete.

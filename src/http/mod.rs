@@ -11,7 +11,6 @@ mod activity;
 mod api_set;
 pub mod app;
 mod availability;
-mod blocking;
 pub(crate) mod body;
 mod chunked;
 mod cluster;

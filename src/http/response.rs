@@ -15,9 +15,10 @@ use actix_web::{
     },
 };
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _, stream};
 
 use super::json;
+use crate::service::activity::trace;
 
 /// An HTTP API response.
 pub type ApiResponse = HttpResponse<ApiBody>;
@@ -33,7 +34,7 @@ pub enum ApiBody {
     Whole(Bytes),
     /// A body of known length, encoded as it is sent.
     Chunked(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
-    /// A long poll: yields at most one chunk, when an event occurs. `None` afterwards.
+    /// A long poll: yields at most one message, when an event occurs. `None` afterwards.
     Once(Option<Pin<Box<dyn Future<Output = Option<Bytes>>>>>),
     /// A stream of chunks.
     Stream(Pin<Box<dyn Stream<Item = Bytes>>>),
@@ -71,6 +72,10 @@ impl MessageBody for ApiBody {
                 let future = poll.as_mut().expect("it was just matched");
                 let Poll::Ready(chunk) = future.as_mut().poll(cx) else { return Poll::Pending };
                 *poll = None;
+                if let Some(bytes) = chunk.as_ref().filter(|bytes| bytes.len() > CHUNK_BYTES) {
+                    *self = ApiBody::Stream(Box::pin(split_event(bytes.clone())));
+                    return self.poll_next(cx);
+                }
                 chunk
             }
             ApiBody::Stream(stream) | ApiBody::Chunked(_, stream) => {
@@ -89,6 +94,18 @@ impl MessageBody for ApiBody {
             body => Err(body),
         }
     }
+}
+
+/// Splits a large event, which every waiting connection would otherwise copy whole. Its receipts
+/// move to the last chunk.
+fn split_event(mut event: Bytes) -> impl Stream<Item = Bytes> {
+    let mut receipts = trace::detach();
+    stream::iter(0..event.len().div_ceil(CHUNK_BYTES)).map(move |_| {
+        if event.len() <= CHUNK_BYTES {
+            trace::attach(receipts.drain(..));
+        }
+        event.split_to(event.len().min(CHUNK_BYTES))
+    })
 }
 
 /// Returns a body whose chunks come from a function.

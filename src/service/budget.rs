@@ -1,4 +1,4 @@
-//! Makes large requests wait for CPU and memory, and lets clients take turns.
+//! Makes requests wait for CPU and memory, and lets clients take turns.
 //!
 //! etcd's clients do not retry a rejected request, so one is rejected only when the queue is full.
 //! A request gets its turn when a thread is free and its client holds less memory than remains
@@ -8,7 +8,7 @@
 //! the requests that need little.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
     rc::Rc,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -69,7 +69,7 @@ impl Holder {
     }
 }
 
-/// The queue of large requests; see the module documentation.
+/// A capacity and its queue; see the module documentation.
 #[derive(Debug)]
 pub struct Budget {
     /// Bounds and measures the waiting requests.
@@ -94,6 +94,8 @@ struct Schedule {
     waiting: BTreeMap<BudgetClient, BTreeMap<u64, Waiter>>,
     /// The clients in `waiting`, in the order of their next turns.
     order: VecDeque<BudgetClient>,
+    /// The bytes and the number of each waiting request.
+    sizes: BTreeSet<(usize, u64)>,
     next_number: u64,
 }
 
@@ -105,7 +107,7 @@ struct Waiter {
     _permit: MailboxPermit,
 }
 
-/// The right to run a large request, and the memory that it holds. Both are released when dropped.
+/// The right to run a request, and the memory that it holds. Both are released when dropped.
 #[derive(Debug)]
 pub struct Turn {
     queue: Arc<Budget>,
@@ -130,9 +132,9 @@ struct Queued<'a> {
 }
 
 impl Budget {
-    /// Creates a queue for `capacity` waiting requests. Nothing runs until [`Self::set_limits`].
-    pub fn new(name: &'static str, capacity: usize, counter: Option<Counter>) -> Arc<Budget> {
-        let mailbox = MailboxLimiter::new(name, capacity);
+    /// Creates a budget whose queue is bounded by `mailbox`. Nothing runs until
+    /// [`Self::set_limits`].
+    pub fn new(mailbox: Arc<MailboxLimiter>, counter: Option<Counter>) -> Arc<Budget> {
         Arc::new(Budget { mailbox, counter, schedule: Mutex::default() })
     }
 
@@ -149,13 +151,23 @@ impl Budget {
         client: BudgetClient,
         bytes: usize,
     ) -> Result<Turn, RequestError> {
+        self.enter_holding(client, bytes, 0).await
+    }
+
+    /// Like [`Self::enter`], for a request that takes `queued_bytes` of memory while it waits.
+    pub async fn enter_holding(
+        self: &Arc<Self>,
+        client: BudgetClient,
+        bytes: usize,
+        queued_bytes: usize,
+    ) -> Result<Turn, RequestError> {
         if let Some(counter) = self.counter {
             trace::mark(counter);
         }
         let _stage = Stage::Queue.start();
         tokio::select! {
             biased;
-            turn = self.wait(client, bytes) => turn,
+            turn = self.wait(client, bytes, queued_bytes) => turn,
             () = trace::abandoned() => Err(RequestError::LimitExceeded),
         }
     }
@@ -165,13 +177,15 @@ impl Budget {
         self: &Arc<Self>,
         client: BudgetClient,
         bytes: usize,
+        queued_bytes: usize,
     ) -> Result<Turn, RequestError> {
         let (turn, granted) = oneshot::channel();
         let number = self.update(|schedule| {
-            let permit = match self.mailbox.try_acquire() {
-                Ok(permit) => permit,
-                Err(_) if schedule.displace_for(&client) => self.mailbox.force_acquire(),
-                Err(_) => return None,
+            let permit = loop {
+                match self.mailbox.try_acquire_bytes(queued_bytes) {
+                    Ok(permit) => break permit,
+                    Err(_) => schedule.displace_for(&client)?,
+                }
             };
             let holder = Holder::new(client.clone());
             Some(schedule.add(&client, Waiter { holder, bytes, turn, _permit: permit }))
@@ -179,6 +193,30 @@ impl Budget {
         let number = number.ok_or(RequestError::LimitExceeded)?;
         let _queued = Queued { queue: self, client: &client, number };
         granted.await.map_err(|_| RequestError::LimitExceeded)
+    }
+
+    /// Returns a turn if one is free and no request is waiting.
+    pub fn try_enter(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Option<Turn> {
+        let (holder, mut schedule) = (Holder::new(client), self.lock());
+        if schedule.running >= schedule.running_max || !schedule.waiting.is_empty() {
+            return None;
+        }
+        let source = schedule.source_for(&holder, bytes)?;
+        schedule.running += 1;
+        schedule.replace_bytes(&holder, source, 0, bytes);
+        Some(Turn { queue: Arc::clone(self), holder, bytes, source, is_running: true })
+    }
+
+    /// Runs `work` on the blocking pool, in a turn of the current connection.
+    pub async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let queued = Stage::Queue.start();
+        let turn = self.wait(BudgetClient::connection(), 0, 0).await?;
+        drop(queued);
+        let _stage = Stage::Read.start();
+        turn.spend(work).await
     }
 
     /// Returns whether the memory allows `client` to take `bytes` without waiting.
@@ -248,13 +286,16 @@ impl Schedule {
             self.order.push_back(client.clone());
         }
         self.next_number += 1;
+        self.sizes.insert((waiter.bytes, self.next_number));
         requests.insert(self.next_number, waiter);
         self.next_number
     }
 
     fn remove(&mut self, client: &BudgetClient, number: u64) {
         let Some(requests) = self.waiting.get_mut(client) else { return };
-        requests.remove(&number);
+        if let Some(waiter) = requests.remove(&number) {
+            self.sizes.remove(&(waiter.bytes, number));
+        }
         if requests.is_empty() {
             self.waiting.remove(client);
             self.order.retain(|other| other != client);
@@ -262,11 +303,13 @@ impl Schedule {
     }
 
     /// Rejects the newest request of the client with the most, if that client has more than its share
-    /// compared with `client`. Returns whether it did.
-    fn displace_for(&mut self, client: &BudgetClient) -> bool {
+    /// compared with `client`. Returns `None` otherwise.
+    fn displace_for(&mut self, client: &BudgetClient) -> Option<()> {
         let own = self.waiting.get(client).map_or(0, BTreeMap::len);
         let longest = self.waiting.values_mut().max_by_key(|requests| requests.len());
-        longest.filter(|requests| requests.len() > own + 1).and_then(BTreeMap::pop_last).is_some()
+        let (number, waiter) = longest.filter(|requests| requests.len() > own + 1)?.pop_last()?;
+        self.sizes.remove(&(waiter.bytes, number));
+        Some(())
     }
 
     fn held_by(&self, client: &BudgetClient) -> usize {
@@ -280,18 +323,20 @@ impl Schedule {
         if on_connection + held + self.bytes < self.bytes_max {
             return Some(Source::Budget);
         }
-        let share = self.bytes_max / RESERVE_DIVISOR / RESERVE_SHARE_DIVISOR;
-        (held.saturating_add(bytes) < share && self.has_reserve()).then_some(Source::Reserve)
+        self.fits_reserve(held.saturating_add(bytes)).then_some(Source::Reserve)
     }
 
-    fn has_reserve(&self) -> bool {
-        self.reserve_bytes < self.bytes_max / RESERVE_DIVISOR
+    fn fits_reserve(&self, bytes: usize) -> bool {
+        let reserve = self.bytes_max / RESERVE_DIVISOR;
+        bytes < reserve / RESERVE_SHARE_DIVISOR && self.reserve_bytes < reserve
     }
 
     /// Returns the next request that can run.
     fn start_next(&mut self) -> Option<(Waiter, Source)> {
-        if self.running >= self.running_max || (self.bytes >= self.bytes_max && !self.has_reserve())
-        {
+        // Avoids searching a long queue in vain.
+        let (smallest, _) = *self.sizes.first()?;
+        let has_memory = self.bytes < self.bytes_max || self.fits_reserve(smallest);
+        if self.running >= self.running_max || !has_memory {
             return None;
         }
         let (at, number, source) = self.order.iter().enumerate().find_map(|(at, client)| {
@@ -306,6 +351,7 @@ impl Schedule {
         let client = self.order.remove(at)?;
         let requests = self.waiting.get_mut(&client)?;
         let waiter = requests.remove(&number)?;
+        self.sizes.remove(&(waiter.bytes, number));
         if requests.is_empty() {
             self.waiting.remove(&client);
         } else {
@@ -348,9 +394,27 @@ impl Turn {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(T, Turn), RequestError> {
         let _stage = Stage::Read.start();
-        let job = tokio::task::spawn_blocking(move || (work(), self));
-        job.await.map_err(|_| RequestError::Stopped)
+        run_blocking(move || (work(), self)).await
     }
+
+    /// Runs `work` on the blocking pool, and ends the turn there. A request that is not being polled,
+    /// because its client does not read, thus holds no turn.
+    pub async fn spend<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        run_blocking(move || (work(), self).0).await
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    let (sender, result) = oneshot::channel();
+    // Boxed, so that the large task code is not monomorphized for each type of work.
+    let job: Box<dyn FnOnce() + Send> = Box::new(move || _ = sender.send(work()));
+    tokio::task::spawn_blocking(job);
+    result.await.map_err(|_| RequestError::Stopped)
 }
 
 impl Drop for Turn {
@@ -377,82 +441,4 @@ pub fn attach(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::{FutureExt as _, future::LocalBoxFuture};
-
-    use super::*;
-
-    type Read<'a> = LocalBoxFuture<'a, Result<Turn, RequestError>>;
-
-    fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
-        let queue = Budget::new("test", capacity, None);
-        queue.set_limits(running_max, bytes_max);
-        queue
-    }
-
-    fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> Turn {
-        queue.enter(BudgetClient::User(user.into()), bytes).now_or_never().unwrap().unwrap()
-    }
-
-    fn wait<'a>(queue: &'a Arc<Budget>, user: &str) -> Read<'a> {
-        let mut read = queue.enter(BudgetClient::User(user.into()), 0).boxed_local();
-        assert!(read.as_mut().now_or_never().is_none(), "the read has to wait");
-        read
-    }
-
-    #[test]
-    fn a_flood_delays_another_client_by_one_turn() {
-        let queue = queue(100, 1, 100);
-        let first = start(&queue, "flood", 0);
-        let mut flood: Vec<_> = (0..50).map(|_| wait(&queue, "flood")).collect();
-        let other = wait(&queue, "other");
-        drop(first);
-        drop(flood.remove(0).now_or_never().unwrap());
-        let _turn = other.now_or_never().unwrap().unwrap();
-        assert_eq!(queue.waiting(), [(BudgetClient::User("flood".into()), 49)]);
-    }
-
-    #[test]
-    fn unread_responses_of_one_client_leave_memory_for_others() {
-        let queue = queue(100, 1, 100);
-        let mut unread = start(&queue, "slow", 5);
-        unread.finish(50);
-        let next = wait(&queue, "slow");
-        assert!(queue.is_waiting_for_memory());
-        start(&queue, "other", 1000).finish(10);
-        assert_eq!((queue.bytes(), queue.running()), (50, 0));
-        drop(unread);
-        assert!(next.now_or_never().unwrap().is_ok());
-        assert!(queue.bytes() == 0 && queue.lock().held.is_empty());
-    }
-
-    #[test]
-    fn small_requests_pass_large_responses_within_a_reserve() {
-        let queue = queue(100, 1, 64_000);
-        let mut download = start(&queue, "slow", 0);
-        download.finish(100_000);
-        let enter = |user: &str, bytes| queue.enter(BudgetClient::User(user.into()), bytes);
-        assert!(enter("large", 1000).now_or_never().is_none());
-        let pages = (0..20).map_while(|user| {
-            let mut page = enter(&user.to_string(), 999).now_or_never()?.unwrap();
-            page.finish(999);
-            Some(page)
-        });
-        assert_eq!(pages.collect::<Vec<_>>().len(), 9);
-        assert_eq!(queue.lock().reserve_bytes, 0);
-    }
-
-    #[test]
-    fn a_full_queue_rejects_the_client_with_the_most_reads() {
-        let queue = queue(3, 1, 100);
-        let _running = start(&queue, "flood", 0);
-        let mut flood: Vec<_> = (0..3).map(|_| wait(&queue, "flood")).collect();
-        let rejected = queue.enter(BudgetClient::User("flood".into()), 0).now_or_never().unwrap();
-        assert_eq!(rejected.unwrap_err(), RequestError::LimitExceeded);
-        let other = wait(&queue, "other");
-        assert!(flood.pop().unwrap().now_or_never().unwrap().is_err());
-        assert_eq!(queue.mailbox.depth(), 3);
-        drop((flood, other));
-        assert!(queue.mailbox.depth() == 0 && queue.lock().order.is_empty());
-    }
-}
+mod tests;

@@ -15,6 +15,7 @@ use std::sync::{
 pub(crate) mod connections;
 
 use crate::{
+    actors::mailbox::MailboxLimiter,
     command::{Command, V3Op},
     config::{Config, MemoryTable},
     service::{
@@ -23,10 +24,6 @@ use crate::{
     },
 };
 
-/// Writes up to this size do not wait for larger ones, nor before their bodies are received.
-pub const SMALL_WRITE_BYTES: usize = 32 << 10;
-/// The memory of a write that waits: the unread data of a large one, or the copies of a small one.
-const WAITING_REQUEST_BYTES: usize = 128 << 10;
 /// The least memory for the responses to writes, however low `max-response-bytes` is.
 const WRITE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
@@ -177,15 +174,35 @@ impl Drop for ScopedPermit<'_> {
     }
 }
 
+/// The budgets for the writes of one size class.
+#[derive(Debug)]
+pub struct WriteBudgets {
+    /// A write gets a turn here before it is received.
+    pub bodies: Arc<Budget>,
+    /// It then gets one here before it is proposed.
+    pub proposals: Arc<Budget>,
+}
+
+impl WriteBudgets {
+    fn new(body_bytes: usize, proposal_bytes: usize, queued_bytes: usize) -> WriteBudgets {
+        // With one queue for both, new writes would crowd out those that have been received.
+        let budget = |bytes_max| {
+            let queue = MailboxLimiter::of_bytes("writes", usize::MAX, queued_bytes);
+            let budget = Budget::new(queue, None);
+            budget.set_limits(usize::MAX, bytes_max);
+            budget
+        };
+        WriteBudgets { bodies: budget(body_bytes), proposals: budget(proposal_bytes) }
+    }
+}
+
 /// The limiters of a member.
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
     pub large_reads: Arc<Budget>,
-    /// A large write gets a turn here before it is received, and then one in `large_writes`.
-    pub large_requests: Arc<Budget>,
-    pub large_writes: Arc<Budget>,
-    pub small_writes: Arc<Budget>,
+    pub large_writes: WriteBudgets,
+    pub small_writes: WriteBudgets,
     /// The writes that did not get one of their turns.
     pub large_writes_rejected: AtomicU64,
     /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
@@ -213,20 +230,20 @@ impl Default for Limits {
 impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(config: &Config, memory: MemoryTable) -> Limits {
-        // The memory of the writes that wait in each queue.
-        let queued_write_bytes = 4 * memory.raft_log;
-        let of_bytes = |name, bytes_max| {
-            let budget = Budget::new(name, queued_write_bytes / WAITING_REQUEST_BYTES, None);
-            budget.set_limits(usize::MAX, bytes_max);
-            budget
-        };
-        let queued_reads = config.mailbox_large_reads;
+        let queued_reads = MailboxLimiter::new("large-reads", config.mailbox_large_reads);
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
-            large_reads: Budget::new("large-reads", queued_reads, Some(Counter::QueuedReads)),
-            large_requests: of_bytes("large-requests", memory.large_requests),
-            large_writes: of_bytes("large-writes", memory.large_writes),
-            small_writes: of_bytes("small-writes", memory.small_writes),
+            large_reads: Budget::new(queued_reads, Some(Counter::QueuedReads)),
+            large_writes: WriteBudgets::new(
+                memory.large_requests,
+                memory.large_writes,
+                memory.queued_large_writes,
+            ),
+            small_writes: WriteBudgets::new(
+                memory.small_requests,
+                memory.small_writes,
+                memory.queued_small_writes,
+            ),
             store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),

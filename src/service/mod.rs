@@ -37,6 +37,7 @@ mod consensus;
 pub(crate) mod error;
 pub(crate) mod feed;
 pub mod history_index;
+pub(crate) mod jobs;
 pub mod limits;
 pub(crate) mod membership;
 pub(crate) mod memory;

@@ -16,10 +16,12 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{
     actors::{raft_node::Propose, store::compactor::HistoryLimit},
+    clock::wall_clock,
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
     service::{
         ApiContext,
-        activity::{clients::Counter, trace},
+        activity::{clients::Counter, trace, usage},
+        jobs::JOBS,
         memory,
     },
     storage::mvcc::State,
@@ -195,8 +197,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
     };
     if is_first {
         let state = api.published.state.load_full();
-        let (used_bytes, largest) =
-            (state.size_bytes(), api.monitoring.activity.largest_prefix(state));
+        let (used_bytes, largest) = (state.size_bytes(), largest_prefix(state));
         let warning = actix::spawn(async move {
             let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
             tracing::warn!(
@@ -284,7 +285,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         };
         let action = monitor.check(used, rejected.unwrap_or(0), limit);
         if let Some(percent) = action.warn {
-            let largest = api.monitoring.activity.largest_prefix(api.published.state.load_full());
+            let largest = largest_prefix(api.published.state.load_full());
             let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
             tracing::warn!(
                 used_bytes = used,
@@ -313,6 +314,12 @@ pub async fn guard(api: Arc<ApiContext>) {
             }
         }
     }
+}
+
+/// Returns the prefix that uses most of the quota, and the size of its keys, values and history.
+async fn largest_prefix(state: Arc<State>) -> Option<(String, u64)> {
+    let largest = JOBS.report_scans.run(move || usage::largest_prefix(&state, wall_clock()));
+    largest.await.ok()?.map(|it| (it.prefix, it.bytes + it.history_bytes))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 
 use super::budget::{Budget, BudgetClient, Turn, attach};
+use crate::actors::mailbox::MailboxLimiter;
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
@@ -29,7 +30,7 @@ impl Default for ResponseBudget {
     fn default() -> ResponseBudget {
         // The queue is never full, because the response to a write cannot be rejected.
         ResponseBudget {
-            budget: Budget::new("responses", usize::MAX, None),
+            budget: Budget::new(MailboxLimiter::new("responses", usize::MAX), None),
             shared: <_>::default(),
         }
     }
@@ -59,7 +60,8 @@ impl ResponseBudget {
     pub async fn wait_for_room(&self, len: usize) {
         if !self.has_room(len) {
             // Rare; boxing keeps the futures of reads small.
-            _ = Box::pin(self.budget.wait(BudgetClient::connection(), len.min(PART_BYTES))).await;
+            _ = Box::pin(self.budget.wait(BudgetClient::connection(), len.min(PART_BYTES), 0))
+                .await;
         }
     }
 

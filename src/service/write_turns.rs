@@ -1,8 +1,8 @@
-//! Limits the memory of writes. Each waits for a turn before it is proposed, small and large ones in
-//! separate queues. A large one also waits before its body is received.
+//! Limits the memory of writes. Each waits for a turn before its body is received, and for another
+//! before it is proposed. Small and large ones have separate queues, which are bounded by the memory
+//! that the writes in them take.
 
 use std::{
-    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -21,18 +21,24 @@ use super::{
     activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, Turn, attach},
     error::RequestError,
-    limits::SMALL_WRITE_BYTES,
+    limits::WriteBudgets,
 };
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
+/// A body up to this size needs no turn, because it fits in its connection's buffer.
+pub const BUFFERED_BODY_BYTES: usize = 8 << 10;
+/// Writes up to this size do not wait for larger ones.
+pub const SMALL_WRITE_BYTES: usize = 32 << 10;
+/// The memory of a waiting request besides its body: its stream, task and headers.
+const REQUEST_BYTES: usize = 4 << 10;
 /// The longest turn of a request's body.
 const BODY_TURN_MAX: Duration = Duration::from_secs(5);
 /// A body loses its turn if less than [`SMALL_WRITE_BYTES`] arrive in this time, twice in a row. Once
 /// could be due to this member being busy.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The right to receive and hold a large request body. It ends when it is dropped, and earlier if the
+/// The right to receive and hold a request body. It ends when it is dropped, and earlier if the
 /// sender is slow, so that others are not held up.
 #[derive(Debug)]
 pub struct BodyTurn {
@@ -57,10 +63,16 @@ impl ApiContext {
     /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections take turns.
     pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
-        let connection = trace::with(|figures| Rc::clone(&figures.connection));
-        let _waiting = connection.as_ref().map(WaitingBody::new);
-        let turn =
-            self.enter(&self.limits.large_requests, BudgetClient::connection(), bytes).await?;
+        let budget = &self.write_budgets(bytes).bodies;
+        let turn = if let Some(turn) = budget.try_enter(BudgetClient::connection(), bytes) {
+            turn
+        } else {
+            let waiting = trace::with(|figures| WaitingBody::new(&figures.connection, bytes));
+            let unread = waiting.as_ref().and_then(WaitingBody::unread_bytes);
+            // Without unread data, the limit on connections bounds the queue.
+            let queued_bytes = unread.map_or(0, |unread| unread + REQUEST_BYTES);
+            self.enter(budget, BudgetClient::connection(), bytes, queued_bytes).await?
+        };
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         actix::spawn(hold_while_progressing(turn, Arc::clone(&received), dropped));
         Ok(BodyTurn { received, _guard: guard })
@@ -73,13 +85,16 @@ impl ApiContext {
         client: impl FnOnce() -> BudgetClient,
         bytes: u64,
     ) -> Result<Option<Turn>, RequestError> {
-        let (bytes, limits) = (bytes as usize, &self.limits);
+        let bytes = bytes as usize;
         if bytes <= UNCOUNTED_BYTES {
             return Ok(None);
         }
-        let budget =
-            if bytes <= SMALL_WRITE_BYTES { &limits.small_writes } else { &limits.large_writes };
-        let turn = self.enter(budget, client(), bytes);
+        let budget = &self.write_budgets(bytes).proposals;
+        let client = if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
+        if let Some(turn) = budget.try_enter(client.clone(), bytes) {
+            return Ok(Some(turn));
+        }
+        let turn = self.enter(budget, client, bytes, bytes + REQUEST_BYTES);
         // Boxed, so that it does not enlarge the future of every write.
         let turn = Box::pin(timeout(self.settings.request_timeout, turn)).await;
         match turn {
@@ -89,16 +104,27 @@ impl ApiContext {
         }
     }
 
+    fn write_budgets(&self, bytes: usize) -> &WriteBudgets {
+        if bytes <= SMALL_WRITE_BYTES {
+            &self.limits.small_writes
+        } else {
+            &self.limits.large_writes
+        }
+    }
+
     /// Waits for a turn, unless the leader is lost. Clients must then be able to try another member.
     async fn enter(
         &self,
         budget: &Arc<Budget>,
         client: BudgetClient,
         bytes: usize,
+        queued_bytes: usize,
     ) -> Result<Turn, RequestError> {
         tokio::select! {
             biased;
-            turn = budget.enter(client, bytes) => turn.map_err(|_| self.reject_write()),
+            turn = budget.enter_holding(client, bytes, queued_bytes) => {
+                turn.map_err(|_| self.reject_write())
+            }
             () = self.leader_lost() => Err(RequestError::NoLeader),
         }
     }

@@ -6,6 +6,7 @@ use std::{
     io::{Read as _, Write as _},
     net::{Shutdown, TcpStream},
     path::Path,
+    sync::Barrier,
     time::Duration,
 };
 
@@ -178,6 +179,39 @@ fn a_burst_of_large_writes_is_received_in_turns() {
     });
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}
+
+/// Each connection would otherwise keep a buffer of 128 KiB, and a request that waits another.
+#[test]
+fn bodies_that_wait_stay_in_their_sockets() {
+    const CONNECTIONS: usize = 800;
+    let (server, _grpc) = start(32 * MIB);
+    let put = Request::new("PUT", "/kv/k?lease=7").body(vec![b'v'; 300_000]);
+    let (before, barrier) = (memory(&server, "VmHWM:"), Barrier::new(CONNECTIONS));
+    std::thread::scope(|scope| {
+        for _ in 0..CONNECTIONS {
+            scope.spawn(|| {
+                let mut client = Client::new(server.client_addr()).timeout(WAIT);
+                barrier.wait();
+                let response = client.send(&put);
+                barrier.wait();
+                assert!(response.unwrap().text().contains("lease not found"));
+            });
+        }
+    });
+    let grown = memory(&server, "VmHWM:") - before;
+    assert!(grown < 100 * MIB, "{} MiB more", grown / MIB);
+}
+
+#[test]
+fn a_serving_member_gets_no_huge_pages() {
+    let (mut server, grpc) = start(QUOTA);
+    assert_eq!(memory(&server, "THP_enabled:"), 0);
+    put_all(&grpc, (0..KEYS).map(|key| format!("a/{key}")), VALUE_BYTES);
+    server.kill();
+    server.restart();
+    assert_eq!(memory(&server, "THP_enabled:"), 0);
+    assert_within_bound(&server);
 }
 
 /// The responses have few keys, and together they are larger than the bound.

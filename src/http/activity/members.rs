@@ -19,6 +19,7 @@ use crate::{
     service::{
         ApiContext,
         activity::lag::{self, LagQuery, MemberWatchers, TooExpensive},
+        jobs::JOBS,
     },
     storage::mvcc::Member,
     tls::PeerAddress,
@@ -149,10 +150,10 @@ pub async fn serve(
     }
     let body = async {
         if path == CLIENTS_PATH {
-            return encode(api, own_clients(api).await?).await;
+            return encode(own_clients(api).await?).await;
         }
         let (query, _) = query::watchers(query).map_err(failed)?;
-        encode(api, own_watchers(api, query).await?).await
+        encode(own_watchers(api, query).await?).await
     };
     match body.await {
         Ok(body) => (StatusCode::OK, body),
@@ -161,22 +162,15 @@ pub async fn serve(
 }
 
 /// Encodes a report on the blocking pool.
-pub async fn encode(
-    api: &ApiContext,
-    report: impl serde::Serialize + Send + 'static,
-) -> Result<Vec<u8>, PartError> {
-    let body = api.monitoring.activity.scan(move || serde_json::to_vec(&report)).await;
-    body.ok_or(PartError::Stopped)?.map_err(failed)
+pub async fn encode(report: impl serde::Serialize + Send + 'static) -> Result<Vec<u8>, PartError> {
+    let body = JOBS.report_scans.run(move || serde_json::to_vec(&report)).await;
+    body.map_err(|_| PartError::Stopped)?.map_err(failed)
 }
 
 /// Returns this member's clients.
 pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError> {
     let table = Arc::clone(&api.monitoring.activity.clients);
-    api.monitoring
-        .activity
-        .scan(move || table.loads(Instant::now()))
-        .await
-        .ok_or(PartError::Stopped)
+    JOBS.report_scans.run(move || table.loads(Instant::now())).await.map_err(|_| PartError::Stopped)
 }
 
 pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWatchers, PartError> {
@@ -186,7 +180,7 @@ pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWat
     let report = move || {
         lag::report(&table, || published.state.load_full(), published.identity.member_id.0, &query)
     };
-    Ok(api.monitoring.activity.scan(report).await.ok_or(PartError::Stopped)??)
+    Ok(JOBS.report_scans.run(report).await.map_err(|_| PartError::Stopped)??)
 }
 
 /// Waits briefly until this member has applied `revision`.

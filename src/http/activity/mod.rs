@@ -22,6 +22,8 @@ use crate::{
     service::{
         ApiContext,
         activity::{lag, usage},
+        budget::BudgetClient,
+        jobs::JOBS,
         limits::LimitExceeded,
     },
 };
@@ -95,8 +97,8 @@ async fn respond(
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _permit =
-        api.monitoring.activity.requests.acquire().await.map_err(|_| RpcError::Stopped)?;
+    let _turn =
+        JOBS.reports.wait(BudgetClient::connection(), 0, 0).await.map_err(RpcError::from)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
         Report::Usage => prefixes(api, query).await?,
@@ -122,8 +124,8 @@ fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded>
 async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let query = query::clients(query)?;
     let parts = members::collect(api, members::CLIENTS_PATH, members::own_clients(api)).await;
-    let report = api.monitoring.activity.scan(move || combine::clients(parts, &query)).await;
-    Ok(members::encode(api, report.ok_or(RpcError::Stopped)?).await?)
+    let report = JOBS.report_scans.run(move || combine::clients(parts, &query)).await;
+    Ok(members::encode(report.map_err(RpcError::from)?).await?)
 }
 
 /// All members have the same keys and history, so this one's state is enough.
@@ -132,9 +134,8 @@ async fn prefixes(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     if api.is_corrupt(&state) {
         return Err(RpcError::Corrupt.into());
     }
-    let report =
-        api.monitoring.activity.scan(move || usage::report(&state, &query, wall_clock())).await;
-    Ok(members::encode(api, report.ok_or(RpcError::Stopped)?).await?)
+    let report = JOBS.report_scans.run(move || usage::report(&state, &query, wall_clock())).await;
+    Ok(members::encode(report.map_err(RpcError::from)?).await?)
 }
 
 async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
@@ -143,17 +144,16 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     let state = api.published.state.load_full();
     let (current, keys, limit) = (state.revision, query.keys.clone(), query.limit);
     let wanted = requested.unwrap_or(current);
-    let last_change =
-        api.monitoring.activity.scan(move || lag::last_change(&state, &keys, wanted)).await;
-    query.revision = last_change.ok_or(RpcError::Stopped)?;
+    let last_change = JOBS.report_scans.run(move || lag::last_change(&state, &keys, wanted)).await;
+    query.revision = last_change.map_err(RpcError::from)?;
     if requested.is_none() {
         tokio::time::sleep(SEND_TIME).await;
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
     let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
     let combine = move || combine::watchers(parts, limit, requested.is_some());
-    let report = api.monitoring.activity.scan(combine).await;
-    let mut report = report.ok_or(RpcError::Stopped)?;
+    let report = JOBS.report_scans.run(combine).await;
+    let mut report = report.map_err(RpcError::from)?;
     report.revision = wanted.min(current).0;
-    Ok(members::encode(api, report).await?)
+    Ok(members::encode(report).await?)
 }

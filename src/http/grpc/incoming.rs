@@ -28,7 +28,9 @@ use super::{
 use crate::{
     http::v3::error::{Code, RpcError},
     service::{
-        activity::trace, error::RequestError, limits::SMALL_WRITE_BYTES, write_turns::BodyTurn,
+        activity::trace,
+        error::RequestError,
+        write_turns::{BUFFERED_BODY_BYTES, BodyTurn},
     },
 };
 
@@ -125,7 +127,7 @@ impl GrpcRequestStream {
 
     /// Ready when a message of `len` bytes may be held in memory.
     fn poll_turn(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
-        if len > SMALL_WRITE_BYTES && matches!(self.turn, MessageTurn::NotNeeded) {
+        if len > BUFFERED_BODY_BYTES && matches!(self.turn, MessageTurn::NotNeeded) {
             let context = Rc::clone(&self.context);
             let turn = async move { context.api.body_turn(len).await };
             self.turn = MessageTurn::Waiting(Box::pin(turn));

@@ -32,8 +32,8 @@ use crate::service::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow control window of a stream, which bounds its unread data.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-/// The window of a connection. It grows by a stream's for each request that waits for its turn, whose
-/// unread data would otherwise stop all others.
+/// The window of a connection. It grows by the unread data of the requests that wait for their turn,
+/// which would otherwise stop all others.
 const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Maximum unsent data that h2 buffers per stream. Kept small because one write may notify a
 /// thousand watch streams simultaneously.
@@ -118,7 +118,8 @@ async fn accept_requests<S>(
     let mut stopping = pin!(context.stopping());
     let mut is_stopping = false;
     from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
-    let (mut client_version, mut waiting_bodies) = (None, 0);
+    tracked.window_bytes.set(Some(STREAM_WINDOW_BYTES as usize));
+    let (mut client_version, mut waiting_bytes) = (None, 0);
     poll_fn(|cx| {
         if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
             is_stopping = true;
@@ -127,10 +128,9 @@ async fn accept_requests<S>(
         if keepalive.poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        let waiting = tracked.poll_waiting_bodies(cx);
-        if mem::replace(&mut waiting_bodies, waiting) != waiting {
-            connection
-                .set_target_window_size(CONNECTION_WINDOW_BYTES + waiting * STREAM_WINDOW_BYTES);
+        let waiting = tracked.poll_waiting_bytes(cx);
+        if mem::replace(&mut waiting_bytes, waiting) != waiting {
+            connection.set_target_window_size(CONNECTION_WINDOW_BYTES + waiting as u32);
         }
         loop {
             let accepted = connection.poll_accept(cx);

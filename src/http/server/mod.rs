@@ -14,6 +14,7 @@ use std::{
     net::{SocketAddr, TcpListener},
     os::unix::net::UnixListener,
     path::PathBuf,
+    pin::pin,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -428,8 +429,9 @@ where
                 grpc.stall_timer(peer),
                 gateway::body_bytes_max(grpc.max_request_bytes()),
             );
-            _ = io.state().tracked.set(tracked);
-            _ = http.call((io, peer)).await;
+            let state = Rc::clone(io.state());
+            _ = state.tracked.set(tracked);
+            _ = state.drive(pin!(http.call((io, peer)))).await;
         }
         Ok(Err(_)) | Err(_) => {} // nothing was sent
     }

@@ -269,9 +269,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = self.poll_requests(cx, buf);
-        self.state.set_in_body(self.rewriter.is_in_body());
-        read
+        ready!(self.state.poll_may_read(cx));
+        let before = buf.filled().len();
+        ready!(self.poll_requests(cx, buf))?;
+        if buf.filled().len() > before {
+            self.state.record_read(self.rewriter.is_in_body());
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -21,7 +21,6 @@ use self::{
     view::{SharedView, View},
 };
 use super::{
-    blocking::run_blocking,
     connection::await_event,
     long_poll::{self, LongPoll, PollPermit},
     response::{self, ApiBody, ApiResponse, CHUNK_BYTES},
@@ -37,6 +36,7 @@ use crate::{
             watchers::{Interest, Selection, WatcherGuard},
         },
         caller::RequestContext,
+        jobs::JOBS,
     },
     storage::{
         catalog::is_in_spans,
@@ -197,7 +197,7 @@ impl ServicesRequest {
         let is_relevant =
             move |key: &[u8]| is_in_spans(&readable, key) || is_in_spans(&drains, key);
 
-        run_blocking(move || has_changes(&state, since, is_relevant)).await.ok_or(RpcError::Stopped)
+        Ok(JOBS.encodings.run(move || has_changes(&state, since, is_relevant)).await?)
     }
 
     /// Whether bodies with the same tag can differ, because they contain the store's revision.

@@ -22,11 +22,12 @@ use tokio::{
 use super::{query::Selection, render::render};
 use crate::{
     command::KeyRange,
-    http::{blocking::run_blocking, v3::error::RpcError},
+    http::v3::error::RpcError,
     service::{
         ApiContext,
         activity::progress::Progress,
         feed::{ChangeFeed, FeedError},
+        jobs::JOBS,
         shared_future::{self, PendingFutures, SharedFuture},
     },
     storage::mvcc::{auth::KeySpan, watch::Topic},
@@ -117,7 +118,7 @@ impl SharedView {
                 outdated.body = None; // it could hold the memory that its successor waits for
             }
             api.limits.events.wait_for_room(usize::MAX).await;
-            run_blocking(encode).await.ok_or(RpcError::Stopped)?
+            JOBS.encodings.run(encode).await?
         } else {
             encode()
         };

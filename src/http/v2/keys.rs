@@ -40,7 +40,7 @@ use crate::{
         apply::Applied,
         mvcc::{
             State,
-            record::{Action, RevisionRecord},
+            record::{Action, KeyRecord, RevisionRecord},
             watch::EventSelector,
         },
         v2_tree::{
@@ -373,7 +373,7 @@ async fn write(
         let request_path = RequestPath { path: &command.path, has_slash };
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
         let client = || credentials.budget_client(&grant);
-        let _turn = api.write_turn(client, quota::v2_cost(&command).unwrap_or(0)).await?;
+        let turn = api.write_turn(client, quota::v2_cost(&command).unwrap_or(0)).await?;
         if attempt == 0 {
             check_depth_and_quota(api, &command).await?;
         }
@@ -383,7 +383,12 @@ async fn write(
             Applied::V2Denied => continue,
             other => unreachable!("a v2 command was applied as {other:?}"),
         };
-        let (record, state) = (result?, api.published.state.load());
+        drop(turn);
+        let record = result?;
+        let versions =
+            record.changes.iter().take(1).flat_map(|it| it.before.iter().chain(&it.after));
+        api.limits.write_responses.wait_for_room(versions.map(KeyRecord::len).sum()).await;
+        let state = api.published.state.load();
         let request_path = RequestPath { path: &command.path, has_slash };
         let may_read = permissions::is_authorized(&state, &grant.caller, |held| {
             permissions::may_read_result(held, request_path, &command.op)
@@ -426,7 +431,7 @@ fn write_response(
     } else {
         event::event_json(&event)
     };
-    let mut response = response::json(status, body);
+    let mut response = response::json(status, api.limits.write_responses.track(body.into()));
     set_indexes(&mut response, api, record.revision.0);
     count(api, V2RequestKind::Write, response)
 }

@@ -1,13 +1,15 @@
 //! `Maintenance.HashKV` returns the same hash that etcd computes for the same history, so the two
 //! can be compared. `Maintenance.Hash` returns a hash of the entire replicated state.
 
+use std::sync::Arc;
+
 use super::{
     Services,
     error::RpcError,
     pb::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse},
 };
 use crate::{
-    service::caller::RequestContext,
+    service::{caller::RequestContext, jobs::JOBS},
     storage::{
         etcd_db,
         mvcc::{State, codec},
@@ -71,22 +73,13 @@ impl Services {
         Ok(HashResponse { header: self.header(revision), hash })
     }
 
-    /// Runs `task` with the published state on the blocking pool. At most two run concurrently;
-    /// others wait.
+    /// Runs `task` with the published state on the blocking pool.
     pub(super) async fn run_in_background<T: Send + 'static>(
         &self,
         task: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, RpcError> {
-        /// Higher concurrency would take too much CPU time away from clients.
-        static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
-        let permit = PERMITS.acquire().await.expect("it is never closed");
-        let state = self.api.published.state.load_full();
-        let result = tokio::task::spawn_blocking(move || {
-            let result = task(&state);
-            drop(permit);
-            result
-        });
-        result.await.map_err(|_| RpcError::Stopped)
+        let published = Arc::clone(&self.api.published);
+        Ok(JOBS.state_scans.run(move || task(&published.state.load_full())).await?)
     }
 }
 

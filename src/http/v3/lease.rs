@@ -32,8 +32,7 @@ use crate::{
         store::ListLeaseExpiries,
     },
     command::{KeyRange, V3Op},
-    http::blocking::run_blocking,
-    service::{auth::AuthenticatedUser, caller::RequestContext, limits::RequestClass},
+    service::{auth::AuthenticatedUser, caller::RequestContext, jobs::JOBS, limits::RequestClass},
     storage::mvcc::State,
     types::LeaseId,
     wire::{LeaseRequest, LeaseState},
@@ -137,11 +136,11 @@ impl Services {
         self.api.authorize_lease_list(caller)?; // permissions may have changed
         let revision = self.api.published.state.load().revision;
         let mut expiries = self.api.store.lease_expiries.send(ListLeaseExpiries)?.await?;
-        let sorted = run_blocking(move || {
+        let sorted = JOBS.encodings.run(move || {
             expiries.sort_unstable();
             expiries.into_iter().map(|(_, LeaseId(id))| LeaseStatus { id }).collect()
         });
-        let leases = sorted.await.ok_or(RpcError::Stopped)?;
+        let leases = sorted.await?;
         Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 

@@ -4,7 +4,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use super::{
     ResponseStream, Services,
@@ -20,7 +20,7 @@ use crate::{
     actors::raft_node::TransferLeadership,
     command::{AlarmKind, Command},
     http::probes::{ETCD_VERSION, alarm_name},
-    service::{access::Access, caller::RequestContext, memory},
+    service::{access::Access, budget::BudgetClient, caller::RequestContext, jobs::JOBS, memory},
     storage::{apply::Applied, etcd_db, mvcc::State, snapshot::SnapshotMeta, state_file},
     types::MemberId,
 };
@@ -167,11 +167,12 @@ impl Services {
         caller: &RequestContext,
         _request: SnapshotRequest,
     ) -> Result<ResponseStream<SnapshotResponse>, RpcError> {
-        /// Each snapshot occupies a thread and keeps an old state in memory.
-        static STREAMS: Semaphore = Semaphore::const_new(8);
         self.api.authorize_root(caller)?;
         let authorization = self.api.stream_authorization(caller, Access::Root);
-        let permit = STREAMS.try_acquire().map_err(|_| RpcError::TooManyRequests)?;
+        let turn = JOBS
+            .snapshots
+            .try_enter(BudgetClient::connection(), 0)
+            .ok_or(RpcError::TooManyRequests)?;
         let state = self.api.published.state.load_full();
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
@@ -182,7 +183,7 @@ impl Services {
         tokio::task::spawn_blocking(move || {
             let _timer = timer;
             export(&meta, &state, &parts);
-            drop(permit);
+            drop(turn);
         });
         Ok(Box::pin(stream::unfold(Some((authorization, receiver, 0)), move |state| async move {
             let (authorization, mut receiver, sent) = state?;

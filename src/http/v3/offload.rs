@@ -13,11 +13,8 @@ use super::{
     },
 };
 use crate::{
-    http::{
-        blocking::run_blocking,
-        chunked::{EncodedResponse, WHOLE_BYTES_MAX},
-    },
-    service::{ApiContext, budget::Turn, caller::RequestContext},
+    http::chunked::{EncodedResponse, WHOLE_BYTES_MAX},
+    service::{ApiContext, budget::Turn, caller::RequestContext, jobs::JOBS},
     storage::{mvcc::State, v3::V3Error},
 };
 
@@ -146,10 +143,7 @@ pub async fn encode(
             None => {
                 budget.wait_for_room(WHOLE_BYTES_MAX).await;
                 let _encoding = budget.hold(WHOLE_BYTES_MAX);
-                return Ok(run_blocking(encode)
-                    .await
-                    .ok_or(RpcError::Stopped)?
-                    .track(budget, None));
+                return Ok(JOBS.encodings.run(encode).await?.track(budget, None));
             }
         };
         let (encoded, turn) = turn.run(encode).await?;

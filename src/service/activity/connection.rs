@@ -53,34 +53,47 @@ pub struct TrackedConnection {
     compacted_len: Cell<usize>,
     /// When the client finished sending, which most do only to leave.
     pub half_closed: Arc<OnceLock<Instant>>,
-    /// The number of requests whose bodies wait for their turn.
-    waiting_bodies: Cell<u32>,
-    /// Wakes the transport when that number rises.
+    /// How much of a body the transport accepts before it is read. `None` if it leaves the body in the
+    /// socket.
+    pub window_bytes: Cell<Option<usize>>,
+    /// The size of the bodies that wait for their turn, each up to `window_bytes`.
+    waiting_bytes: Cell<usize>,
+    /// Wakes the transport when that size changes.
     transport: AtomicWaker,
 }
 
 /// Counts a request body as waiting until it is dropped.
-pub struct WaitingBody(Rc<TrackedConnection>);
+pub struct WaitingBody {
+    connection: Rc<TrackedConnection>,
+    bytes: usize,
+}
 
 impl WaitingBody {
-    pub fn new(connection: &Rc<TrackedConnection>) -> WaitingBody {
-        connection.waiting_bodies.update(|count| count + 1);
+    pub fn new(connection: &Rc<TrackedConnection>, len: usize) -> WaitingBody {
+        let bytes = len.min(connection.window_bytes.get().unwrap_or(len));
+        connection.waiting_bytes.update(|sum| sum + bytes);
         connection.transport.wake();
-        WaitingBody(Rc::clone(connection))
+        WaitingBody { connection: Rc::clone(connection), bytes }
+    }
+
+    /// Returns how much of the body can arrive while it waits, or `None` if it stays in the socket.
+    pub fn unread_bytes(&self) -> Option<usize> {
+        self.connection.window_bytes.get().and(Some(self.bytes))
     }
 }
 
 impl Drop for WaitingBody {
     fn drop(&mut self) {
-        self.0.waiting_bodies.update(|count| count - 1);
+        self.connection.waiting_bytes.update(|sum| sum - self.bytes);
+        self.connection.transport.wake();
     }
 }
 
 impl TrackedConnection {
-    /// Returns the number of [`WaitingBody`] values, and wakes the task when there is another.
-    pub fn poll_waiting_bodies(&self, cx: &Context<'_>) -> u32 {
+    /// Returns the size of all [`WaitingBody`] values, and wakes the task when it changes.
+    pub fn poll_waiting_bytes(&self, cx: &Context<'_>) -> usize {
         self.transport.register(cx.waker());
-        self.waiting_bodies.get()
+        self.waiting_bytes.get()
     }
 
     /// Counts a new connection.
@@ -89,7 +102,8 @@ impl TrackedConnection {
         let client = TrackedClient::new(table, key);
         client.counters.connections.fetch_add(1, Relaxed);
         Rc::new(TrackedConnection {
-            waiting_bodies: Cell::new(0),
+            window_bytes: Cell::new(None),
+            waiting_bytes: Cell::new(0),
             transport: AtomicWaker::new(),
             table: Arc::clone(table),
             remote,

@@ -20,12 +20,7 @@ use std::{
 };
 
 use callboard_common::activity::encode_key;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, MissedTickBehavior, interval},
-};
-
-use crate::{clock::wall_clock, storage::mvcc::State};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) mod clients;
 pub(crate) mod connection;
@@ -43,8 +38,6 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Longer keys are truncated in reports and in the log.
 const KEY_BYTES_MAX: usize = 512;
-/// The number of requests for a report that are served concurrently. Others wait.
-const REQUESTS_MAX: usize = 4;
 
 /// The clients and watchers of a member.
 pub struct Activity {
@@ -53,10 +46,6 @@ pub struct Activity {
     pub watchers: Arc<watchers::WatcherTable>,
     /// The log of slow requests.
     pub slow_log: slow_log::SlowLog,
-    /// Limits the requests for reports, each of which holds the parts of all members.
-    pub requests: Semaphore,
-    /// Limits the scans for reports to one at a time.
-    scans: Arc<Semaphore>,
 }
 
 impl Activity {
@@ -66,8 +55,6 @@ impl Activity {
             clients: Arc::default(),
             watchers: Arc::new(watchers::WatcherTable::new(absent_bytes_max)),
             slow_log: slow_log::SlowLog::default(),
-            requests: Semaphore::new(REQUESTS_MAX),
-            scans: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -86,38 +73,6 @@ impl Activity {
             }
         }
     }
-
-    /// Runs the work for a report on the blocking pool. It does not queue behind large reads,
-    /// because reports are needed most when those overload the member. Returns `None` at shutdown.
-    pub async fn scan<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        scan(Arc::clone(&self.scans), work).await
-    }
-
-    /// Returns the prefix that uses most of the storage quota, and the size of its keys, values and
-    /// history.
-    pub fn largest_prefix(
-        &self,
-        state: Arc<State>,
-    ) -> impl Future<Output = Option<(String, u64)>> + use<> {
-        let find = move || usage::largest_prefix(&state, wall_clock());
-        let largest = scan(Arc::clone(&self.scans), find);
-        async { largest.await?.map(|it| (it.prefix, it.bytes + it.history_bytes)) }
-    }
-}
-
-async fn scan<T: Send + 'static>(
-    scans: Arc<Semaphore>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    let permit = scans.acquire_owned().await.ok()?;
-    let job = move || {
-        let _permit = permit; // the job completes even if its request is dropped
-        work()
-    };
-    tokio::task::spawn_blocking(job).await.ok()
 }
 
 /// Percent-encodes a key for a report. A long key is truncated, and ends with `...`.

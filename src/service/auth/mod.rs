@@ -9,15 +9,11 @@
 use std::{
     fmt,
     net::IpAddr,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
 
 use crate::service::auth::{
     password_cache::{Check, PasswordCache},
@@ -27,8 +23,10 @@ use crate::{
     clock::wall_clock,
     command::{PasswordHash, TokenHash},
     published::PublishedState,
-    service::activity::trace::Stage,
-    service::limits::connections::limit_key,
+    service::{
+        activity::trace::Stage, budget::BudgetClient, error::RequestError, jobs::JOBS,
+        limits::connections::limit_key,
+    },
     types::{Index, UnixNanos},
 };
 
@@ -39,9 +37,6 @@ pub(crate) mod login;
 mod password_cache;
 mod throttle;
 
-/// The maximum numbers of concurrent password hashes and of requests waiting for one.
-const HASHING_MAX: usize = 2;
-const WAITING_MAX: usize = 128;
 /// The maximum password length. bcrypt ignores any further bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
@@ -60,8 +55,6 @@ pub enum Tokens {
 pub struct Authenticator {
     tokens: Tokens,
     bcrypt_cost: u32,
-    hashing: Semaphore,
-    waiting: AtomicUsize,
     throttle: Mutex<Throttle>,
     password_cache: Mutex<PasswordCache>,
 }
@@ -124,8 +117,6 @@ impl Authenticator {
         Authenticator {
             tokens,
             bcrypt_cost,
-            hashing: Semaphore::new(HASHING_MAX),
-            waiting: AtomicUsize::new(0),
             throttle: Mutex::default(),
             password_cache: Mutex::new(PasswordCache::new(rand::random())),
         }
@@ -140,11 +131,11 @@ impl Authenticator {
             return Err(HashError::TooLong);
         }
         let cost = self.bcrypt_cost;
-        match self.run_blocking(move || bcrypt::hash(password, cost)).await {
+        match run_bcrypt(None, move || bcrypt::hash(password, cost)).await {
             Ok(Ok(hash)) => Ok(PasswordHash(hash)),
             Ok(Err(_)) => Err(HashError::TooLong),
-            Err(BlockingError::TooMany) => Err(HashError::TooMany),
-            Err(BlockingError::Stopping) => Err(HashError::Stopping),
+            Err(RequestError::LimitExceeded) => Err(HashError::TooMany),
+            Err(_) => Err(HashError::Stopping),
         }
     }
 
@@ -172,7 +163,7 @@ impl Authenticator {
         let verify = || {
             let (cost, candidate) = (self.bcrypt_cost, password.to_owned());
             let hash = hash.map(str::to_owned);
-            Box::pin(self.run_blocking(move || {
+            Box::pin(run_bcrypt(address, move || {
                 if let Some(hash) = hash {
                     return bcrypt::verify(candidate, &hash).unwrap_or(false);
                 }
@@ -189,8 +180,8 @@ impl Authenticator {
                 Ok(AuthenticatedUser { user: user.to_owned(), auth_revision, pinned: false })
             }
             Ok(false) => Err(PasswordError::Wrong),
-            Err(BlockingError::TooMany) => Err(PasswordError::TooMany),
-            Err(BlockingError::Stopping) => Err(PasswordError::Stopping),
+            Err(RequestError::LimitExceeded) => Err(PasswordError::TooMany),
+            Err(_) => Err(PasswordError::Stopping),
         }
     }
 
@@ -244,32 +235,14 @@ impl Authenticator {
         token.issued_at > published.state.load().applied_index
             && published.sessions.touch(&token.hash(), now(), wall_clock(), *ttl).is_none()
     }
-
-    /// Runs `work` on the blocking pool once a slot is free.
-    async fn run_blocking<R: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> R + Send + 'static,
-    ) -> Result<R, BlockingError> {
-        /// Counts a waiting request until it is dropped.
-        struct Waiting<'a>(&'a AtomicUsize);
-        impl Drop for Waiting<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Ordering::Relaxed);
-            }
-        }
-        let waiting_before = self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _waiting = Waiting(&self.waiting);
-        if waiting_before >= WAITING_MAX {
-            return Err(BlockingError::TooMany);
-        }
-        let _permit = self.hashing.acquire().await.map_err(|_| BlockingError::Stopping)?;
-        tokio::task::spawn_blocking(work).await.map_err(|_| BlockingError::Stopping)
-    }
 }
 
-enum BlockingError {
-    TooMany,
-    Stopping,
+/// Runs `work` on the blocking pool. Addresses take turns.
+async fn run_bcrypt<R: Send + 'static>(
+    address: Option<IpAddr>,
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, RequestError> {
+    JOBS.password_hashes.wait(BudgetClient::Address(address), 0, 0).await?.spend(work).await
 }
 
 /// A simple token: a secret, and a log index at or after the entry that issued it.

@@ -1,0 +1,97 @@
+//! Tests of the order and the limits of turns.
+
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+
+use super::*;
+
+type Read<'a> = LocalBoxFuture<'a, Result<Turn, RequestError>>;
+
+fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
+    let queue = Budget::new(MailboxLimiter::of_bytes("test", capacity, 100), None);
+    queue.set_limits(running_max, bytes_max);
+    queue
+}
+
+fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> Turn {
+    queue.enter(BudgetClient::User(user.into()), bytes).now_or_never().unwrap().unwrap()
+}
+
+fn wait<'a>(queue: &'a Arc<Budget>, user: &str) -> Read<'a> {
+    let mut read = queue.enter(BudgetClient::User(user.into()), 0).boxed_local();
+    assert!(read.as_mut().now_or_never().is_none(), "the read has to wait");
+    read
+}
+
+#[test]
+fn a_flood_delays_another_client_by_one_turn() {
+    let queue = queue(100, 1, 100);
+    let first = start(&queue, "flood", 0);
+    let mut flood: Vec<_> = (0..50).map(|_| wait(&queue, "flood")).collect();
+    let other = wait(&queue, "other");
+    drop(first);
+    drop(flood.remove(0).now_or_never().unwrap());
+    let _turn = other.now_or_never().unwrap().unwrap();
+    assert_eq!(queue.waiting(), [(BudgetClient::User("flood".into()), 49)]);
+}
+
+#[test]
+fn unread_responses_of_one_client_leave_memory_for_others() {
+    let queue = queue(100, 1, 100);
+    let mut unread = start(&queue, "slow", 5);
+    unread.finish(50);
+    let next = wait(&queue, "slow");
+    assert!(queue.is_waiting_for_memory());
+    start(&queue, "other", 1000).finish(10);
+    assert_eq!((queue.bytes(), queue.running()), (50, 0));
+    drop(unread);
+    assert!(next.now_or_never().unwrap().is_ok());
+    assert!(queue.bytes() == 0 && queue.lock().held.is_empty());
+}
+
+#[test]
+fn small_requests_pass_large_responses_within_a_reserve() {
+    let queue = queue(100, 1, 64_000);
+    let mut download = start(&queue, "slow", 0);
+    download.finish(100_000);
+    let enter = |user: &str, bytes| queue.enter(BudgetClient::User(user.into()), bytes);
+    assert!(enter("large", 1000).now_or_never().is_none());
+    let pages = (0..20).map_while(|user| {
+        let mut page = enter(&user.to_string(), 999).now_or_never()?.unwrap();
+        page.finish(999);
+        Some(page)
+    });
+    assert_eq!(pages.collect::<Vec<_>>().len(), 9);
+    assert_eq!(queue.lock().reserve_bytes, 0);
+}
+
+#[test]
+fn a_full_queue_rejects_the_client_with_the_most_reads() {
+    let queue = queue(3, 1, 100);
+    let _running = start(&queue, "flood", 0);
+    let mut flood: Vec<_> = (0..3).map(|_| wait(&queue, "flood")).collect();
+    let rejected = queue.enter(BudgetClient::User("flood".into()), 0).now_or_never().unwrap();
+    assert_eq!(rejected.unwrap_err(), RequestError::LimitExceeded);
+    let other = wait(&queue, "other");
+    assert!(flood.pop().unwrap().now_or_never().unwrap().is_err());
+    assert_eq!(queue.mailbox.depth(), 3);
+    drop((flood, other));
+    assert!(queue.mailbox.depth() == 0 && queue.lock().order.is_empty());
+    assert!(queue.lock().sizes.is_empty());
+}
+
+#[test]
+fn the_queue_is_bounded_by_the_memory_of_its_requests() {
+    let queue = queue(usize::MAX, 1, 100);
+    let _running = start(&queue, "flood", 0);
+    let mut waiting = Vec::new();
+    for (user, bytes, count, depth) in
+        [("flood", 10, 12, 10), ("other", 30, 1, 8), ("unread", 0, 500, 508)]
+    {
+        for _ in 0..count {
+            let mut write = Box::pin(queue.wait(BudgetClient::User(user.into()), 0, bytes));
+            write.as_mut().now_or_never();
+            waiting.push(write);
+        }
+        assert_eq!(queue.mailbox.depth(), depth, "{user}");
+    }
+}
