@@ -112,7 +112,7 @@ impl Proposal {
         Proposal::decode(encoded).map(Some).map_err(unsupported)
     }
 
-    /// Decodes a v3 put or v2 set that has no caller, bypassing serde. Returns `None` for anything
+    /// Decodes a v3 put or v2 set that has no user, bypassing serde. Returns `None` for anything
     /// else.
     fn decode_plain(encoded: &Bytes) -> Option<Proposal> {
         let mut reader = FastMsgpackReader::new(encoded);
@@ -131,7 +131,7 @@ impl Proposal {
             };
             Command::V3(V3Command { caller: None, op: V3Op::Put(put) })
         } else {
-            reader.literal(b"\x81\xa2V2\x92")?;
+            reader.literal(b"\x81\xa2V2\x93")?;
             let path = reader.bin()?;
             reader.literal(b"\x81\xa3Set\x94")?;
             let write = V2Write {
@@ -140,7 +140,9 @@ impl Proposal {
                 ttl: if reader.nil() { None } else { Some(reader.unsigned()?) },
                 refresh: reader.bool()?,
             };
-            Command::V2(V2Command { path: path.to_vec(), op: V2Op::Set(write), caller: None })
+            reader.literal(b"\xa5Guest")?;
+            let caller = Some(V2AuthInfo::Guest);
+            Command::V2(V2Command { path: path.to_vec(), op: V2Op::Set(write), caller })
         };
         reader.is_at_end().then_some(Proposal { id, member, time, command })
     }
@@ -359,7 +361,7 @@ mod tests {
         let v3 = |caller, put| Command::V3(V3Command { caller, op: V3Op::Put(put) });
         let v2 = |caller, op| Command::V2(V2Command { path: b"/a".to_vec(), op, caller });
         let write = V2Write { value: put.value.clone(), ..V2Write::default() };
-        let set = |write| v2(None, V2Op::Set(write));
+        let set = |write| v2(Some(V2AuthInfo::Guest), V2Op::Set(write));
         for (command, is_fast) in [
             (v3(None, put.clone()), true),
             (v3(None, V3Put::default()), true),
@@ -372,7 +374,7 @@ mod tests {
             (set(V2Write { dir: true, ttl: Some(0), ..V2Write::default() }), true),
             (set(V2Write { refresh: true, ttl: Some(u64::MAX), ..write.clone() }), true),
             (v2(None, V2Op::Create(write.clone())), false),
-            (v2(Some(V2AuthInfo::Guest), V2Op::Set(write.clone())), false),
+            (v2(None, V2Op::Set(write.clone())), false),
         ] {
             for number in [0, 127, 128, 255, 256, 65_535, 65_536, u64::from(u32::MAX), u64::MAX] {
                 let proposal = Proposal {

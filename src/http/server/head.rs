@@ -2,7 +2,7 @@
 //! parser.
 
 use crate::http::{
-    find_byte::has_byte,
+    find_byte::{has_byte, split_at_byte},
     gateway,
     path::{needs_escape, push_escaped},
 };
@@ -67,10 +67,8 @@ impl Head {
             Some(line)
         };
         let line = next_line()?;
-        let mut parts = line.split(|&b| b == b' ');
-        let (Some(method), Some(target), Some(version), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
+        let (method, rest) = split_at_byte(line, b' ');
+        let (target, Some(version)) = split_at_byte(rest.unwrap_or_default(), b' ') else {
             return Some(Err(UnsupportedHead));
         };
         let is_http10 = version == b"HTTP/1.0";

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, fmt::Write as _};
 
 use callboard_common::percent::invalid_escape;
-use memchr::{memchr, memchr2};
+use memchr::{memchr, memchr2, memchr3};
 use percent_encoding::percent_decode;
 
 use crate::http::find_byte::split_at_byte;
@@ -83,11 +83,17 @@ impl<'a> Form<'a> {
     /// invalid escape.
     pub fn add(&mut self, text: &'a [u8]) -> Result<(), FormError> {
         let mut first_error = None;
-        let mut rest = Some(text);
+        let is_plain = memchr3(b'%', b'+', b';', text).is_none();
+        let mut rest = Some(text).filter(|text| !text.is_empty());
         while let Some(text) = rest {
             let (pair, next) = split_at_byte(text, b'&');
             rest = next;
-            if memchr(b';', pair).is_some() {
+            if is_plain {
+                let (name, value) = split_at_byte(pair, b'=');
+                if let Some(field) = Field::from_name(name) {
+                    self.values[field as usize].get_or_insert(value.unwrap_or_default().into());
+                }
+            } else if memchr(b';', pair).is_some() {
                 first_error = Some(FormError::Semicolon);
             } else if !pair.is_empty()
                 && let Err(error) = self.add_pair(pair)

@@ -3,6 +3,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    hash::{DefaultHasher, Hash as _},
     net::SocketAddr,
     rc::Rc,
     sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
@@ -28,12 +29,15 @@ pub struct TrackedClient {
     pub key: Arc<ClientKey>,
     /// Its counters, which other clients share if the table is full.
     pub counters: Arc<ClientCounters>,
+    /// A hasher that has been given `key`, for the fingerprints of its watchers.
+    pub hasher: DefaultHasher,
 }
 
 impl TrackedClient {
     fn new(table: &ClientTable, key: ClientKey) -> Rc<TrackedClient> {
-        let key = Arc::new(key);
-        Rc::new(TrackedClient { counters: table.counters(&key), key })
+        let (key, mut hasher) = (Arc::new(key), DefaultHasher::new());
+        key.hash(&mut hasher);
+        Rc::new(TrackedClient { counters: table.counters(&key), key, hasher })
     }
 }
 

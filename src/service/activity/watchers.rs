@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{DefaultHasher, Hash as _, Hasher as _},
+    hash::{Hash as _, Hasher as _},
     net::SocketAddr,
     rc::Rc,
     sync::{
@@ -175,25 +175,32 @@ struct Entries {
 }
 
 impl Entries {
-    fn remove(&mut self, id: u64) -> Option<Entry> {
-        let entry = self.by_id.remove(&id)?;
-        if let Some(ended) = entry.ended {
-            self.absent.remove(&(ended, id));
-            self.absent_bytes -= entry.watcher.bytes();
-            self.between_polls.remove(&entry.watcher.poll_key());
+    fn remove(&mut self, id: u64) {
+        if let Some(entry) = self.by_id.remove(&id) {
+            self.end_absence(&entry);
         }
-        Some(entry)
     }
 
-    /// Removes the previous poll of a client. Processes on one host can have the same fingerprint,
-    /// so the poll that ended closest to `after` is the most likely one.
+    fn end_absence(&mut self, Entry { watcher, ended }: &Entry) {
+        if let Some(ended) = *ended {
+            self.absent.remove(&(ended, watcher.id));
+            self.absent_bytes -= watcher.bytes();
+            self.between_polls.remove(&watcher.poll_key());
+        }
+    }
+
+    /// Returns the previous poll of a client, whose entry the caller must replace. Processes on one
+    /// host can have the same fingerprint, so the poll that ended closest to `after` is the most
+    /// likely one.
     fn take_previous(&mut self, fingerprint: u64, after: Option<Revision>) -> Option<Entry> {
         let up_to = |revision: Revision| {
             let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
             self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
         };
         let id = after.and_then(up_to).or_else(|| up_to(Revision(u64::MAX)))?;
-        self.remove(id)
+        let entry = self.by_id.get(&id)?.clone();
+        self.end_absence(&entry);
+        Some(entry)
     }
 
     /// Whether the client of this poll has just sent the next one. A client that gives up on a poll
@@ -241,8 +248,8 @@ impl WatcherTable {
         if OBSERVERS.iter().any(|agent| client.key.agent.starts_with(agent.as_bytes())) {
             return WatcherGuard(None);
         }
-        let mut hasher = DefaultHasher::new();
-        (&client.key, &interest).hash(&mut hasher);
+        let mut hasher = client.hasher.clone();
+        interest.hash(&mut hasher);
         let (fingerprint, now, is_long_poll) =
             (hasher.finish(), Instant::now(), interest.is_long_poll);
         let mut entries = lock(&self.0);
@@ -334,7 +341,7 @@ impl WatcherTable {
         let mut entries = lock(&self.0);
         for _ in 0..CHUNK_ENTRIES {
             match entries.absent.first() {
-                Some(&(ended, id)) if now - ended >= RETENTION => drop(entries.remove(id)),
+                Some(&(ended, id)) if now - ended >= RETENTION => entries.remove(id),
                 _ => return false,
             }
         }

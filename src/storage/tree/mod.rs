@@ -47,7 +47,8 @@ mod tests;
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Bound;
-use std::sync::Arc;
+
+use triomphe::Arc;
 
 pub use iter::Iter;
 use leaf::{LEAF_MAX, Leaf};

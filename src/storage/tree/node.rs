@@ -1,13 +1,14 @@
 //! The nodes of a tree: search, insertion, removal, and rebalancing.
 //!
 //! All changes use `Arc::make_mut`: a node that is shared with another tree is copied first, an
-//! unshared node is changed in place.
+//! unshared node is changed in place. This `Arc` has no weak references, so that check is a plain
+//! load instead of an atomic exchange.
 
 use std::borrow::Borrow;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
+use triomphe::Arc;
 
 use super::leaf::{LEAF_MAX, Leaf};
 use super::separators::Separators;
@@ -155,9 +156,13 @@ impl<T: Item> Node<T> {
 
     /// Inserts an item. `right_edge` is true if no node of the tree is to the right of this one.
     pub(super) fn insert(&mut self, item: T, right_edge: bool) -> Inserted<T> {
+        // Appending, as the history always does, needs no search.
         match self {
             Node::Leaf(items) => {
                 let items = Arc::make_mut(items);
+                if right_edge && items.last().is_some_and(|last| last.key() < item.key()) {
+                    return add_item(items, items.len(), item, right_edge);
+                }
                 match items.search(item.key()) {
                     Ok(at) => Inserted::Replaced(items.replace(at, item)),
                     Err(at) => add_item(items, at, item, right_edge),
@@ -165,8 +170,9 @@ impl<T: Item> Node<T> {
             }
             Node::Inner(inner) => {
                 let inner = Arc::make_mut(inner);
-                let at = inner.index_for(item.key());
-                let right_edge = right_edge && at + 1 == inner.children.len();
+                let last = inner.children.len() - 1;
+                let right_edge = right_edge && inner.separator(last - 1) <= item.key();
+                let at = if right_edge { last } else { inner.index_for(item.key()) };
                 match inner.children[at].insert(item, right_edge) {
                     Inserted::Split(separator, right) => {
                         inner.items += 1;

@@ -354,9 +354,9 @@ fn removals_reduce_the_depth() {
 fn addresses(tree: &Tree<Entry>) -> Vec<*const u8> {
     fn visit(node: &Node<Entry>, out: &mut Vec<*const u8>) {
         match node {
-            Node::Leaf(items) => out.push(Arc::as_ptr(items).cast()),
+            Node::Leaf(items) => out.push(triomphe::Arc::as_ptr(items).cast()),
             Node::Inner(inner) => {
-                out.push(Arc::as_ptr(inner).cast());
+                out.push(triomphe::Arc::as_ptr(inner).cast());
                 inner.children.iter().for_each(|child| visit(child, out));
             }
         }
@@ -402,8 +402,8 @@ fn replacement_does_not_copy_separators() {
     let clone = tree.clone();
     tree.insert(entry(1_000, 1));
     let (Node::Inner(new), Node::Inner(old)) = (&tree.root, &clone.root) else { panic!("a leaf") };
-    assert!(!Arc::ptr_eq(new, old));
-    assert!(Arc::ptr_eq(&new.separators, &old.separators));
+    assert!(!triomphe::Arc::ptr_eq(new, old));
+    assert!(triomphe::Arc::ptr_eq(&new.separators, &old.separators));
 }
 
 /// Removed items are freed with the last tree that contains them. Separators keep no item alive.
