@@ -203,6 +203,26 @@ fn bodies_that_wait_stay_in_their_sockets() {
     assert!(grown < 100 * MIB, "{} MiB more", grown / MIB);
 }
 
+/// Each byte of the value takes six in JSON, and the responses have it twice.
+#[test]
+fn unread_v2_responses_are_counted_or_shared() {
+    let server = Server::start(&["--max-response-bytes=1073741824"]);
+    let set = Request::new("PUT", "/v2/keys/k")
+        .header("Content-Type", "application/x-www-form-urlencoded")
+        .body(format!("value={}", "<".repeat(MIB)));
+    server.client().timeout(WAIT).send(&set).unwrap();
+    let wait = Request::new("GET", "/v2/keys/k?wait=true");
+    let open = |request| StreamingResponse::open(server.client_addr(), request, WAIT).unwrap();
+    let mut polls = [&wait; 30].map(open);
+    let _unread = open(&set);
+    let metrics = server.client().get("/metrics").unwrap().text();
+    let counted = metrics.lines().find_map(|line| line.strip_prefix("callboard_response_bytes "));
+    assert!(counted.unwrap().parse::<usize>().unwrap() > 12 * MIB);
+    assert!(polls[29].next_line(WAIT).unwrap().unwrap().len() > 12 * MIB);
+    let peak = memory(&server, "VmHWM:");
+    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}
+
 #[test]
 fn a_serving_member_gets_no_huge_pages() {
     let (mut server, grpc) = start(QUOTA);
