@@ -305,3 +305,20 @@ tests:
           - {labels: '{alertname="CallboardCertificateExpires",severity="warning"}', value: 2}
           - {labels: '{alertname="CallboardCertificateExpires",severity="critical"}', value: 1}
           - {labels: '{alertname="CallboardCertificateRefused",severity="warning"}', value: 1}
+
+  # n2 reads a new certificate before its key, and then both. n3 restarts.
+  - name: only the last reload counts, and a brief health failure is ignored
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_health_failures{job="callboard",instance="n1"}', values: "0x19 1 2 3x5"}
+      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n1",of="client"}', values: "0x9 1x20"}
+      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n1",of="client"}', values: "0x7 1x22"}
+      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n2",of="client"}', values: "0x9 1x20"}
+      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n2",of="client"}', values: "0x9 1x20"}
+      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n3",of="client"}', values: "0x9 1x5 0x15"}
+      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n3",of="client"}', values: "0x30"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="CallboardCertificateRefused",instance="n1"}', value: 1}

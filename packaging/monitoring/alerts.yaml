@@ -135,12 +135,12 @@ groups:
   - name: callboard-requests
     rules:
       - alert: CallboardUnhealthy
-        expr: increase(etcd_server_health_failures[5m]) > 0
+        expr: increase(etcd_server_health_failures[2m]) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "/health is failing on {{ $labels.instance }}"
-          description: "/health is failing because an alarm is active or there is no quorum. This alert fires only if something polls /health."
+          description: "/health is failing because an alarm is active or there is no quorum. This alert fires only if something polls /health at least once a minute."
           command: "callboard doctor"
       - alert: CallboardReadsFail
         expr: increase(etcd_server_read_indexes_failed_total[2m]) > 0
@@ -323,8 +323,12 @@ groups:
           description: "A certificate expires in less than 14 days or has already expired."
           command: "callboard cert member --dir DIR --name NAME --host ADDRESS --force"
       - alert: CallboardCertificateRefused
+        # The number of successful reloads is the same as just before the last failure.
         expr: |
-          increase(callboard_tls_reload_failures_total[1d]) > 0 unless increase(callboard_tls_reloads_total[1d]) > 0
+          callboard_tls_reload_failures_total > 0 and callboard_tls_reloads_total == last_over_time((
+            callboard_tls_reloads_total offset 5m
+              and callboard_tls_reload_failures_total > callboard_tls_reload_failures_total offset 5m
+          )[1d:1m])
         for: 5m
         labels: {severity: warning}
         annotations:
