@@ -4,7 +4,7 @@
 #   kubectl apply -f packaging/kubernetes/cert-manager.yaml
 #
 # Clients and members have separate CAs, because anyone with a certificate from the members' CA can
-# act as a member.
+# act as a member. The CAs keep their keys on renewal, so that issued certificates stay valid.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: {name: callboard-self-signed}
@@ -18,7 +18,7 @@ spec:
   commonName: callboard clients
   secretName: callboard-clients-ca
   duration: 87600h
-  privateKey: {algorithm: ECDSA}
+  privateKey: {algorithm: ECDSA, rotationPolicy: Never}
   issuerRef: {name: callboard-self-signed}
 ---
 apiVersion: cert-manager.io/v1
@@ -29,7 +29,7 @@ spec:
   commonName: callboard members
   secretName: callboard-members-ca
   duration: 87600h
-  privateKey: {algorithm: ECDSA}
+  privateKey: {algorithm: ECDSA, rotationPolicy: Never}
   issuerRef: {name: callboard-self-signed}
 ---
 apiVersion: cert-manager.io/v1
