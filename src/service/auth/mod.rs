@@ -400,7 +400,7 @@ mod tests {
     #[actix::test]
     async fn identical_credentials_share_one_check() {
         let (authenticator, published) = with_users("secret").await;
-        let logins = (0..4 * WAITING_MAX as u32).map(|number| {
+        let logins = (0..512_u32).map(|number| {
             let address = Some(std::net::Ipv4Addr::from(number / 2).into());
             authenticator.check_password(&published, address, "ann", "secret")
         });
