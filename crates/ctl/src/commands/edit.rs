@@ -3,8 +3,9 @@
 use std::{
     ffi::OsString,
     fmt::Write as _,
-    fs,
+    fs::{self, Permissions},
     io::{self, BufRead as _, Write as _},
+    os::unix::fs::PermissionsExt as _,
     path::PathBuf,
     thread,
 };
@@ -342,8 +343,10 @@ impl EditedFile {
         base: Option<&KeyValue>,
     ) -> Result<EditedFile, CommandError> {
         // The directory is inaccessible to other users.
-        let folder = tempfile::Builder::new().prefix("callboard-edit-").tempdir();
-        let folder = folder
+        let folder = tempfile::Builder::new()
+            .prefix("callboard-edit-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir()
             .map_err(|error| CommandError::io("cannot create a temporary directory", &error))?;
         let path = folder.path().join(file_name(key, format.is_json));
         let value = String::from_utf8_lossy(base.map_or(b"", |base| &base.value));
