@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use test_support::server::Server;
+use test_support::{programs::skip, server::Server};
 
-use crate::harness::{Output, run, run_with_input};
+use crate::harness::{Output, check_session, run, run_with_input};
 
 /// Runs a command that must succeed without a message, and returns what it prints.
 #[track_caller]
@@ -193,4 +193,45 @@ fn dumps_keep_their_full_keys() {
         assert_eq!(run_with_input(&server, args, dump).status, 0, "{args:?}");
         assert_eq!(printed(&server, &["get", "--prefix", ""]), format!("{key}\ngreen\n"));
     }
+}
+
+#[test]
+fn a_redirected_descriptor_is_appended_to() {
+    let session = "\
+$ callboard put /app/x 1; echo text >template
+OK
+$ { echo first; callboard export /app/ /dev/stdout --format yaml; echo second; } >out
+$ callboard render --once template /dev/fd/3 3>>out
+$ callboard snapshot save /dev/fd/3 3>>out; head -4 out
+first
+x: 1
+second
+text
+";
+    check_session(&Server::start(&[]), session);
+}
+
+#[test]
+fn exported_files_keep_their_readers() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root can create files of other users").unwrap_or(());
+    }
+    // Without capabilities, root is an ordinary user.
+    let session = "\
+$ callboard put /app/x.yaml 1; mkdir out
+OK
+$ check() {
+>   echo old >out/x.yaml; chown $1 out/x.yaml; chmod $2 out/x.yaml
+>   setpriv --bounding-set=-all --inh-caps=-all callboard export /app/ $3
+>   echo $(stat -c '%u:%g %a' out/x.yaml; cat out/x.yaml)
+> }
+> check 0:33 640 out/x.yaml; check 33:0 660 out/
+> check 33:33 664 out/x.yaml; check 33:33 640 out/x.yaml
+0:33 640 x.yaml: 1
+33:0 660 1
+0:0 644 x.yaml: 1
+callboard: out/x.yaml: cannot overwrite the file, or keep its owner and group
+33:33 640 old
+";
+    check_session(&Server::start(&[]), session);
 }

@@ -24,7 +24,7 @@ use crate::{
     progress::Progress,
     rpc::api::etcdserverpb::RangeRequest,
     settings::Format,
-    system::atomic_file::{AtomicFile, is_device},
+    system::atomic_file::{AtomicFile, is_stream, open_stream},
 };
 
 /// Export a folder to a file or directory
@@ -59,7 +59,7 @@ pub struct ExportArgs {
 pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError> {
     let target = args.target.as_deref().filter(|target| *target != Path::new("-"));
     let format = match (target, args.format) {
-        (Some(target), None) if is_device(target) => DocumentFormat::Yaml,
+        (Some(target), None) if is_stream(target) => DocumentFormat::Yaml,
         (Some(target), None) => DocumentFormat::for_path(target)?,
         (None, Some(DocumentFormat::Files)) => {
             return Err(CommandError::arguments("--format files requires a target directory"));
@@ -180,9 +180,7 @@ impl Export {
                 return FilesWriter::create(target).map(Export::Files);
             }
             None => Destination::Stdout(io::stdout()),
-            Some(target) if is_device(target) => {
-                Destination::Device(File::options().write(true).open(target)?)
-            }
+            Some(target) if is_stream(target) => Destination::Device(open_stream(target)?),
             Some(target) => Destination::New(AtomicFile::create(target, 0o666)?),
         };
         let output = BufWriter::new(output);

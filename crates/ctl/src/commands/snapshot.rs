@@ -29,6 +29,7 @@ use crate::{
         api::etcdserverpb::{SnapshotRequest, StatusRequest},
         client::Client,
     },
+    system::atomic_file,
 };
 
 /// Save, inspect and restore snapshots
@@ -171,9 +172,7 @@ fn open_stream(path: &Path) -> io::Result<Option<File>> {
         _ if path == Path::new("-") => Ok(Some(stdout)),
         // For example, `/dev/stdout` when that is redirected to a file.
         Ok(file) if identity(&file) == identity(&stdout.metadata()?) => Ok(Some(stdout)),
-        Ok(file) if !file.is_file() && !file.is_dir() => {
-            OpenOptions::new().write(true).open(path).map(Some)
-        }
+        _ if atomic_file::is_stream(path) => atomic_file::open_stream(path).map(Some),
         _ => Ok(None),
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
-    fs::{self, FileType, Permissions},
+    fs::{self, File, FileType, Permissions},
     io,
     os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
@@ -16,6 +16,7 @@ use super::{
     Document,
     file_names::{add_name, file_of_key},
 };
+use crate::system::atomic_file::{copy_access, overwrite};
 
 /// Writes one file per key. The files are moved into the target once all are complete.
 pub struct FilesWriter {
@@ -38,7 +39,9 @@ impl FilesWriter {
             Err(error) => return Err(error),
         };
         let mut builder = tempfile::Builder::new();
-        builder.prefix(".callboard-").permissions(Permissions::from_mode(0o777));
+        // The files in an existing target may be less accessible than new ones.
+        let mode = if is_new { 0o777 } else { 0o700 };
+        builder.prefix(".callboard-").permissions(Permissions::from_mode(mode));
         let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         let staging =
             builder.tempdir_in(if is_new { parent.unwrap_or(Path::new(".")) } else { &target })?;
@@ -147,15 +150,20 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
         if to.is_dir() {
             (to, other) = (other, to);
         }
+        let mut is_in_place = false;
         if let Ok(metadata) = fs::symlink_metadata(&to)
             && metadata.is_file()
         {
             if metadata.len() == fs::metadata(&from)?.len() && fs::read(&to)? == fs::read(&from)? {
                 continue;
             }
-            fs::set_permissions(&from, metadata.permissions())?;
+            is_in_place = !copy_access(&File::open(&from)?, &to, &metadata)?;
         }
-        fs::rename(from, to)?;
+        if is_in_place {
+            overwrite(&to, File::open(from)?)?;
+        } else {
+            fs::rename(from, to)?;
+        }
         if fs::symlink_metadata(&other).is_ok_and(|metadata| !metadata.is_dir()) {
             fs::remove_file(other)?;
         }

@@ -1,17 +1,22 @@
 //! Replaces files atomically: readers see either the old or the new content, never a partial file.
 //!
 //! A file that cannot be replaced is overwritten in place instead. This applies to a mount point,
-//! such as a single file mounted into a container, and to a file in a read-only directory.
+//! such as a single file mounted into a container, to a file in a read-only directory, and to a
+//! file whose owner or group this process cannot assign.
 
 use std::{
     ffi::OsString,
     fs::{self, File, Metadata, Permissions},
     io::{self, Read, Write},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    iter,
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    },
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+use rustix::fs::{Access, XattrFlags, access, fsetxattr, getxattr};
 use tempfile::NamedTempFile;
 
 /// A file that replaces another when committed. Until then it has a temporary name in the same
@@ -20,7 +25,7 @@ use tempfile::NamedTempFile;
 pub struct AtomicFile {
     target: PathBuf,
     file: NamedTempFile,
-    /// The target's directory is read-only, so the temporary file is elsewhere.
+    /// The target is to be overwritten, and the temporary file stays private.
     is_in_place: bool,
 }
 
@@ -69,12 +74,7 @@ impl AtomicFile {
                     if is_in_place { builder.tempfile().map_err(|_| error) } else { Err(error) }
                 })?;
                 // Other users may be able to reach the temporary directory, but not the target's.
-                if !is_in_place {
-                    keep_owner(&file, metadata);
-                    keep_acl(&file, &target)?;
-                    let mode = metadata.permissions().mode() & 0o7777;
-                    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-                }
+                is_in_place = is_in_place || !copy_access(file.as_file(), &target, metadata)?;
                 file
             }
             None => builder.permissions(Permissions::from_mode(mode)).tempfile_in(folder)?,
@@ -106,7 +106,7 @@ impl AtomicFile {
 }
 
 /// Overwrites a file in place. It is truncated last, so readers never find it empty.
-fn overwrite(path: &Path, mut content: impl Read) -> io::Result<()> {
+pub fn overwrite(path: &Path, mut content: impl Read) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     let length = io::copy(&mut content, &mut file)?;
     file.set_len(length)?;
@@ -127,26 +127,51 @@ impl Write for AtomicFile {
     }
 }
 
-/// Copies the old file's owner and group, to the extent permitted.
-fn keep_owner(file: &NamedTempFile, old: &Metadata) {
-    if fchown(file, Some(old.uid()), Some(old.gid())).is_err() {
-        _ = fchown(file, None, Some(old.gid()));
+/// Gives `new` the owner, group and permissions of the file at `path`. Returns `false` if only
+/// overwriting that file preserves them. If that is not possible either, the owner and group may
+/// change, unless the right to read the file depends on them.
+pub fn copy_access(new: &File, path: &Path, old: &Metadata) -> io::Result<bool> {
+    if fchown(new, Some(old.uid()), Some(old.gid())).is_err() {
+        _ = fchown(new, None, Some(old.gid()));
     }
+    let actual = new.metadata()?;
+    let (has_owner, has_group) = (actual.uid() == old.uid(), actual.gid() == old.gid());
+    let mut mode = old.mode() & 0o7777;
+    if !has_owner || !has_group {
+        // In a directory such as `/tmp`, another user may have created the file in order to read it.
+        let is_sticky = fs::metadata(path.parent().unwrap_or(path))?.mode() & 0o1000 != 0;
+        if (has_owner || !is_sticky) && access(path, Access::WRITE_OK).is_ok() {
+            return Ok(false);
+        }
+        let keeps_readers = match mode & 0o044 {
+            0o044 => true,
+            0 => has_owner || old.uid() == 0,
+            _ => has_group,
+        };
+        if !keeps_readers {
+            return Err(io::Error::other("cannot overwrite the file, or keep its owner and group"));
+        }
+        // Another group gets no more than it had as part of the other users.
+        mode &= if has_group { 0o777 } else { 0o707 | ((mode & 0o007) << 3) };
+    }
+    keep_acl(new, path)?;
+    new.set_permissions(Permissions::from_mode(mode))?;
+    Ok(true)
 }
 
 /// Copies the old file's access control list, if it has one. Its mode then shows the list's mask, which
 /// would otherwise apply to the group.
-fn keep_acl(file: &NamedTempFile, old: &Path) -> io::Result<()> {
+fn keep_acl(file: &File, old: &Path) -> io::Result<()> {
     const NAME: &str = "system.posix_acl_access";
     let mut acl = vec![0; 64 << 10];
     let Ok(len) = getxattr(old, NAME, &mut acl[..]) else { return Ok(()) };
     Ok(fsetxattr(file, NAME, &acl[..len], XattrFlags::empty())?)
 }
 
-/// Replaces a file, or creates it with `mode`. Devices and pipes are written to directly.
+/// Replaces a file, or creates it with `mode`. Streams are written to directly.
 pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
-    if is_device(path) {
-        return fs::OpenOptions::new().write(true).open(path)?.write_all(content);
+    if is_stream(path) {
+        return open_stream(path)?.write_all(content);
     }
     let mut file = match AtomicFile::create(path, mode) {
         // A container with a read-only root may have no writable directory at all.
@@ -158,6 +183,37 @@ pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
 }
 
 /// Whether `path` is something like `/dev/stdout`, which can be written to but not replaced.
+pub fn is_stream(path: &Path) -> bool {
+    is_device(path) || is_redirected(path)
+}
+
+/// Opens a [stream](is_stream) for writing. A file behind it keeps its content.
+pub fn open_stream(path: &Path) -> io::Result<File> {
+    let target = fs::metadata(path)?;
+    if target.is_file() {
+        // A duplicate shares its position with the other writers, such as the calling script.
+        for descriptor in [io::stdout().as_fd(), io::stderr().as_fd()] {
+            let file = File::from(descriptor.try_clone_to_owned()?);
+            let metadata = file.metadata()?;
+            if (metadata.dev(), metadata.ino()) == (target.dev(), target.ino()) {
+                return Ok(file);
+            }
+        }
+    }
+    File::options().write(true).append(target.is_file()).open(path)
+}
+
+/// Whether `path` leads to a regular file through a descriptor in `/proc/PID/fd`.
+fn is_redirected(path: &Path) -> bool {
+    let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    // `is_file` rules out a loop of symlinks.
+    path.is_file()
+        && iter::successors(Some(path.to_owned()), follow)
+            .filter_map(|link| fs::canonicalize(link.parent()?).ok())
+            .any(|folder| folder.starts_with("/proc") && folder.ends_with("fd"))
+}
+
+/// Whether `path` is a device, a pipe or a socket.
 pub fn is_device(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }

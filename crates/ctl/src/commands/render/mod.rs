@@ -25,7 +25,7 @@ use crate::{
     keys::watched_ranges::WatchedRanges,
     settings::parse_duration,
     system::{
-        atomic_file::{self, AtomicFile, is_device},
+        atomic_file::{self, AtomicFile, is_stream},
         subprocess::{self, ProgramError},
         supervisor,
     },
@@ -83,7 +83,7 @@ pub struct RenderArgs {
 impl RenderArgs {
     /// Whether the output is a stream rather than a file that can be replaced.
     fn is_stream(&self) -> bool {
-        self.file == Path::new("-") || is_device(&self.file)
+        self.file == Path::new("-") || is_stream(&self.file)
     }
 
     /// Whether the command keeps the file up to date.
