@@ -212,3 +212,36 @@ fn a_watch_program_need_not_read_its_input() {
     let running = running::start(&server, &["watch", "/big/", "--rev=1", "--", "sh", "-c", script]);
     running.wait_for_line("handled /big/b");
 }
+
+#[test]
+fn only_a_lost_lock_bypasses_a_nested_shutdown_delay() {
+    let echo = "#!/bin/sh\ntrap 'echo terminated; exit' TERM; echo ready\n\
+                while :; do rm ping 2>/dev/null && echo pong; sleep 0.02; done\n";
+    for (outer, trigger) in [
+        ("run /app/ --restart --stop-timeout=100s", "put /app/color blue"),
+        ("lock name", ""),
+        ("lock name --ttl=500", "del --prefix name/"),
+    ] {
+        let server = start_server();
+        write_script(&server, "echo", echo);
+        let inner = "register web 127.0.0.1:80 --shutdown-delay=100s -- ./echo";
+        let script = format!(r#"exec "$BIN" {outer} -- "$BIN" {inner}"#);
+        let running = running::spawn(&mut wrapped(&server, &["sh", "-c"], &script));
+        // `ready` and `registered` come in either order.
+        for _ in 0..2 {
+            running.wait_for_line("re");
+        }
+        if trigger.is_empty() {
+            running.signal(Signal::TERM);
+        } else {
+            run(&server, &trigger.split(' ').collect::<Vec<_>>());
+        }
+        if !trigger.starts_with("del") {
+            running.wait_for_line("stopping in");
+            fs::write(server.dir().join("ping"), "").unwrap();
+            running.wait_for_line("pong");
+            running.signal(Signal::TERM); // ends the delay
+        }
+        running.wait_for_line("terminated");
+    }
+}

@@ -189,7 +189,7 @@ async fn run_program(
     };
     context.note(format_args!("the lock is lost: {loss}; stopping {}", command[0].display()));
     let grace = lease.grace().min(lease.deadline.get() - Instant::now());
-    let mut stopped = pin!(supervisor::stop_all(grace));
+    let mut stopped = pin!(supervisor::stop_all_urgently(grace));
     // A renewal that succeeds after all keeps the next holder out until the program has exited.
     tokio::select! {
         _ = &mut stopped => {}

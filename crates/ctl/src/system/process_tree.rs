@@ -1,8 +1,20 @@
 //! Finds the descendants of this process in `/proc`.
 
-use std::{collections::HashMap, fs};
+use std::{collections::HashMap, fs, thread};
 
 use rustix::process::Pid;
+
+/// The name of an idle thread that identifies a supervisor. Unlike the executable or the open files
+/// of a process, it is visible to other users, and programs do not inherit it.
+const SUPERVISOR_THREAD: &str = "callboard-super";
+
+/// Selects the descendants to list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Descendants {
+    All,
+    /// Omits the processes below another supervisor, which stops them in its own way.
+    UpToSupervisors,
+}
 
 /// A process. The start time distinguishes it from a later process with the same PID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,9 +35,26 @@ impl Process {
     }
 }
 
+/// Tells the supervisors above this process that it stops its descendants when asked to exit.
+pub fn mark_as_supervisor() {
+    // If this fails, they signal the descendants too.
+    _ = thread::Builder::new().name(SUPERVISOR_THREAD.to_owned()).spawn(|| {
+        loop {
+            thread::park();
+        }
+    });
+}
+
+fn is_supervisor(pid: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok())
+        .any(|name| name.trim_end() == SUPERVISOR_THREAD)
+}
+
 /// Returns one list for each child of this process: the child, followed by its descendants. Zombies
 /// are included. Returns `None` if `/proc` is not mounted.
-pub fn branches() -> Option<Vec<Vec<Process>>> {
+pub fn branches(descendants: Descendants) -> Option<Vec<Vec<Process>>> {
     let own: i32 = fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()?;
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for entry in fs::read_dir("/proc").ok()?.flatten() {
@@ -46,7 +75,11 @@ pub fn branches() -> Option<Vec<Vec<Process>>> {
     let branches = roots.into_iter().map(|root| {
         let (mut branch, mut visited) = (vec![root], 0);
         while let Some(process) = branch.get(visited).copied() {
-            branch.extend(children.remove(&process.pid).unwrap_or_default());
+            if let Some(children) = children.remove(&process.pid)
+                && (descendants == Descendants::All || !is_supervisor(process.pid))
+            {
+                branch.extend(children);
+            }
             visited += 1;
         }
         branch.into_iter().filter_map(translate).collect::<Vec<_>>()

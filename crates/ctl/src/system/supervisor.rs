@@ -29,7 +29,7 @@ use tokio::{
 };
 
 use super::{
-    process_tree::{self, Process},
+    process_tree::{self, Descendants, Process},
     signals::{StopSignal, StopSignals},
 };
 use crate::error::CommandError;
@@ -105,11 +105,11 @@ impl Children {
     /// Returns the processes that belong to the programs, as one list for each child. The result is
     /// empty only if all of them have exited: a child that exits during the scan remains visible
     /// as a zombie.
-    fn branches(&mut self) -> Vec<Vec<Process>> {
+    fn branches(&mut self, descendants: Descendants) -> Vec<Vec<Process>> {
         if self.programs.is_empty() || !self.reap() {
             return Vec::new();
         }
-        let mut branches = process_tree::branches().unwrap_or_else(|| {
+        let mut branches = process_tree::branches(descendants).unwrap_or_else(|| {
             let running = self.programs.iter().filter(|(_, status)| status.is_none());
             running.map(|(&pid, _)| vec![Process::from_pid(pid)]).collect()
         });
@@ -137,6 +137,7 @@ pub fn start() -> Result<StopSignals, CommandError> {
 }
 
 fn start_with(always: &[Signal]) -> Result<StopSignals, CommandError> {
+    process_tree::mark_as_supervisor();
     let signals = children().become_reaper().and_then(|()| StopSignals::all(always));
     signals.map_err(|error| CommandError::io("cannot install signal handlers", &error))
 }
@@ -161,12 +162,12 @@ pub async fn until_signal(
     Ok(Some(signal))
 }
 
-/// Forwards a signal that this process received. An exit request goes to the whole process tree,
-/// because a shell does not pass it on. Any other signal goes to the programs themselves.
+/// Forwards a signal that this process received. An exit request goes to the process tree, up to
+/// nested supervisors, because a shell does not pass it on. Any other signal goes to the programs.
 pub fn forward(signal: StopSignal) {
     let mut children = children();
     if signal.is_exit_request() && !signal.is_from_keyboard {
-        let processes = children.branches().concat();
+        let processes = children.branches(Descendants::UpToSupervisors).concat();
         return children.send(&processes, signal.kind);
     }
     let running = children.programs.iter().filter(|(_, status)| status.is_none());
@@ -178,9 +179,19 @@ pub fn forward(signal: StopSignal) {
     }
 }
 
-/// Sends SIGTERM to all programs and their descendants, and SIGKILL to those that remain after
-/// `grace`. Returns when all have exited, with whether SIGKILL was needed. Cancel safe.
+/// Sends SIGTERM to all programs and their descendants, up to nested supervisors, and SIGKILL to
+/// all that remain after `grace`. Returns when all have exited, with whether SIGKILL was needed.
+/// Cancel safe.
 pub async fn stop_all(grace: Duration) -> bool {
+    stop(Descendants::UpToSupervisors, grace).await
+}
+
+/// Like [`stop_all`], but a nested supervisor cannot delay the SIGTERM for its program.
+pub async fn stop_all_urgently(grace: Duration) -> bool {
+    stop(Descendants::All, grace).await
+}
+
+async fn stop(terminated: Descendants, grace: Duration) -> bool {
     let started = Instant::now();
     let mut has_killed = false;
     loop {
@@ -188,7 +199,8 @@ pub async fn stop_all(grace: Duration) -> bool {
         let remaining = grace.saturating_sub(started.elapsed());
         {
             let mut children = children();
-            let branches = children.branches();
+            let branches =
+                children.branches(if remaining.is_zero() { Descendants::All } else { terminated });
             if branches.is_empty() {
                 return has_killed;
             }
@@ -221,7 +233,8 @@ impl Program {
         let mut children = children();
         children.become_reaper()?;
         if children.programs.is_empty() {
-            let existing = if children.reap() { process_tree::branches() } else { None };
+            let existing =
+                if children.reap() { process_tree::branches(Descendants::All) } else { None };
             children.unrelated = existing.into_iter().flatten().flatten().collect();
             children.terminated.clear();
         }
