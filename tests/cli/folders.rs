@@ -68,3 +68,22 @@ fn pruning_keeps_the_keys_of_skipped_entries() {
         ["/app/dangling", "/app/db/host", "/app/port"]
     );
 }
+
+#[test]
+fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
+    let server = Server::start(&[]);
+    fill(&server, "/a/", 0..129);
+    run(&server, &["export", "/a/", "a.yaml"]);
+    for (command, revision) in [
+        ("import /b/ a.yaml", 3),
+        ("apply a.yaml /c/", 5),
+        ("revert /b/ --to=3", 7),
+        ("cp /a/ /d/", 9),
+        ("mv /a/ /e/", 11),
+    ] {
+        let args: Vec<_> = command.split(' ').chain(["--yes"]).collect();
+        let notes = run(&server, &args).stderr;
+        assert!(notes.contains("129 keys do not fit in one transaction"), "{command}: {notes}");
+        assert!(notes.contains(&format!("--to {revision}\n")), "{command}: {notes}");
+    }
+}

@@ -90,6 +90,7 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         differences.program_status = Some(2);
         return Err(differences);
     }
+    changes::warn_if_split(context, &changes, true);
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));

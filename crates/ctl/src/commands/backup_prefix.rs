@@ -133,6 +133,7 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
         context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
+    changes::warn_if_split(context, &changes, true);
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
     let mut is_earlier = args.unconfirmed_earlier;

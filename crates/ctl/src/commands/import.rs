@@ -44,6 +44,7 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
     let count = entries.len();
     let changes = changes::to_write(context, entries).await?;
     let summary = changes::summary(&changes);
+    changes::warn_if_split(context, &changes, false);
     if summary.changed > 1 && !args.yes {
         let question = format!("Overwrite {} keys that have different values?", summary.changed);
         if !context.confirm(&question)? {

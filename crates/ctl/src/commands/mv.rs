@@ -10,6 +10,7 @@ use crate::{
     error::CommandError,
     input::arguments::to_bytes,
     keys::{
+        changes::note_undo_revision,
         expiring::{is_v2_lease, lease_like},
         folders::{self, KeyOrPrefix, number_of_keys, shown},
         range::Pages,
@@ -164,6 +165,9 @@ impl<'a> Transfer<'a> {
         let plan = transfer.plan(keys).await?;
         transfer.ask(keys, &plan)?;
         let done = transfer.write_all(keys, plan.revision).await?;
+        if !plan.is_one_transaction {
+            note_undo_revision(context, plan.revision);
+        }
         transfer.note_rest(&done).await?;
         context.print(&done)
     }
@@ -277,10 +281,10 @@ impl<'a> Transfer<'a> {
             let separator = if question.is_empty() { "" } else { "\n" };
             _ = write!(question, "{separator}{first}{others} will be overwritten.");
         }
-        if question.is_empty() || self.args.yes {
+        if question.is_empty() || (self.args.yes && plan.is_one_transaction) {
             return Ok(());
         }
-        if !self.context.is_interactive() {
+        if self.args.yes || !self.context.is_interactive() {
             self.context.note(question);
             return Ok(());
         }

@@ -12,7 +12,6 @@ use crate::{
         folders::{number_of_keys, shown},
         history::{self, RevisionDiff},
         revision_times::RevisionOrTime,
-        transactions::OPERATIONS_MAX,
     },
     output::diff::DiffSummary,
     rpc::api::mvccpb::KeyValue,
@@ -140,13 +139,8 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     if hidden > 0 {
         print(context, &format!("… and {} not shown", number_of_keys(hidden as u64)))?;
     }
-    let mut question = format!("Revert to revision {revision} ({summary})?");
-    if changes.len() > OPERATIONS_MAX {
-        question.insert_str(
-            0,
-            "This does not fit in one transaction, so other clients may see a partial update.\n",
-        );
-    }
+    changes::warn_if_split(context, &changes, true);
+    let question = format!("Revert to revision {revision} ({summary})?");
     if !args.yes && !context.confirm(&question)? {
         return Err(CommandError::failure("nothing was changed"));
     }

@@ -110,6 +110,37 @@ pub async fn to_delete(
     Ok(changes)
 }
 
+/// Groups the changes into as few transactions as possible.
+fn split(
+    changes: &[PlannedChange],
+    is_guarded: bool,
+) -> impl Iterator<Item = (&[PlannedChange], Transaction)> {
+    let mut rest = changes;
+    std::iter::from_fn(move || {
+        let mut transaction = Transaction::default();
+        let count = rest.iter().take_while(|change| transaction.add(&[change.write(is_guarded)]));
+        let (changes, after) = rest.split_at(count.count());
+        rest = after;
+        (!changes.is_empty()).then_some((changes, transaction))
+    })
+}
+
+/// Warns if [`write()`] needs several transactions. Commands call this before they prompt.
+pub fn warn_if_split(context: &Context, changes: &[PlannedChange], is_guarded: bool) {
+    if split(changes, is_guarded).nth(1).is_some() {
+        context.note(format_args!(
+            "{} keys do not fit in one transaction, so other clients may see a partial update",
+            changes.len()
+        ));
+    }
+}
+
+/// Names the revision that precedes a change of several transactions. A plain `revert` would undo
+/// only the last of them.
+pub fn note_undo_revision(context: &Context, revision: i64) {
+    context.note(format_args!("to undo all transactions, use `revert` with --to {revision}"));
+}
+
 /// Applies the changes in as few transactions as possible. If `is_guarded`, the transactions run
 /// sequentially, and each fails if one of its keys has changed since the comparison. Returns the
 /// revisions from the first transaction to the last.
@@ -119,16 +150,8 @@ pub async fn write(
     is_guarded: bool,
 ) -> Result<RangeInclusive<i64>, CommandError> {
     let progress = Progress::counting(context, changes.len() as u64, "Writing");
-    let mut rest = changes;
-    let transactions = std::iter::from_fn(|| {
-        let mut transaction = Transaction::default();
-        let count = rest.iter().take_while(|change| transaction.add(&[change.write(is_guarded)]));
-        let (changes, after) = rest.split_at(count.count());
-        rest = after;
-        (!changes.is_empty()).then_some((changes, transaction))
-    });
     let parallel = if is_guarded { 1 } else { PARALLEL_TRANSACTIONS };
-    let mut outcomes = stream::iter(transactions)
+    let mut outcomes = stream::iter(split(changes, is_guarded))
         .map(|(changes, transaction)| async move { (changes, transaction.commit(context).await) })
         .buffered(parallel);
     let (mut written, mut first, mut last) = (0, i64::MAX, 0);
@@ -157,6 +180,9 @@ pub async fn write(
             (0, _) if is_guarded => error.with_hint("nothing was written"),
             (_, total) => error.with_hint(format!("{written} of {total} keys were written")),
         });
+    }
+    if first < last {
+        note_undo_revision(context, first - 1);
     }
     Ok(first..=last)
 }
