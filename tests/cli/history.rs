@@ -78,3 +78,19 @@ fn revert_keeps_a_value_that_is_written_during_its_prompt() {
     assert_eq!(revert.wait_exit().code(), Some(1));
     assert_eq!(run(&server, &["get", "/color", "--print-value-only"]).stdout, "blue\n");
 }
+
+#[test]
+fn a_local_time_requires_a_known_time_zone() {
+    let server = Server::start(&[]);
+    for (zone, time, is_rejected) in [
+        ("No/Where", "14:30", true),
+        ("No/Where", "2026-01-31 14:30", true),
+        ("No/Where", "2026-01-31T14:30+01:00", false),
+        ("No/Where", "10m", false),
+        ("Etc/UTC", "14:30", false),
+    ] {
+        let output =
+            output_of(command(&server, &["diff", "/", "--rev", time]).env("TZ", zone), b"");
+        assert_eq!(output.stderr.contains("TZ is unknown"), is_rejected, "{time}: {output:?}");
+    }
+}

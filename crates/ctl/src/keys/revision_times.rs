@@ -1,7 +1,7 @@
 //! Resolves times to revisions: `--to "10m ago"` instead of `--to 1234`. Only Callboard records
 //! revision timestamps.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, env};
 
 use callboard_common::go_values;
 use jiff::{
@@ -39,12 +39,17 @@ pub enum RevisionOrTimeError {
     /// The text is neither a revision, a time nor a duration.
     #[error("expected a revision (1234) or a time (10m, 14:30, 2026-01-31T14:30:00Z)")]
     Syntax,
+    /// The text is a local time, and `TZ` cannot be resolved.
+    #[error(
+        "the time zone in TZ is unknown; give the time with an offset (2026-01-31T14:30+01:00)"
+    )]
+    UnknownZone,
 }
 
 impl RevisionOrTime {
     /// Parses a revision, a time, or a duration before now.
     pub fn parse(text: &str) -> Result<RevisionOrTime, RevisionOrTimeError> {
-        RevisionOrTime::parse_at(text, &ZonedDateTime::now())
+        RevisionOrTime::parse_at(text, &Timestamp::now().to_zoned_datetime(local_zone()))
     }
 
     fn parse_at(text: &str, now: &ZonedDateTime) -> Result<RevisionOrTime, RevisionOrTimeError> {
@@ -62,15 +67,22 @@ impl RevisionOrTime {
             None if ago == text && text.parse::<Time>().is_ok() => None,
             None => ago.parse::<Span>().ok(),
         };
-        let local = |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok();
+        let local = |time: DateTime| {
+            if now.time_zone().is_unknown() {
+                return Err(RevisionOrTimeError::UnknownZone);
+            }
+            Ok(time.to_zoned_datetime(now.time_zone().clone()).ok())
+        };
         let time = if let Some(span) = span {
             now.checked_sub(span.abs()).ok()
         } else if let Ok(time) = text.parse::<Timestamp>() {
             Some(time.to_zoned_datetime(TimeZone::UTC))
         } else if let Ok(time) = text.parse::<DateTime>() {
-            local(time)
+            local(time)?
+        } else if let Ok(time) = text.parse::<Time>() {
+            local(now.date().to_datetime(time))?
         } else {
-            text.parse::<Time>().ok().and_then(|time| local(now.date().to_datetime(time)))
+            None
         };
         let time = time.ok_or(RevisionOrTimeError::Syntax)?;
         Ok(RevisionOrTime::Time(time.timestamp()))
@@ -116,6 +128,17 @@ impl RevisionOrTime {
         }
         Ok(revision)
     }
+}
+
+/// Returns the system's time zone. Without a zone database, as in many containers, that is UTC
+/// unless `TZ` asks for another one.
+fn local_zone() -> TimeZone {
+    TimeZone::try_system().unwrap_or_else(|_| {
+        match env::var("TZ").unwrap_or_default().trim_start_matches(':') {
+            "" | "UTC" | "Etc/UTC" | "GMT" | "Etc/GMT" | "/etc/localtime" => TimeZone::UTC,
+            _ => TimeZone::unknown(),
+        }
+    })
 }
 
 /// Formats a time in whole seconds in UTC, followed by the local time if that differs.
