@@ -219,8 +219,12 @@ impl CertificateFiles {
 
     /// Writes both files. Existing files are replaced only with `--force`.
     fn write(&self, pair: &CertificateAndKey) -> Result<(), KeyFileError> {
-        let files =
-            KeyPairFiles { cert: (&self.cert, &pair.certificate), key: (&self.key, &pair.key) };
+        // Symlinks are followed, unless they lead to one file, which would lose the key.
+        let paths = [&self.cert, &self.key];
+        let targets = paths.map(|path| fs::canonicalize(path).unwrap_or_else(|_| path.clone()));
+        let [cert, key] =
+            if self.force && targets[0] != targets[1] { targets.each_ref() } else { paths };
+        let files = KeyPairFiles { cert: (cert, &pair.certificate), key: (key, &pair.key) };
         if self.force { files.replace() } else { files.create() }
     }
 

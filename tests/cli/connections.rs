@@ -16,7 +16,7 @@ use test_support::{
     server::Server,
 };
 
-use crate::harness::{command, eventually, run, run_as_etcdctl};
+use crate::harness::{check_session, command, eventually, run, run_as_etcdctl};
 
 /// HTTP/2 frame types.
 const DATA: u8 = 0;
@@ -246,4 +246,15 @@ fn connection_failures_are_reported_without_waiting() {
     let output = run_as_etcdctl(&server, &line.split(' ').collect::<Vec<_>>());
     assert!(output.stderr.contains("certificate required"), "{}", output.stderr);
     assert!(output.stderr.ends_with("\nError: context deadline exceeded\n"), "{}", output.stderr);
+}
+
+#[test]
+fn a_renewed_certificate_replaces_the_targets_of_symlinks() {
+    let session = "\
+$ callboard cert ca --dir real >/dev/null 2>&1; cp -r real old; cp -rs \"$PWD/real\" links
+$ callboard cert ca --dir links --force >/dev/null 2>&1
+$ diff -q links real; diff -q old real | wc -l
+2
+";
+    check_session(&Server::start(&[]), session);
 }
