@@ -182,6 +182,17 @@ fn restore_prefix(
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
 ) -> Result<u8, CommandError> {
+    if prefix.is_empty() {
+        return Err(CommandError::InvalidFlag("only", "the prefix is empty".into()));
+    }
+    // A time in the wrong zone would otherwise restore the state after the accident.
+    if let RestorePoint::Time(time) = arguments::restore_point(&args.point)?
+        && i128::from(time.0) > jiff::Timestamp::now().as_nanosecond()
+        && !args.accept_earlier
+    {
+        let text = format!("nothing was changed: {} is in the future", format_time(time));
+        return Err(CommandError::Shortfall(text));
+    }
     let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
     let (restored, scratch, warning) = restore_selected(source, args, streams)?;
     let revision = restored.state.revision;

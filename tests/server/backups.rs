@@ -263,6 +263,13 @@ fn time_after_the_end_of_the_backup_is_checked_against_the_cluster() {
         let output = backup(&[args, &[&from, "--time=0s", &live]].concat(), &[]);
         assert!(!output.status.success() && get(&server, "app/a") == "2", "{}", text(&output));
     }
+    for (time, only, reason) in [
+        ("--time=2200-01-01T00:00:00Z", "--only=/app/", "is in the future"),
+        (&idle[..], "--only=", "the prefix is empty"),
+    ] {
+        let output = backup(&["restore", &from, time, only, "--yes", &live], &[]);
+        assert!(!output.status.success() && text(&output).contains(reason), "{}", text(&output));
+    }
     succeed(&["restore", &from, &idle, "--only=/app/", "--yes", &live]);
     assert_eq!(get(&server, "app/a"), "1");
 }
