@@ -15,8 +15,8 @@ use super::{
         ANY_REVISION, Access, Change, Cluster, Content, Entry, Error, Host, Operation, Revision,
         content_of,
     },
-    pairs::Pairs,
-    position::{Cursor, MARK_KEY, is_own_change, is_own_key, mark},
+    pairs::{NUL, Pairs},
+    position::{Cursor, MARK_KEY, POSITION_KEY, is_own_change, is_own_key, mark},
 };
 use crate::keys::folders::shown;
 
@@ -92,6 +92,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             (cursor.target_revision, until) = (latest, latest);
             (writes, conflicts) = self.client_writes(cursor).await?;
         }
+        self.check_not_emptied(&writes, until).await?;
         // Keys are created one at a time, so that they have the same order in both clusters.
         let mut writes: Vec<_> = writes.into_values().collect();
         let is_behind = writes.iter().filter(|write| write.created_at != 0).count() > ORDERED_MAX;
@@ -142,6 +143,35 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.report(&local, "written with a lease that only the destination has; not copied");
         }
         Ok((until, postponed))
+    }
+
+    /// Fails if several of the writes up to `until` come from a deletion of all of the target's
+    /// keys. That is an operator's cleanup, and merging it would empty the active cluster.
+    async fn check_not_emptied(
+        &self,
+        writes: &BTreeMap<Bytes, ClientWrite>,
+        until: i64,
+    ) -> Result<(), Error> {
+        let mut deletions = BTreeMap::<i64, usize>::new();
+        for ClientWrite { change, revision, .. } in writes.values() {
+            if change.content.is_none() && !change.is_leased_delete() {
+                *deletions.entry(if *revision == 0 { until } else { *revision }).or_default() += 1;
+            }
+        }
+        for (revision, _) in deletions.into_iter().filter(|(_, count)| *count > 1) {
+            // Reading the position is much cheaper than counting the keys.
+            if self.target.get(POSITION_KEY, revision).await?.0.is_none()
+                && self.target.range(NUL, NUL, revision, 1).await?.count == 0
+            {
+                return Err(Error::Failed(format!(
+                    "all keys were deleted in {}; they are kept in {}\n\
+                     --overwrite copies them again, and --finish --force ends the migration",
+                    self.target.identity().name,
+                    self.source.identity().name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Advances past target revisions that replicate the source's but had no room for a position.
