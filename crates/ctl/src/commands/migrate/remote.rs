@@ -168,7 +168,12 @@ impl contract::Cluster for Remote<'_> {
     async fn lease(&self, id: i64, keys: bool) -> Result<Option<Lease>, Error> {
         let response = self.cluster.call(LeaseTimeToLiveRequest { id, keys }).await;
         let lease = unless(Code::NotFound, response)?.filter(|lease| lease.granted_ttl > 0);
-        Ok(lease.map(|it| Lease { ttl: it.ttl, granted_ttl: it.granted_ttl, keys: it.keys }))
+        Ok(lease.map(|it| Lease {
+            ttl: it.ttl,
+            granted_ttl: it.granted_ttl,
+            term: it.header.map_or(0, |header| header.raft_term),
+            keys: it.keys,
+        }))
     }
 
     async fn grant(&self, id: i64, ttl: i64) -> Result<(), Error> {

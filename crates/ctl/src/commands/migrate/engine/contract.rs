@@ -96,6 +96,8 @@ pub struct Lease {
     /// The seconds left. Negative if the lease has expired, but a blocked etcd cannot revoke it.
     pub ttl: i64,
     pub granted_ttl: i64,
+    /// The cluster's Raft term. Each new leader restarts all leases.
+    pub term: u64,
     /// The attached keys, if they were requested.
     pub keys: Vec<Bytes>,
 }

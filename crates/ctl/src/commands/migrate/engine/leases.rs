@@ -62,6 +62,8 @@ struct KeptLease {
     explained_until: [Duration; 2],
     /// For each cluster, the time until which a client there may rely on the lease.
     used_until: [Duration; 2],
+    /// The target's Raft term when the lease was last read there.
+    target_term: u64,
     /// Whether a client's renewal at the target has not been passed on yet.
     is_source_behind: bool,
     /// The target revision since which the lease has been renewed without a lapse.
@@ -120,6 +122,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             // Only clients have renewed it at the source, but a migration may have at the target.
             explained_until: [Duration::ZERO, Duration::MAX],
             used_until: [Duration::ZERO; 2],
+            target_term: 0,
             is_source_behind: false,
             renewed_since: None,
             ended_at: None,
@@ -233,6 +236,13 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         };
         let (left, now) = (Duration::from_secs(found.ttl as u64), self.host.now());
         let (earliest, latest) = (sent_at + left, now + left + SECOND);
+        if side == TARGET && lease.target_term != found.term {
+            lease.target_term = found.term;
+            // An election restarts the lease. Where a client is expected, it may hide a renewal.
+            if self.mode.get() == LeaseMode::Mirror && lease.used_until[TARGET].is_zero() {
+                lease.explained_until[TARGET] = latest;
+            }
+        }
         if earliest > lease.explained_until[side] {
             // Another renewal within a second would go unnoticed.
             (lease.explained_until[side], lease.used_until[side]) = (latest, latest + SECOND);

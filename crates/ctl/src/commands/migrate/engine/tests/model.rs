@@ -219,7 +219,7 @@ impl Model {
         let &(granted_ttl, expires) = self.leases.get(&id)?;
         let ttl = expires.checked_sub(now).map_or(-1, |left| left.as_secs() as i64);
         let keys = self.entries().filter(|entry| entry.lease == id).map(|it| it.key.clone());
-        Some(Lease { ttl, granted_ttl, keys: keys.collect() })
+        Some(Lease { ttl, granted_ttl, term: 0, keys: keys.collect() })
     }
 
     pub fn grant(&mut self, id: i64, ttl: i64, now: Duration) -> Result<(), Error> {

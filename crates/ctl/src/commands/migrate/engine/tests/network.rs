@@ -383,7 +383,7 @@ impl Cluster for Connection<'_> {
     async fn lease(&self, id: i64, _: bool) -> Result<Option<Lease>, Error> {
         let ProcessState { network, options, .. } = self.process;
         if id == FOLLOWER_LEASE && network.has_stand_in.get() && options.switch_timeout.is_some() {
-            return Ok(Some(Lease { ttl: 3, granted_ttl: 3, keys: Vec::new() }));
+            return Ok(Some(Lease { ttl: 3, granted_ttl: 3, term: 0, keys: Vec::new() }));
         }
         self.request(None, |model, now| Ok(model.lease(id, now))).await
     }
