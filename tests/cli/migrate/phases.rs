@@ -1,9 +1,10 @@
 //! The recorded phase, and the leases, locks and access control that must outlast a cutover.
 
 use rustix::process::Signal;
-use test_support::http::Client;
+use test_support::{http::Client, server::Server};
 
 use super::clusters::{Clusters, Side};
+use crate::harness::{eventually, run};
 
 /// Grants a lease, and returns its ID in hexadecimal.
 fn grant(side: &Side<'_>, ttl: i64) -> String {
@@ -170,4 +171,75 @@ fn users_that_cannot_be_read_are_not_a_success() {
     let output = clusters.new_side().run(&format!("{line} --from-user=ann:pw"), "");
     assert!(output.status == 1 && output.stdout.contains("not compared: users"), "{output:?}");
     clusters.new_side().ok(&format!("{line} --from-user=root:pw"));
+}
+
+#[test]
+fn finishing_fails_while_a_lease_is_renewed_in_the_blocked_cluster() {
+    let Some(clusters) = Clusters::start() else { return };
+    let old = clusters.old();
+    let client = old.spawn(&format!("lease keep-alive {}", grant(&old, 15)));
+    let service = clusters.migrate("").in_sync();
+    clusters.migrate("--switch").exits(0, &[]);
+    drop(service);
+    clusters.migrate("--finish").exits(1, &["is still being renewed"]);
+    drop(client);
+    clusters.migrate("--finish").exits(0, &[]);
+}
+
+#[test]
+fn finishing_again_reports_later_writes() {
+    let Some(clusters) = Clusters::start() else { return };
+    clusters.old().ok("put a 1");
+    clusters.migrate("--switch").exits(0, &[]);
+    drop(clusters.migrate("--reverse").in_sync());
+    clusters.migrate("--finish").exits(0, &[]);
+    clusters.old().ok("del a");
+    clusters.old().ok("put b 1");
+    clusters.migrate("--finish").exits(1, &["a: deleted", "b: written"]);
+}
+
+#[test]
+fn emptying_the_inactive_cluster_does_not_empty_the_active_one() {
+    let Some(clusters) = Clusters::start() else { return };
+    let old = clusters.old();
+    old.ok("put a 1");
+    old.ok("put b 1");
+    clusters.migrate("--switch").exits(0, &[]);
+    let service = clusters.migrate("--reverse").in_sync();
+    old.ok("del a --from-key");
+    service.exits(1, &["all keys were deleted"]);
+    old.ok(&format!("compact {}", old.revision()));
+    clusters.migrate("--reverse").exits(1, &["--overwrite"]);
+    let _service = clusters.migrate("--reverse --overwrite");
+    old.wait_for("get a c", "a\n1\nb\n1\n");
+}
+
+#[test]
+fn endpoints_of_separate_clusters_are_rejected() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (new, other, from) = (&clusters.server, Server::start(&[]), clusters.etcd.endpoint());
+    let migrate = |second: &Server, option| {
+        let endpoints = format!("--endpoints={},http://{}", new.endpoint(), second.endpoint());
+        run(new, &[&endpoints, "migrate", "--from", &from, option])
+    };
+    for option in ["--verify", "--switch"] {
+        let output = migrate(&other, option);
+        assert!(output.status == 1 && output.stderr.contains("separate clusters"), "{output:?}");
+    }
+    assert_eq!(migrate(new, "--switch").status, 0);
+}
+
+#[test]
+fn restarts_of_the_destination_renew_no_lease_at_the_source() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    let _service = clusters.migrate("").in_sync();
+    let read = format!("lease timetolive {}", grant(&clusters.old(), 10));
+    eventually(|| {
+        // The process needs time to read the lease between two restarts.
+        let timer = format!("lease timetolive {}", grant(&clusters.old(), 2));
+        clusters.old().wait_for(&timer, "already expired");
+        clusters.server.restart();
+        let lease = clusters.old().ok(&read);
+        if lease.contains("already expired") { Ok(()) } else { Err(lease) }
+    });
 }

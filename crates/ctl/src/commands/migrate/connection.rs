@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{args::OldClusterArgs, cluster::V3Cluster};
+use futures_util::future::join_all;
+
+use super::{args::OldClusterArgs, cluster::V3Cluster, engine::position::POSITION_KEY};
 use crate::{
     context::Context,
     error::CommandError,
@@ -11,7 +13,8 @@ use crate::{
         api::{
             callboardpb::RevisionTimesRequest,
             etcdserverpb::{
-                LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, StatusRequest,
+                LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest,
+                StatusRequest,
             },
         },
         client::Client,
@@ -108,6 +111,36 @@ pub async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option
     let response = tokio::time::timeout(Duration::from_secs(2), get).await.ok()?.ok()?;
     let version: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
     Some(version.get("etcdserver")?.as_str()?.to_owned())
+}
+
+/// Fails if the endpoints that respond belong to separate clusters. Those can have the same ID, but
+/// within one cluster, no linearizable read has a lower revision than an earlier one.
+pub async fn check_endpoints(cluster: &V3Cluster<'_>) -> Result<(), CommandError> {
+    let (client, timeout) = (cluster.client(), cluster.settings().command_timeout());
+    if client.endpoints().len() < 2 {
+        return Ok(());
+    }
+    let read = async |endpoint: &str| {
+        let request = RangeRequest { key: POSITION_KEY, ..RangeRequest::default() };
+        let header = client.call_endpoint(endpoint, request, timeout).await.ok()?.header?;
+        Some((endpoint.to_owned(), header))
+    };
+    let first = join_all(client.endpoints().iter().map(|endpoint| read(endpoint))).await;
+    let Some((ahead, latest)) = first.iter().flatten().max_by_key(|(_, it)| it.revision) else {
+        return Ok(());
+    };
+    let second = join_all(first.iter().flatten().map(|(endpoint, _)| read(endpoint))).await;
+    for (endpoint, header) in second.into_iter().flatten() {
+        if header.cluster_id != latest.cluster_id || header.revision < latest.revision {
+            let message = format!("{ahead} and {endpoint} belong to separate clusters");
+            return Err(CommandError::failure(message)
+                .with_hint(
+                    "restore on one host only, and add the others with `callboard member add`",
+                )
+                .with_hint("nothing was changed"));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if both are the same cluster. A restored cluster can have the same ID, in which case a

@@ -33,7 +33,7 @@ use self::{
     connection::for_old_cluster,
     engine::{
         Engine, Options, Status,
-        finishing::{check_retired, finish},
+        finishing::{check_retired, check_unused, finish},
         phase::State,
         position::Phase,
     },
@@ -123,6 +123,10 @@ async fn execute<'a>(
     connection::connect(context, new).await?;
     let (old, new) = (&*old, &*new);
     connection::check_distinct(old, new).await?;
+    // Replication must not wait for a member that is down, because leases could expire meanwhile.
+    if args.verify || args.switch || (args.finish && !args.force) {
+        tokio::try_join!(connection::check_endpoints(old), connection::check_endpoints(new))?;
+    }
     let verification = Verification {
         old,
         new,
@@ -214,7 +218,8 @@ async fn warn_of_open_access(
     Ok(())
 }
 
-/// Runs `--finish`. Unless `is_forced`, it fails if shutting down a cluster would lose writes.
+/// Runs `--finish`. Unless `is_forced`, it fails if shutting down a cluster would lose writes or
+/// leases.
 async fn end_migration(
     context: &Context,
     verification: &Verification<'_>,
@@ -223,8 +228,12 @@ async fn end_migration(
     let (old, new) = (Remote::new(verification.old), Remote::new(verification.new));
     let state = State::read(&old, &new).await?;
     let is_new_active = state.is_new_active == Some(true);
-    if !is_forced && state.phase != Phase::Finished {
+    if !is_forced {
         check_retired(state)?;
+        let retired = if is_new_active { &old } else { &new };
+        Box::pin(check_unused(retired, &SystemHost::new(context), state)).await?;
+    }
+    if !is_forced && state.phase != Phase::Finished {
         let mut comparison = Box::pin(verification.uncopied_writes(is_new_active)).await?;
         comparison.hint.get_or_insert(
             "replicating in the current direction copies such changes; --force discards them",

@@ -1,10 +1,20 @@
 //! `--finish`: records that the migration is over, so that no restarted process resumes it.
 
+use std::{cell::Cell, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
 use super::{
-    contract::{Access, Cluster, Error, Operation},
+    TICK,
+    comparison::Comparison,
+    contract::{Access, Cluster, Error, Host, Operation},
+    lease_safety::may_be_in_use,
+    leases::PARALLEL,
+    pairs::Pairs,
     phase::State,
-    position::{MARK_KEY, POSITION_KEY, Phase, Position},
+    position::{MARK_KEY, POSITION_KEY, Phase, Position, Stored},
 };
+use crate::keys::folders::shown;
 
 /// Fails unless a cutover has retired one of the clusters.
 pub fn check_retired(state: State) -> Result<(), Error> {
@@ -16,6 +26,69 @@ pub fn check_retired(state: State) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+/// Fails if clients renew leases in the blocked cluster, or have written to the retired one since
+/// an earlier `--finish`.
+pub async fn check_unused(
+    retired: &impl Cluster,
+    host: &impl Host,
+    state: State,
+) -> Result<(), Error> {
+    if state.is_blocked {
+        check_no_renewals(retired, host).await
+    } else if state.phase == Phase::Finished {
+        check_no_later_writes(retired).await
+    } else {
+        Ok(())
+    }
+}
+
+/// Waits until no short lease may be in use. Fails if one is renewed.
+async fn check_no_renewals(retired: &impl Cluster, host: &impl Host) -> Result<(), Error> {
+    let (name, started, is_waiting) = (&retired.identity().name, host.now(), Cell::new(false));
+    let watch = async |id: i64| {
+        let mut ttl = i64::MAX;
+        while let Some(lease) = retired.lease(id, false).await?.filter(may_be_in_use) {
+            // Frequent renewals keep the TTL constant.
+            let is_overdue = host.now() > started + Duration::from_secs(lease.granted_ttl as u64);
+            if lease.ttl > ttl || is_overdue {
+                return Err(Error::Failed(format!(
+                    "cannot finish: lease {id:x} is still being renewed in {name}\n\
+                     move its client, and run `migrate` until it exits by itself; --force \
+                     finishes anyway"
+                )));
+            }
+            if !is_waiting.replace(true) {
+                host.note(format!("waiting for the leases in {name} to go unused"));
+            }
+            ttl = lease.ttl;
+            host.sleep(TICK).await;
+        }
+        Ok(())
+    };
+    let ids = retired.client_leases().await?.unwrap_or_default();
+    stream::iter(ids).map(watch).buffer_unordered(PARALLEL).try_collect().await
+}
+
+/// Fails if keys have changed since the cluster was marked as retired, other than by expiring.
+async fn check_no_later_writes(retired: &impl Cluster) -> Result<(), Error> {
+    let Stored { entry: record, revision, .. } = Stored::read(retired).await?;
+    let earlier = match retired.get(POSITION_KEY, record.mod_revision).await {
+        Err(Error::Compacted) => revision,
+        found => found.map(|_| record.mod_revision)?,
+    };
+    let mut pairs = Pairs::new((retired, earlier), (retired, revision));
+    let mut comparison = Comparison::default();
+    while let Some(pair) = pairs.next().await? {
+        let change = match (&pair.source, &pair.target) {
+            (_, Some(entry)) if entry.mod_revision > record.mod_revision => "written",
+            (Some(entry), None) if entry.lease == 0 => "deleted",
+            _ => continue,
+        };
+        comparison.add_loss(format!("{}: {change}", shown(&pair.key)));
+    }
+    comparison.check("the retired cluster has changed since the migration was finished")
 }
 
 /// Marks the inactive cluster as retired, and then removes the bookkeeping keys from the other,

@@ -18,7 +18,7 @@ const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
 
 /// Whether a lease could expire before its client has moved. Clients renew a lease before half of its
 /// TTL has passed.
-fn may_be_in_use(lease: &Lease) -> bool {
+pub(super) fn may_be_in_use(lease: &Lease) -> bool {
     lease.granted_ttl < LONG_TTL && 2 * lease.ttl >= lease.granted_ttl - 1
 }
 
