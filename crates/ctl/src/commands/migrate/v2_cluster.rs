@@ -6,9 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use callboard_common::percent::encode_path;
-use http::{Method, Response as HttpResponse, StatusCode};
+use http::{Method, StatusCode};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
@@ -56,7 +55,7 @@ pub struct V2Cluster {
     pub name: String,
     /// The highest index seen in a response.
     pub index: Cell<u64>,
-    /// The cluster ID from the last response.
+    /// The cluster ID from the first response.
     id: RefCell<String>,
 }
 
@@ -74,6 +73,9 @@ pub enum V2Error {
     /// No member responded in time. The change may have been applied.
     #[error("{0}")]
     NoResponse(String),
+    /// The endpoints lead to another cluster than before, or to one that has lost changes.
+    #[error("{0}; check which cluster has the right data before you run the command again")]
+    Replaced(String),
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -96,6 +98,7 @@ impl From<V2Error> for CommandError {
     fn from(error: V2Error) -> CommandError {
         match error {
             V2Error::Rejected { message, .. } => CommandError::failure(message),
+            V2Error::Replaced(_) => CommandError::failure(error.to_string()),
             V2Error::NoResponse(message) => CommandError::new(ExitStatus::BadConnection, message),
         }
     }
@@ -232,6 +235,8 @@ impl V2Cluster {
     }
 
     async fn send(&self, action: &Action, limit: Duration) -> Result<Response, V2Error> {
+        // Only a watch can be served by a member that lags behind.
+        let index_min = if action.is_watch { 0 } else { self.index.get() };
         let response = self.client.send(action, Some(Instant::now() + limit)).await;
         if matches!(response, Err(ClientError::Deadline)) {
             self.client.leave_endpoint();
@@ -240,24 +245,50 @@ impl V2Cluster {
             |error: ClientError| V2Error::NoResponse(format!("{}: {error}", self.name));
         let response = response.map_err(no_response)?;
         if let Some(id) = response.headers().get("x-etcd-cluster-id") {
-            *self.id.borrow_mut() = String::from_utf8_lossy(id.as_bytes()).into_owned();
+            self.check_id(&String::from_utf8_lossy(id.as_bytes()))?;
         }
         if !response.status().is_success() {
-            return Err(self.error_body(&response));
+            let body: ErrorBody = serde_json::from_slice(response.body()).unwrap_or_default();
+            self.note_index(
+                body.index,
+                if body.error_code == KEY_NOT_FOUND { index_min } else { 0 },
+            )?;
+            return Err(self.rejection(response.status(), body));
         }
         if action.is_watch && response.body().is_empty() {
             return Ok(Response::default());
         }
         let response = node::read_response(&response).map_err(no_response)?;
-        self.index.set(self.index.get().max(response.index).max(response.node.modified_index));
+        self.note_index(response.index.max(response.node.modified_index), index_min)?;
         Ok(response)
     }
 
-    fn error_body(&self, response: &HttpResponse<Bytes>) -> V2Error {
-        let error_body: ErrorBody = serde_json::from_slice(response.body()).unwrap_or_default();
-        self.index.set(self.index.get().max(error_body.index));
-        let ErrorBody { error_code: code, message, cause, .. } = error_body;
-        let status = response.status();
+    fn check_id(&self, id: &str) -> Result<(), V2Error> {
+        let mut known = self.id.borrow_mut();
+        if known.is_empty() {
+            known.push_str(id);
+        } else if *known != id {
+            return Err(V2Error::Replaced(format!(
+                "{} is no longer the cluster {known}",
+                self.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// Records the index of a response. A cluster that loses its data keeps its ID, so only an
+    /// index below `index_min` reveals that.
+    fn note_index(&self, index: u64, index_min: u64) -> Result<(), V2Error> {
+        if index < index_min {
+            let message = format!("the index of {} fell from {index_min} to {index}", self.name);
+            return Err(V2Error::Replaced(message));
+        }
+        self.index.update(|known| known.max(index));
+        Ok(())
+    }
+
+    fn rejection(&self, status: StatusCode, body: ErrorBody) -> V2Error {
+        let ErrorBody { error_code: code, message, cause, .. } = body;
         let code = if code == 0 && status == StatusCode::NOT_FOUND { NO_API } else { code };
         let message = match (&message[..], &cause[..]) {
             ("", _) => format!("{}: {status}: is the v2 API enabled?", self.name),
