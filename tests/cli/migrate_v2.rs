@@ -5,6 +5,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use rustix::process::Signal;
 use test_support::{
     etcd, gate,
     http::{Client, Request},
@@ -304,4 +305,85 @@ fn hidden_keys_of_a_restored_copy_are_kept_up_to_date() {
     assert_eq!(v2_at(&new, &old, "set /app/_owner second").status, 0);
     let _migration = start(&old, &new, &[]);
     expect(&new, "get /app/_owner", "second\n");
+}
+
+/// Returns two clusters with the same keys and indexes, and a migration that has copied a change.
+fn start_with_matching_indexes() -> (Server, Server, Process) {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /a 1");
+    v2(&new, "set /a 1");
+    let migration = start(&old.endpoint(), &new, &[]);
+    v2(&old, "set /b 1");
+    expect(&new, "get /b", "1\n");
+    (old, new, migration)
+}
+
+#[test]
+fn replication_stops_if_a_cluster_is_replaced() {
+    for (side, flags) in [(0, &[][..]), (1, &[]), (0, &["--initial-cluster-token=other"])] {
+        let (old, new, mut migration) = start_with_matching_indexes();
+        let mut servers = [old, new];
+        migration.signal(Signal::STOP);
+        let server = &mut servers[side];
+        server.kill();
+        std::fs::remove_dir_all(server.data_dir()).unwrap();
+        server.spawn_with(flags);
+        server.wait_ready();
+        // With a higher index, only the ID tells the clusters apart.
+        for _ in 0..4 * flags.len() {
+            v2(server, "set /b other");
+        }
+        migration.signal(Signal::CONT);
+        assert_eq!(migration.wait_exit().code(), Some(1));
+        assert_eq!(v2(&servers[1 - side], "get /b").stdout, "1\n");
+    }
+}
+
+#[test]
+fn cluster_is_not_copied_onto_itself() {
+    let server = Server::start(&[]);
+    assert!(!start(&server.endpoint(), &server, &[]).wait_exit().success());
+}
+
+#[test]
+fn restart_resumes_after_a_client_has_moved() {
+    let (old, new, mut migration) = start_with_matching_indexes();
+    // The indexes match only before the first restart.
+    for (moved, next) in [("/b", "/c"), ("/c", "/d")] {
+        v2(&new, &format!("set {moved} moved"));
+        migration.terminate();
+        v2(&old, &format!("set {next} 1"));
+        migration = start(&old.endpoint(), &new, &[]);
+        expect(&new, &format!("get {next}"), "1\n");
+        assert_eq!(v2(&new, &format!("get {moved}")).stdout, "moved\n");
+    }
+}
+
+#[test]
+fn restart_copies_a_deletion_whose_index_a_client_has_taken() {
+    let (old, new, mut migration) = start_with_matching_indexes();
+    migration.terminate();
+    assert_eq!(v2(&new, "get /_callboard_migration").stdout, "", "the indexes must still match");
+    v2(&new, "set /moved 1");
+    v2(&old, "rm /a");
+    let _migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "ls --sort", "/b\n/moved\n");
+}
+
+#[test]
+fn expiry_and_in_order_keys_spare_the_keys_of_moved_clients() {
+    let (old, new, _migration) = start_with_matching_indexes();
+    v2(&new, "mk --in-order /queue moved");
+    v2(&old, "mk --in-order /queue old");
+    let job = v2(&old, "ls /queue").stdout;
+    for line in [&format!("rm {}", job.trim_end())[..], "set --ttl 4 /ttl 1", "set /b 2"] {
+        v2(&old, line);
+    }
+    expect(&new, "get /b", "2\n");
+    v2(&new, "set /ttl 1");
+    expect(&old, "get /ttl", "");
+    v2(&old, "set /b 3");
+    expect(&new, "get /b", "3\n");
+    let values = ["/ttl", job.trim_end()].map(|key| v2(&new, &format!("get {key}")).stdout);
+    assert_eq!(values, ["1\n", "moved\n"]);
 }

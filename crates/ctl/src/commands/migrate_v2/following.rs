@@ -5,14 +5,11 @@
 //! writing a dedicated key, [`MARKER`]. TTL refreshes and the hidden nodes whose names are known
 //! are copied by periodically comparing the trees.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{Migration, is_hidden};
+use super::{Migration, STOP_TIMEOUT, is_hidden};
 use crate::{
     commands::migrate::{
         v2_cluster::{
@@ -21,8 +18,7 @@ use crate::{
         },
         v2_tree::{NodeDifference, Tree, TreeNode},
     },
-    error::CommandError,
-    v2::node::Response,
+    v2::node::{Node, Response},
 };
 
 /// How long to wait for a change before the trees are compared.
@@ -35,12 +31,14 @@ const COMPARISON_SHARE: u32 = 20;
 const RISE_MAX: u64 = 200_000;
 /// How many seconds later than the original a copy can expire.
 const LATE_TTL: i64 = 2;
+/// The number of changes that etcd keeps for watches.
+const HISTORY_LEN: u64 = 1000;
 /// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
 impl Migration<'_> {
-    /// Copies all changes after `position`, an index of the source.
-    pub async fn follow(&self, mut position: u64) -> Result<Infallible, CommandError> {
+    /// Copies all changes after `position`, an index of the source, until it is stopped.
+    pub async fn follow(&self, mut position: u64) -> Result<(), V2Error> {
         let Migration { source, target, context, .. } = self;
         let (mut is_current, mut is_responding, mut stored) = (false, true, position);
         let mut compared_at = Instant::now();
@@ -52,7 +50,11 @@ impl Migration<'_> {
             let has_caught_up = is_current || position > backlog_end;
             let is_watching = !(is_due && (has_caught_up || target.index.get() != position));
             let step = if is_watching {
-                source.next_change(position + 1, IDLE_TIME).await
+                tokio::select! {
+                    biased;
+                    () = self.stop.notified() => return self.prepare_exit(position, stored).await,
+                    change = source.next_change(position + 1, IDLE_TIME) => change,
+                }
             } else {
                 Ok(None)
             };
@@ -95,9 +97,52 @@ impl Migration<'_> {
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => {
+                    _ = tokio::time::timeout(STOP_TIMEOUT, self.update_position(position)).await;
+                    return Err(error);
+                }
             }
         }
+    }
+
+    /// Makes sure that the next process starts at `position`.
+    async fn prepare_exit(&self, position: u64, mut stored: u64) -> Result<(), V2Error> {
+        if !self.is_position_recorded(position).await? {
+            // The source may be gone by now.
+            let comparison = self.copy_unreported(position, &mut stored);
+            _ = tokio::time::timeout(STOP_TIMEOUT / 2, comparison).await;
+        }
+        self.update_position(position).await
+    }
+
+    /// Copies the deletions whose indexes were taken by clients of the target while no process was
+    /// running. The trees cannot show whether the source has deleted a node or never had it.
+    pub async fn copy_missed_deletions(&self, source: &Tree, target: &Tree) -> Result<(), V2Error> {
+        let extra =
+            |path: &str| target.nodes.get(path).filter(|_| !source.nodes.contains_key(path));
+        if !target.nodes.keys().any(|path| extra(path).is_some()) {
+            return Ok(());
+        }
+        let copied =
+            source.nodes.iter().filter(|(path, node)| target.nodes.get(*path) == Some(node));
+        let oldest = source.index.saturating_sub(HISTORY_LEN);
+        let mut index = copied.map(|(_, node)| node.modified).fold(oldest, u64::max);
+        while index < target.index {
+            index += 1;
+            let change = match self.source.next_change(index, Duration::ZERO).await {
+                Ok(Some(change)) if change.node.modified_index <= target.index => change,
+                Ok(_) => break,
+                Err(error) if error.is(&[INDEX_CLEARED]) => continue,
+                Err(error) => return Err(error),
+            };
+            index = index.max(change.node.modified_index);
+            let is_copy =
+                |it: &TreeNode| it.created == change.node.created_index && it.modified < index;
+            if is_deletion(&change) && extra(&change.node.key).is_some_and(is_copy) {
+                self.delete(&change.node.key).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies one change to the target at the same index.
@@ -106,16 +151,11 @@ impl Migration<'_> {
         self.check_phase().await?;
         let (node, target) = (&change.node, self.target);
         self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
-        // A client that has moved may be refreshing the key at the target.
-        if change.action == "expire"
-            && target
-                .get(&node.key)
-                .await?
-                .is_some_and(|it| seconds_left(&it.node) > Some(LATE_TTL))
-        {
+        self.reported.borrow_mut().insert(node.modified_index);
+        if !self.applies_to_target(change).await? {
             return Ok(());
         }
-        if matches!(&change.action[..], "delete" | "expire" | "compareAndDelete") {
+        if is_deletion(change) {
             return self.delete(&node.key).await;
         }
         let new = TreeNode {
@@ -129,6 +169,30 @@ impl Migration<'_> {
         write(target, &node.key, &new, is_update).await
     }
 
+    /// Whether a change concerns the target's node. An expiry or an in-order key does not if a
+    /// client that has moved has written its own node at that path.
+    async fn applies_to_target(&self, change: &Response) -> Result<bool, V2Error> {
+        let (node, is_expiry) = (&change.node, change.action == "expire");
+        if !is_expiry && !is_in_order(node) {
+            return Ok(true);
+        }
+        let Some(Response { node: found, .. }) = self.target.get(&node.key).await? else {
+            return Ok(!is_expiry);
+        };
+        let is_unchanged = change.prev_node.as_ref().is_some_and(|it| it.value == found.value);
+        if is_expiry {
+            return Ok(is_unchanged && seconds_left(&found).is_some_and(|left| left <= LATE_TTL));
+        }
+        let is_taken = is_in_order(&found) && !is_unchanged && found.value != node.value;
+        if is_taken {
+            self.context.note(format_args!(
+                "warning: clients of both clusters have written {}, so it is not copied",
+                node.key
+            ));
+        }
+        Ok(!is_taken)
+    }
+
     /// Copies what watches do not report: hidden nodes and refreshed TTLs. `stored` is the last
     /// position up to which that was done.
     async fn copy_unreported(&self, position: u64, stored: &mut u64) -> Result<(), V2Error> {
@@ -140,17 +204,39 @@ impl Migration<'_> {
             NodeDifference::Missing if node.ttl.is_some() && node.modified > *stored => true,
             NodeDifference::Missing if is_first => is_hidden(path),
             NodeDifference::Extra => is_hidden(path),
-            NodeDifference::Expiration => node.modified > *stored,
+            NodeDifference::Expiration => {
+                node.modified > *stored && !self.reported.borrow().contains(&node.modified)
+            }
             _ => is_hidden(path) && node.modified > *stored,
         };
         self.copy_differences(source, position, is_unreported).await?;
         self.raise_index(position, position).await?;
-        // The target's index then no longer shows which changes it has.
-        if self.target.index.get() != position && (is_first || position != *stored) {
-            self.store_position(position).await?;
-        }
+        self.update_position(position).await?;
+        self.reported.borrow_mut().clear();
         *stored = position;
         Ok(())
+    }
+
+    /// Returns the position in the target's [`MARKER`], unless the indexes matched when it was
+    /// written. The target's index is then more recent.
+    pub fn stored_position(&self, marker: &Node) -> Option<u64> {
+        let index = marker.value.strip_prefix(&self.source.id())?.trim().parse().ok()?;
+        (index != marker.modified_index).then_some(index)
+    }
+
+    /// Whether the target's marker or, failing that, its index shows `position`.
+    async fn is_position_recorded(&self, position: u64) -> Result<bool, V2Error> {
+        let stored = self.target.get(MARKER).await?.and_then(|it| self.stored_position(&it.node));
+        Ok(stored.unwrap_or(self.target.index.get()) == position)
+    }
+
+    /// Stores the position only if necessary, because that takes an index.
+    async fn update_position(&self, position: u64) -> Result<(), V2Error> {
+        if self.is_position_recorded(position).await? {
+            return Ok(());
+        }
+        self.check_phase().await?;
+        self.store_position(position).await
     }
 
     async fn store_position(&self, index: u64) -> Result<(), V2Error> {
@@ -321,6 +407,15 @@ fn ignore(result: Result<Response, V2Error>, codes: &[i64]) -> Result<(), V2Erro
         Err(error) if !error.is(codes) => Err(error),
         _ => Ok(()),
     }
+}
+
+fn is_deletion(change: &Response) -> bool {
+    matches!(&change.action[..], "delete" | "expire" | "compareAndDelete")
+}
+
+/// Whether a node is named after the index at which it was created.
+fn is_in_order(node: &Node) -> bool {
+    node.key.rsplit_once('/').is_some_and(|(_, name)| name.parse() == Ok(node.created_index))
 }
 
 fn parent(path: &str) -> &str {

@@ -3,9 +3,14 @@
 
 mod following;
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    time::Duration,
+};
 
 use bytes::Bytes;
+use tokio::{sync::Notify, time::timeout};
 
 use super::migrate::{
     self,
@@ -32,6 +37,8 @@ use crate::{
 /// The value of [`MARKER`] in the new cluster once `--reverse` has started. Otherwise, the key is at
 /// the target, and holds the source's cluster ID and index.
 const REVERSED: &str = "reversed";
+/// How long the command may take to store its position after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Copy a running cluster's keys through the v2 API, then replicate every change
 #[derive(clap::Args, Debug)]
@@ -71,6 +78,12 @@ struct Migration<'a> {
     may_overwrite: Cell<bool>,
     /// The source's tree at the last comparison, which shows what has changed there since.
     compared: RefCell<Option<Tree>>,
+    /// The indexes of the changes that were copied since the last comparison.
+    reported: RefCell<BTreeSet<u64>>,
+    /// Whether the starting point has been found, so that there is a position to store.
+    is_following: Cell<bool>,
+    /// Ends replication between two changes.
+    stop: Notify,
     /// The number of nodes that differ, but may have been written by clients of the target.
     kept_nodes: Cell<usize>,
     /// Whether nodes that only the target has may be copies of the source's v3 keys. `migrate`
@@ -92,8 +105,12 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     let version = connection::version_over_http(&settings, &old_client).await;
     let has_v3 = version.is_some_and(|version| version.starts_with('3'))
         && connection::connect(context, &mut old_v3).await.is_ok();
+    if has_v3 && connected.is_ok() && old_v3.is_callboard == new_v3.is_callboard {
+        connection::check_distinct(&old_v3, &new_v3).await?;
+    }
     if args.verify {
         connected?;
+        connection::check_endpoints(&new_v3).await?;
         let verification = Verification {
             has_v3,
             old: &old_v3,
@@ -139,17 +156,29 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         keeps_index: Cell::new(true),
         may_overwrite: Cell::new(args.overwrite),
         compared: RefCell::default(),
+        reported: RefCell::default(),
+        is_following: Cell::new(false),
+        stop: Notify::new(),
         kept_nodes: Cell::new(0),
         keeps_extra_nodes,
         source_v3: (has_v3 && !old_v3.is_callboard && !args.reverse).then_some(&old_v3),
     };
     let mut signals = StopSignals::new()
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
+    let mut running = Box::pin(migration.run());
     tokio::select! {
-        result = migration.run() => result,
-        _ = signals.next() => Err(CommandError::new(ExitStatus::Interrupted, "interrupted")
-            .with_hint("run the same command to resume")),
+        result = &mut running => return result,
+        _ = signals.next() => migration.stop.notify_one(),
     }
+    if migration.is_following.get() {
+        migration.may_overwrite.set(false);
+        tokio::select! {
+            _ = timeout(STOP_TIMEOUT, running) => {}
+            _ = signals.next() => {}
+        }
+    }
+    Err(CommandError::new(ExitStatus::Interrupted, "interrupted")
+        .with_hint("run the same command to resume"))
 }
 
 /// Returns the number of keys that the v3 API shows in a range, or `None` if it rejects the request.
@@ -170,12 +199,13 @@ impl Migration<'_> {
         let target = self.read_target(&source).await?;
         let marker = self.target.get(MARKER).await?.map(|marker| marker.node);
         let (id, marker) = (self.source.id(), marker.unwrap_or_default());
-        // While the indexes match, the target's is more recent than the stored one.
-        let stored = marker.value.strip_prefix(&id).and_then(|index| index.trim().parse().ok());
-        let position = match stored {
+        let position = match self.stored_position(&marker) {
             _ if source.differences(&target).is_empty() => Some(source.index),
-            Some(index) if index < marker.modified_index && index <= source.index => Some(index),
-            _ if is_earlier_state(&source, &target) => Some(target.index),
+            Some(index) if index <= source.index => Some(index),
+            _ if is_earlier_state(&source, &target) => {
+                self.copy_missed_deletions(&source, &target).await?;
+                Some(target.index)
+            }
             _ if target.nodes.is_empty() || self.may_overwrite.get() => None,
             // Versions before 0.4.0 store only the ID.
             _ if !id.is_empty() && marker.value == id => None,
@@ -200,8 +230,8 @@ impl Migration<'_> {
             None => self.copy_all(0).await?,
         };
         self.context.note(format_args!("copying the changes after index {position}"));
-        let Err(error) = self.follow(position).await;
-        Err(error)
+        self.is_following.set(true);
+        Ok(self.follow(position).await?)
     }
 
     /// Fails if `--reverse` has recorded that clients use the new cluster.
