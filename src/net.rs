@@ -4,12 +4,17 @@ use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs},
     os::fd::OwnedFd,
+    time::Duration,
 };
 
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketFlags, SocketType, getsockname, socket_with, sockopt},
 };
+
+/// The interval between TCP keepalive probes, as in etcd. They keep idle watches open through
+/// firewalls, and close the connections of clients that have vanished.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A listening socket, and whether it accepts TLS connections, plaintext connections, or both.
 #[derive(Debug)]
@@ -73,6 +78,10 @@ fn listen_at_first(addresses: &[SocketAddr]) -> io::Result<(SocketAddr, TcpListe
     const BACKLOG: i32 = 4096;
     first_success(addresses, |address| {
         let socket = open(address)?;
+        // Accepted connections inherit these options.
+        sockopt::set_socket_keepalive(&socket, true)?;
+        sockopt::set_tcp_keepidle(&socket, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
         rustix::net::listen(&socket, BACKLOG)?;
         Ok(TcpListener::from(socket))
     })
@@ -128,6 +137,16 @@ mod tests {
     use std::net::TcpStream;
 
     use super::*;
+
+    #[test]
+    fn accepted_connections_send_keepalive_probes() {
+        let listener = bind("127.0.0.1:0").unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        assert_eq!(sockopt::socket_keepalive(&accepted), Ok(true));
+        assert_eq!(sockopt::tcp_keepidle(&accepted), Ok(KEEPALIVE_INTERVAL));
+        assert_eq!(sockopt::tcp_keepintvl(&accepted), Ok(KEEPALIVE_INTERVAL));
+    }
 
     #[test]
     fn ipv4_is_preferred() {
