@@ -2,12 +2,14 @@
 //!
 //! All servers and clients share this verifier, so they apply the same rules.
 
+use std::net::IpAddr;
+
 use rustls::{
     Error,
     crypto::{CryptoProvider, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
-use webpki::{EndEntityCert, Error as ChainError};
+use webpki::Error as ChainError;
 use x509_parser::prelude::*;
 
 use super::{
@@ -111,14 +113,16 @@ impl CertificateVerifier {
 }
 
 /// Checks that a certificate is valid for a host. As in Go, the common name is ignored.
+///
+/// webpki's check would skip names that Go accepts, such as `*.etcd` and `etcd.`. These cannot evade
+/// DNS name constraints, under which path validation rejects them as malformed.
 fn check_host(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Rejection> {
     let identity = identity_of(certificate).unwrap_or_default();
     let host = name.to_str().into_owned();
-    let is_valid = match (EndEntityCert::try_from(certificate), name) {
-        (Ok(parsed), _) => parsed.verify_is_valid_for_subject_name(name).is_ok(),
+    let is_valid = match name {
         // A DNS name that spells an IP address must not match: it escapes IP name constraints.
-        (Err(_), ServerName::IpAddress(_)) => identity.addresses.contains(&host),
-        (Err(_), _) => identity.is_for(std::slice::from_ref(&host)),
+        ServerName::IpAddress(ip) => identity.addresses.contains(&IpAddr::from(*ip).to_string()),
+        _ => identity.is_for(&[format!("{host}."), host.trim_end_matches('.').to_owned()]),
     };
     if is_valid {
         return Ok(());
@@ -188,4 +192,45 @@ fn handshake_error(certificate: &CertificateDer<'_>, reason: &Rejection) -> Erro
         Err(_) => format!("malformed certificate: {reason}"),
     };
     rejected_certificate(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, GeneralSubtree, IsCa, Issuer, KeyPair, NameConstraints,
+    };
+
+    use super::*;
+
+    #[test]
+    fn hosts_match_as_in_go_and_within_name_constraints() {
+        for (name, host, excluded, is_valid) in [
+            ("*.etcd", "etcd-0.etcd", None, true),
+            ("*.etcd", "a.b.etcd", None, false),
+            ("*.etcd", "etcd-0.etcd", Some("etcd"), false),
+            ("a.etcd.", "a.etcd.", None, true),
+            ("a.etcd.", "a.etcd.", Some("etcd"), false),
+            ("a.etcd", "A.etcd.", Some("other"), true),
+            ("::1", "0::1", None, true),
+            ("*.0.0.1", "127.0.0.1", None, false),
+        ] {
+            let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+            let mut ca = CertificateParams::default();
+            ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            ca.name_constraints = excluded.map(|domain| NameConstraints {
+                permitted_subtrees: Vec::new(),
+                excluded_subtrees: vec![GeneralSubtree::DnsName(domain.to_owned())],
+            });
+            let mut trusted = TrustStore::default();
+            trusted.add(ca.self_signed(&ca_key).unwrap().into()).unwrap();
+            let leaf = CertificateParams::new([name.to_owned()]).unwrap();
+            let leaf = leaf.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
+            let settings = TlsConfig::default();
+            let provider = settings.suites.provider().unwrap();
+            let verifier = CertificateVerifier::new(&settings, trusted, Purpose::Server, &provider);
+            let host = ServerName::try_from(host).unwrap();
+            let result = verifier.unwrap().verify(leaf.der(), &[], Some(&host), UnixTime::now());
+            assert_eq!(result.is_ok(), is_valid, "{name} {host:?} {result:?}");
+        }
+    }
 }
