@@ -119,6 +119,20 @@ fn discovery_works_over_https() {
 }
 
 #[test]
+fn ssl_cert_dir_adds_to_the_system_trust_store() {
+    let (dir, _) = make_certificates();
+    let (_server, clients, _) = start_member(dir.path(), &[]);
+    for (dirs, is_trusted) in
+        [(format!("missing:{}", dir.path().display()), true), (String::new(), false)]
+    {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_callboard"));
+        command.args(["get", "a", &format!("--endpoints=https://{clients}")]);
+        let output = command.env("SSL_CERT_DIR", dirs).output().unwrap();
+        assert_eq!(output.status.success(), is_trusted, "{output:?}");
+    }
+}
+
+#[test]
 fn the_proxy_uses_tls_on_both_sides() {
     let (dir, _) = make_certificates();
     let (server, clients, _) = start_member(dir.path(), &["--client-cert-auth"]);

@@ -71,24 +71,28 @@ pub fn system_bundle() -> Option<PathBuf> {
     paths.into_iter().find(|path| path.exists())
 }
 
-/// Reads the system's CA bundle. Invalid certificates are skipped, because users cannot fix their
-/// distribution's files.
+/// Reads the system's CA bundle and the files in the directories of `SSL_CERT_DIR`. Invalid
+/// certificates are skipped, because users cannot fix their distribution's files.
 pub fn system_roots() -> Result<TrustStore, TlsError> {
     let name = "SSL_CERT_FILE";
-    let Some(path) = system_bundle() else {
-        return Err(TlsError::Setting { setting: name, error: SettingError::NoSystemCa });
-    };
-    let setting = FileSetting { name, path };
+    let bundle = system_bundle().map(|path| FileSetting { name, path });
+    let dirs = std::env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    let entries = std::env::split_paths(&dirs).flat_map(fs::read_dir).flatten().flatten();
+    let files = entries.map(|entry| entry.path()).filter(|path| path.is_file());
+    let others = files.filter_map(|path| read(&FileSetting { name, path }).ok());
     let mut trusted = TrustStore::default();
-    for block in pem::blocks(&read(&setting)?).into_iter().filter(|b| b.label == "CERTIFICATE") {
-        if let Ok(der) = block.der {
-            _ = trusted.add(der.into());
+    for text in bundle.as_ref().map(read).transpose()?.into_iter().chain(others) {
+        for block in pem::blocks(&text).into_iter().filter(|b| b.label == "CERTIFICATE") {
+            if let Ok(der) = block.der {
+                _ = trusted.add(der.into());
+            }
         }
     }
-    if trusted.is_empty() {
-        return Err(content_error(&setting, ContentError::NoCa));
+    match bundle {
+        _ if !trusted.is_empty() => Ok(trusted),
+        Some(bundle) => Err(content_error(&bundle, ContentError::NoCa)),
+        None => Err(TlsError::Setting { setting: name, error: SettingError::NoSystemCa }),
     }
-    Ok(trusted)
 }
 
 pub fn crls(setting: &FileSetting) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
