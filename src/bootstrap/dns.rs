@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use callboard_common::dns;
-use hickory_resolver::TokioResolver;
+use callboard_common::dns::{self, Resolver};
 use hickory_resolver::proto::rr::Record;
 
 use super::error::BootstrapError;
 use crate::config::{InitialMember, Url};
 
 /// Creates a resolver with the system's configuration.
-pub fn system_resolver() -> Result<TokioResolver, BootstrapError> {
+pub fn system_resolver() -> Result<Resolver, BootstrapError> {
     dns::system_resolver().map_err(|error| BootstrapError::Dns {
         domain: "resolver".to_owned(),
         reason: format!("the system's DNS configuration is invalid: {error}"),
@@ -22,7 +21,7 @@ pub fn system_resolver() -> Result<TokioResolver, BootstrapError> {
 /// `own_urls` is named `own_name`. The others are numbered from 0, because their real names are
 /// unknown until they start.
 pub async fn from_dns(
-    resolver: &TokioResolver,
+    resolver: &Resolver,
     domain: &str,
     service_name: &str,
     own_name: &str,
@@ -79,7 +78,7 @@ pub async fn from_dns(
 
 /// Returns the host and port of each SRV record, sorted so that all members number them
 /// identically.
-async fn lookup(resolver: &TokioResolver, name: &str) -> Result<Vec<(String, u16)>, String> {
+async fn lookup(resolver: &Resolver, name: &str) -> Result<Vec<(String, u16)>, String> {
     let found = dns::lookup_srv(resolver, name).await;
     let found = found.map_err(|error| error.to_string().replace('\n', " "))?;
     Ok(targets(found.answers()))
@@ -101,7 +100,7 @@ pub(super) fn member_url(scheme: &str, host: &str, port: u16) -> Option<Url> {
 }
 
 async fn addresses(
-    resolver: &TokioResolver,
+    resolver: &Resolver,
     host: &str,
     port: u16,
 ) -> Result<Vec<SocketAddr>, BootstrapError> {

@@ -16,8 +16,8 @@ mod rounds;
 mod v2_discovery;
 mod v3_discovery;
 
+use callboard_common::dns::Resolver;
 use callboard_common::http1::HttpClient;
-use hickory_resolver::TokioResolver;
 
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
@@ -52,7 +52,7 @@ pub async fn resolve(config: &Config) -> Result<Bootstrap, BootstrapError> {
 /// Like [`resolve`], but with a custom DNS resolver, which is only created if DNS is needed.
 pub async fn resolve_with(
     config: &Config,
-    resolver: impl FnOnce() -> Result<TokioResolver, BootstrapError>,
+    resolver: impl FnOnce() -> Result<Resolver, BootstrapError>,
 ) -> Result<Bootstrap, BootstrapError> {
     let own_urls: Vec<String> =
         config.initial_advertise_peer_urls.iter().map(|url| url.as_str().to_owned()).collect();

@@ -15,10 +15,9 @@ use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
 use callboard::tls::Dialer;
 use callboard::types::{ClusterId, MemberId};
+use callboard_common::dns::Resolver;
 use callboard_common::http1::{HttpClient, HttpError};
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType, rdata};
 use rustix::process::Signal;
@@ -369,22 +368,19 @@ fn start_dns_server(records: &'static [(&str, u16, &str)]) -> u16 {
 }
 
 /// Returns a resolver that only uses the DNS server at this port.
-fn resolver(port: u16) -> TokioResolver {
+fn resolver(port: u16) -> Resolver {
     searching_resolver(port, &[], 1)
 }
 
 /// The same with `search` and `ndots` as in resolv.conf.
-fn searching_resolver(port: u16, search: &[&str], ndots: usize) -> TokioResolver {
+fn searching_resolver(port: u16, search: &[&str], ndots: usize) -> Resolver {
     let mut udp = ConnectionConfig::udp();
     udp.port = port;
     let server = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![udp]);
     let search = search.iter().map(|domain| Name::from_ascii(domain).unwrap()).collect();
-    let mut resolver = TokioResolver::builder_with_config(
-        ResolverConfig::from_parts(None, search, vec![server]),
-        TokioRuntimeProvider::default(),
-    );
-    resolver.options_mut().ndots = ndots;
-    resolver.build().unwrap()
+    let mut options = ResolverOpts::default();
+    options.ndots = ndots;
+    Resolver::new(ResolverConfig::from_parts(None, search, vec![server]), &options).unwrap()
 }
 
 /// Returns the configuration of a member that finds its cluster by the domain `d.test`.

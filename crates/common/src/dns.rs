@@ -3,45 +3,146 @@
 //! Lookups return boxed futures so that the resolver's code is not instantiated again in every
 //! crate that awaits one.
 
-use std::{io, net::IpAddr};
-
-use futures_util::future::BoxFuture;
-use hickory_resolver::{
-    ResolverBuilder, TokioResolver,
-    lookup::Lookup,
-    lookup_ip::LookupIp,
-    net::NetError,
-    proto::rr::{RData, Record},
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
 };
 
+use futures_util::future::{BoxFuture, select_ok};
+use hickory_resolver::{
+    TokioResolver,
+    config::{NameServerConfig, ResolverConfig, ResolverOpts},
+    lookup::Lookup,
+    lookup_ip::LookupIp,
+    net::{NetError, runtime::TokioRuntimeProvider},
+    proto::rr::{IntoName as _, Name, RData, Record},
+    system_conf::read_system_conf,
+};
+use tokio::time::sleep;
+
+/// How long a name server has to answer before the next one is asked as well.
+const FALLBACK_DELAY: Duration = Duration::from_millis(200);
+/// How long a response without records waits for each name server that could overrule it.
+const NEGATIVE_DELAY: Duration = Duration::from_secs(1);
+
+/// A resolver that prefers name servers in their configured order, since a fallback may not know
+/// private zones. hickory alone either races them, or never gets past a dead one.
+#[derive(Debug)]
+pub struct Resolver {
+    /// One resolver for each name server. Never empty.
+    servers: Vec<TokioResolver>,
+    search: Vec<Name>,
+    ndots: usize,
+}
+
+impl Resolver {
+    /// Creates a resolver. Without name servers, it uses only the hosts file.
+    pub fn new(config: ResolverConfig, options: &ResolverOpts) -> Result<Resolver, NetError> {
+        let build = |servers| {
+            let config = ResolverConfig::from_name_servers(servers);
+            let builder =
+                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+            builder.with_options(options.clone()).build()
+        };
+        let servers = config.name_servers.into_iter().map(|server| build(vec![server]));
+        let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
+        if servers.is_empty() {
+            servers.push(build(Vec::new())?);
+        }
+        let domain = config.domain.filter(|domain| !config.search.contains(domain));
+        let search = domain.into_iter().chain(config.search).collect();
+        Ok(Resolver { servers, search, ndots: options.ndots })
+    }
+
+    /// Returns the absolute names that `name` may stand for, in the order of resolv.conf(5).
+    fn candidates(&self, mut name: Name) -> Vec<Name> {
+        let domains = self.search.iter().filter(|_| !name.is_fqdn());
+        let mut names: Vec<_> =
+            domains.filter_map(|it| name.clone().append_domain(it).ok()).collect();
+        let is_first = usize::from(name.num_labels()) > self.ndots || name.is_localhost();
+        name.set_fqdn(true);
+        names.insert(if is_first { 0 } else { names.len() }, name);
+        names
+    }
+
+    async fn lookup<'a, T, F: Future<Output = Result<T, NetError>>>(
+        &'a self,
+        name: Name,
+        query: impl Fn(&'a TokioResolver, Name) -> F,
+    ) -> Result<T, NetError> {
+        let (names, query) = (&self.candidates(name), &query);
+        let last = self.servers.len() as u32 - 1;
+        let mut attempts = Vec::new();
+        for (rank, server) in (0..).zip(&self.servers) {
+            attempts.push(Box::pin(async move {
+                sleep(FALLBACK_DELAY * rank).await;
+                let result = search(names, |name| query(server, name)).await;
+                match &result {
+                    Ok(_) => {}
+                    Err(error) if error.is_no_records_found() => sleep(NEGATIVE_DELAY * rank).await,
+                    Err(NetError::Dns(_)) => sleep(NEGATIVE_DELAY * last).await,
+                    // A server that does not respond leaves the result to the others.
+                    Err(error) => return Err(error.clone()),
+                }
+                Ok(result)
+            }));
+        }
+        select_ok(attempts).await?.0
+    }
+}
+
+/// Returns the records of the first name that has any. The error says that there are none only if
+/// that is known for every name.
+async fn search<T, F: Future<Output = Result<T, NetError>>>(
+    names: &[Name],
+    query: impl Fn(Name) -> F,
+) -> Result<T, NetError> {
+    let mut failure: Option<NetError> = None;
+    for name in names {
+        match query(name.clone()).await {
+            Ok(found) => return Ok(found),
+            Err(error) => failure = failure.filter(|it| !it.is_no_records_found()).or(Some(error)),
+        }
+    }
+    Err(failure.unwrap_or(NetError::Message("no name to look up")))
+}
+
+/// Returns a configuration with these name servers and no search domains.
+pub fn config_with_servers(servers: &[SocketAddr]) -> ResolverConfig {
+    let servers = servers.iter().map(|server| {
+        let mut config = NameServerConfig::udp_and_tcp(server.ip());
+        config.connections.iter_mut().for_each(|it| it.port = server.port());
+        config
+    });
+    ResolverConfig::from_name_servers(servers.collect())
+}
+
 /// Creates a DNS resolver with the system's configuration.
-pub fn system_resolver() -> io::Result<TokioResolver> {
-    let resolver = TokioResolver::builder_tokio().and_then(ResolverBuilder::build);
+pub fn system_resolver() -> io::Result<Resolver> {
+    let resolver = read_system_conf().and_then(|(config, options)| Resolver::new(config, &options));
     resolver.map_err(io::Error::other)
 }
 
 /// Looks up the SRV records of a name.
 pub fn lookup_srv<'a>(
-    resolver: &'a TokioResolver,
+    resolver: &'a Resolver,
     name: &'a str,
 ) -> BoxFuture<'a, Result<Lookup, NetError>> {
-    Box::pin(resolver.srv_lookup(name))
+    Box::pin(async move { resolver.lookup(name.into_name()?, TokioResolver::srv_lookup).await })
 }
 
-/// Looks up the addresses of a host.
+/// Looks up the addresses of a host name.
 pub fn lookup_ip<'a>(
-    resolver: &'a TokioResolver,
+    resolver: &'a Resolver,
     host: &'a str,
 ) -> BoxFuture<'a, Result<LookupIp, NetError>> {
-    Box::pin(resolver.lookup_ip(host))
+    Box::pin(async move { resolver.lookup(host.into_name()?, TokioResolver::lookup_ip).await })
 }
 
 /// Looks up the PTR records of an address.
-pub fn lookup_ptr(
-    resolver: &TokioResolver,
-    address: IpAddr,
-) -> BoxFuture<'_, Result<Lookup, NetError>> {
-    Box::pin(resolver.reverse_lookup(address))
+pub fn lookup_ptr(resolver: &Resolver, address: IpAddr) -> BoxFuture<'_, Result<Lookup, NetError>> {
+    Box::pin(resolver.lookup(address.into(), TokioResolver::reverse_lookup))
 }
 
 /// The target of a DNS SRV record.
@@ -62,4 +163,64 @@ pub fn srv_targets(records: &[Record]) -> impl Iterator<Item = SrvTarget> {
         }
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_resolver::proto::op::{
+        Message,
+        ResponseCode::{self, NXDomain, NoError, ServFail},
+    };
+    use tokio::net::UdpSocket;
+
+    use super::*;
+
+    /// Starts a name server that responds with `code` for `db.corp`, and knows no other name.
+    /// Without a code, it is silent.
+    async fn start_server(code: Option<ResponseCode>, latency: Duration) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut buffer = [0; 512];
+            while let Ok((len, client)) = socket.recv_from(&mut buffer).await {
+                let Some(code) = code else { continue };
+                let mut message = Message::from_vec(&buffer[..len]).unwrap().into_response();
+                let name = message.queries[0].name().clone();
+                message.metadata.response_code =
+                    if name.to_ascii() == "db.corp." { code } else { NXDomain };
+                if message.response_code == NoError {
+                    message.add_answer(Record::from_rdata(name, 1, address.ip().into()));
+                }
+                sleep(latency).await;
+                _ = socket.send_to(&message.to_vec().unwrap(), client).await;
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn the_first_working_name_server_decides() {
+        for (first, second, expected) in [
+            (Some(NoError), Some(NXDomain), NoError),
+            (Some(NXDomain), None, NXDomain),
+            (None, Some(NoError), NoError),
+            (None, Some(NXDomain), NXDomain),
+            (Some(ServFail), Some(NoError), NoError),
+            // NXDOMAIN in the search domain does not hide the failure.
+            (Some(ServFail), Some(ServFail), ServFail),
+        ] {
+            let mut config = config_with_servers(&[
+                start_server(first, Duration::from_millis(10)).await,
+                start_server(second, Duration::ZERO).await,
+            ]);
+            config.search.push(Name::from_ascii("site").unwrap());
+            let resolver = Resolver::new(config, &ResolverOpts::default()).unwrap();
+            let found = match lookup_ip(&resolver, "db.corp").await {
+                Ok(_) => NoError,
+                Err(error) if error.is_no_records_found() => NXDomain,
+                Err(_) => ServFail,
+            };
+            assert_eq!(found, expected, "{first:?} {second:?}");
+        }
+    }
 }

@@ -6,16 +6,17 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    fs,
     net::{IpAddr, SocketAddr},
     rc::Rc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use callboard_common::dns::lookup_ip;
+use callboard_common::dns::{Resolver, config_with_servers, lookup_ip};
 use hickory_resolver::{
-    TokioResolver,
-    config::{LookupIpStrategy, NameServerConfig, ResolverConfig},
-    net::{NetError, runtime::TokioRuntimeProvider},
+    config::{LookupIpStrategy, ResolverOpts},
+    net::NetError,
+    system_conf::read_system_conf,
 };
 use tokio::{
     sync::{Notify, Semaphore},
@@ -34,9 +35,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// For this long after addresses have expired, queries use them without waiting for the lookup.
 const STALE_MAX: Duration = Duration::from_secs(30);
 
+/// The size and modification time of each file that configures the resolver.
+type FileStamps = [Option<(u64, SystemTime)>; 2];
+
 /// A cache of addresses that refreshes them in the background.
 pub struct HostResolver {
-    resolver: TokioResolver,
+    /// `dns-resolvers`.
+    servers: Vec<SocketAddr>,
+    /// The versions of the files that `resolver` has read.
+    stamps: Cell<FileStamps>,
+    resolver: RefCell<Rc<Resolver>>,
     entries: RefCell<BTreeMap<String, Entry>>,
     /// The number of entries at which unused ones are removed.
     purge_at: Cell<usize>,
@@ -62,29 +70,10 @@ impl Entry {
 impl HostResolver {
     /// Creates a resolver that uses the hosts file, and `servers` or else the system's.
     pub fn new(servers: &[SocketAddr]) -> Result<Rc<HostResolver>, NetError> {
-        let with_servers = || {
-            let servers = servers.iter().map(|server| {
-                let mut config = NameServerConfig::udp_and_tcp(server.ip());
-                config.connections.iter_mut().for_each(|it| it.port = server.port());
-                config
-            });
-            let config = ResolverConfig::from_name_servers(servers.collect());
-            TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-        };
-        let mut builder = match servers {
-            [] => TokioResolver::builder_tokio().unwrap_or_else(|error| {
-                tracing::warn!(%error, "DNS cannot resolve host names of instances; set dns-resolvers");
-                with_servers()
-            }),
-            _ => with_servers(),
-        };
-        let options = builder.options_mut();
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        options.timeout = REQUEST_TIMEOUT;
-        options.positive_max_ttl = Some(TTL_MAX);
-        options.negative_max_ttl = Some(RETRY_DELAY);
         Ok(Rc::new(HostResolver {
-            resolver: builder.build()?,
+            servers: servers.to_vec(),
+            stamps: Cell::new(file_stamps()),
+            resolver: RefCell::new(build_resolver(servers)?),
             entries: RefCell::default(),
             purge_at: Cell::new(0),
             lookups: Semaphore::new(LOOKUPS_MAX),
@@ -120,9 +109,20 @@ impl HostResolver {
         }
     }
 
+    /// Returns the resolver, after replacing it if its files have changed.
+    fn current_resolver(&self) -> Rc<Resolver> {
+        let stamps = file_stamps();
+        if self.stamps.replace(stamps) != stamps
+            && let Ok(resolver) = build_resolver(&self.servers)
+        {
+            self.resolver.replace(resolver);
+        }
+        Rc::clone(&self.resolver.borrow())
+    }
+
     async fn refresh(self: Rc<Self>, host: String) {
         let _permit = self.lookups.acquire().await;
-        let result = lookup_ip(&self.resolver, &host).await;
+        let result = lookup_ip(&self.current_resolver(), &host).await;
         let (mut entries, now) = (self.entries.borrow_mut(), Instant::now());
         let Some(entry) = entries.get_mut(&host) else { return };
         entry.is_refreshing = false;
@@ -139,4 +139,27 @@ impl HostResolver {
         }
         self.looked_up.notify_waiters();
     }
+}
+
+fn file_stamps() -> FileStamps {
+    ["/etc/hosts", "/etc/resolv.conf"].map(|path| {
+        let metadata = fs::metadata(path).ok()?;
+        Some((metadata.len(), metadata.modified().ok()?))
+    })
+}
+
+fn build_resolver(servers: &[SocketAddr]) -> Result<Rc<Resolver>, NetError> {
+    let with_servers = || (config_with_servers(servers), ResolverOpts::default());
+    let (config, mut options) = match servers {
+        [] => read_system_conf().unwrap_or_else(|error| {
+            tracing::warn!(%error, "DNS cannot resolve host names of instances; set dns-resolvers");
+            with_servers()
+        }),
+        _ => with_servers(),
+    };
+    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+    options.timeout = REQUEST_TIMEOUT;
+    options.positive_max_ttl = Some(TTL_MAX);
+    options.negative_max_ttl = Some(RETRY_DELAY);
+    Resolver::new(config, &options).map(Rc::new)
 }

@@ -8,7 +8,11 @@ use std::{
 
 use rustix::process::Signal;
 use test_support::{
-    clock::poll, cluster::SETTLE, http::TIMEOUT, process::free_addr, programs::require,
+    clock::poll,
+    cluster::SETTLE,
+    http::TIMEOUT,
+    process::free_addr,
+    programs::{require, skip},
     server::Server,
 };
 
@@ -158,6 +162,33 @@ fn a_silent_resolver_delays_only_the_queries_that_need_it() {
     socket.send(QUERY).unwrap();
     socket.send(&srv).unwrap();
     assert_eq!([receive(&socket), receive(&socket)], [(NOERROR, 2), (NOERROR, 1)]);
+}
+
+#[test]
+fn a_changed_hosts_file_is_read_again() {
+    let mut hosts = tempfile::NamedTempFile::new().unwrap();
+    writeln!(hosts, "127.0.0.1 localhost").unwrap();
+    let script = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
+    let with_hosts = ["-Urm", "sh", "-c", script, hosts.path().to_str().unwrap()];
+    let can_mount = Command::new("unshare").args(with_hosts).arg("true").status();
+    if !can_mount.is_ok_and(|status| status.success()) {
+        skip::<()>("cannot mount a file in a user namespace");
+        return;
+    }
+    let dns = free_addr();
+    let mut server = Server::prepare(&[
+        &format!("--listen-dns={dns}"),
+        &format!("--dns-resolvers={}", free_addr()),
+    ]);
+    let serve = [env!("CARGO_BIN_EXE_callboard"), "serve"];
+    server.set_command("unshare", &[&with_hosts[..], &serve].concat());
+    server.spawn_with_variables(&[]);
+    server.wait_ready();
+    register(&server, "web/a", "10.0.0.1:80");
+    assert_eq!(resolve(dns), (NOERROR, 1));
+    writeln!(hosts, "10.0.0.2 web.example\n::2 web.example").unwrap();
+    register(&server, "web/b", "web.example:80");
+    poll(TIMEOUT, || (resolve(dns) == (NOERROR, 2)).then_some(())).expect("the new address");
 }
 
 #[test]

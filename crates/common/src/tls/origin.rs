@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, future::ready, net::IpAddr};
 
 use futures_util::{StreamExt as _, stream};
 use hickory_resolver::{
-    TokioResolver, config::ResolverConfig, net::runtime::TokioRuntimeProvider, proto::rr::RData,
+    config::{ResolverConfig, ResolverOpts},
+    proto::rr::RData,
 };
 
 use super::CertificateIdentity;
-use crate::dns::{lookup_ptr, system_resolver};
+use crate::dns::{Resolver, lookup_ptr, system_resolver};
 
 /// Returns whether a certificate lists `address` or one of its DNS names. A certificate with
 /// neither IP addresses nor DNS names is valid everywhere. This may query DNS; the caller is
@@ -61,10 +62,10 @@ async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
 
 /// Returns a resolver without a cache: a new pod's record often appears just after it has connected.
 /// If there are no name servers, it reads only the hosts file.
-fn resolver() -> Option<TokioResolver> {
+fn resolver() -> Option<Resolver> {
     system_resolver().ok().or_else(|| {
         let config = ResolverConfig::from_name_servers(Vec::new());
-        TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build().ok()
+        Resolver::new(config, &ResolverOpts::default()).ok()
     })
 }
 
