@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{
     DnsQuery, DnsResponse,
-    engine::{DnsEngine, server_failure},
+    engine::{DnsEngine, is_srv_query, server_failure},
     hosts::HostResolver,
 };
 use crate::{
@@ -73,7 +73,7 @@ impl Handler<Envelope<DnsQuery>> for DnsServer {
         let mut pending = Vec::new();
         let response = self.respond(&query, &mut pending);
         // Sending fails if the client has disconnected.
-        if pending.is_empty() {
+        if pending.is_empty() || is_srv_query(&query.message) {
             _ = reply.send(response);
         } else if self.waiting == WAITING_MAX {
             _ = reply.send(server_failure(&query.message, query.protocol));

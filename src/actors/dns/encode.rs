@@ -22,8 +22,8 @@ pub const QUERY_BYTES_MAX: u16 = 1232;
 /// The size of an OPT record without options.
 const OPT_BYTES: u16 = 11;
 
-/// An answer record, and the additional record that belongs to it.
-pub type Answer = (Record, Option<Record>);
+/// An answer record, and the additional records that belong to it.
+pub type Answer = (Record, Vec<Record>);
 
 /// Returns the size limit of the response to `query`.
 pub fn bytes_max(query: &Message, protocol: Protocol) -> u16 {

@@ -135,14 +135,14 @@ impl<'a> Zone<'a> {
     fn look_up<'z>(
         &'z self,
         question: &'z Query,
-        mut search: AddressSearch<'a, '_>,
+        mut search: AddressSearch<'a, 'z>,
     ) -> Result<Answers<'z>, ResponseCode> {
         let (owner, wanted) = (question.name(), question.query_type());
         let is_served = matches!(question.query_class(), DNSClass::IN | DNSClass::ANY)
             && !matches!(wanted, RecordType::AXFR | RecordType::IXFR)
             && !self.readable.is_empty();
         let single = |record: Option<Record>| -> Result<Answers<'z>, ResponseCode> {
-            Ok(Box::new(record.into_iter().map(|record| (record, None))))
+            Ok(Box::new(record.into_iter().map(|record| (record, Vec::new()))))
         };
         let (name, tag) = match self.parse(owner).filter(|_| is_served) {
             None => return Err(ResponseCode::Refused),
@@ -165,7 +165,9 @@ impl<'a> Zone<'a> {
             return if exists { single(None) } else { Err(ResponseCode::NXDomain) };
         }
         match wanted {
-            RecordType::SRV => return Ok(self.srv_records(owner, instances, search.random)),
+            RecordType::SRV => {
+                return Ok(self.srv_records(owner, instances, search.random, search.resolve));
+            }
             RecordType::A | RecordType::AAAA | RecordType::CNAME | RecordType::ANY => {}
             _ => return single(None),
         }
@@ -180,7 +182,7 @@ impl<'a> Zone<'a> {
             }
             _ => {
                 let addresses = search.found.into_iter().take(search.count_max);
-                Ok(Box::new(addresses.map(move |ip| (self.record(owner, ip.into()), None))))
+                Ok(Box::new(addresses.map(move |ip| (self.record(owner, ip.into()), Vec::new()))))
             }
         }
     }
@@ -244,8 +246,10 @@ impl<'a> Zone<'a> {
         owner: &'z Name,
         instances: Vec<&'z Instance>,
         seed: u64,
+        resolve: Resolve<'z>,
     ) -> Answers<'z> {
-        let (mut addresses, mut ips) = (BTreeSet::new(), BTreeSet::new());
+        let (mut addresses, mut ips, mut hosts) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         let distinct =
             shuffled(instances, seed).filter(move |&it| addresses.insert((&it.host, it.port)));
         Box::new(distinct.filter_map(move |instance| {
@@ -254,8 +258,19 @@ impl<'a> Zone<'a> {
                 Some(ip) => address_name(ip, self.domain)?,
                 None => host_name(&instance.host)?,
             };
-            let additional =
-                ip.filter(|ip| ips.insert(*ip)).map(|ip| self.record(&target, ip.into()));
+            let record = |ip: IpAddr| self.record(&target, ip.into());
+            let additional = match ip {
+                Some(ip) if ips.insert(ip) => vec![record(ip)],
+                // HAProxy would ask this server for the addresses, and be refused. It uses the first
+                // one, so the order must be stable.
+                None if self.parse(&target).is_none() && hosts.insert(&instance.host) => {
+                    let mut found = resolve(&instance.host);
+                    found.sort_unstable();
+                    let has_ipv4 = found.iter().any(IpAddr::is_ipv4);
+                    found.into_iter().filter(|ip| ip.is_ipv4() == has_ipv4).map(record).collect()
+                }
+                _ => Vec::new(),
+            };
             let srv = SRV::new(1, instance.weight, instance.port, target);
             Some((self.record(owner, RData::SRV(srv)), additional))
         }))
@@ -281,6 +296,12 @@ impl AddressSearch<'_, '_> {
             self.found.push(ip);
         }
     }
+}
+
+/// Returns whether a message asks for SRV records, whose answer is complete without addresses.
+pub fn is_srv_query(message: &[u8]) -> bool {
+    let Some(Ok(query)) = decode(message) else { return false };
+    query.queries.iter().all(|question| question.query_type() == RecordType::SRV)
 }
 
 /// Returns SERVFAIL for a query that this member cannot answer now, so that the client tries

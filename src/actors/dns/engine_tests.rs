@@ -195,6 +195,14 @@ fn addresses_follow_host_names_weights_and_drains() {
 }
 
 #[test]
+fn srv_answers_include_the_known_addresses_of_host_names() {
+    let mut fixture = Fixture::new([("web/1", "known.example:80"), ("web/2", "other.example:80")]);
+    let response = fixture.ask(&query("web.service.cb.test.", RecordType::SRV));
+    assert_eq!((response.answers.len(), &*sorted_data(&response.additionals)), (2, "10.9.9.9"));
+    assert_eq!(response.additionals[0].name.to_ascii(), "known.example.");
+}
+
+#[test]
 fn an_address_limit_returns_random_subsets_without_truncation() {
     let mut fixture = large_service(100);
     let addresses = query("web.service.cb.test.", RecordType::A);
