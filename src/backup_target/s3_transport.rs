@@ -9,7 +9,8 @@
 //! | Any other request, and downloads | No data arrives for the stall timeout. |
 //!
 //! Listings are also cleared of object keys that `object_store` cannot represent, such as `a//b`. A
-//! single one of them would otherwise fail the whole listing.
+//! single one of them would otherwise fail the whole listing. A truncated listing that cannot be
+//! continued is an error, because `object_store` would take it for a complete one.
 
 use std::{io, time::Duration};
 
@@ -82,6 +83,13 @@ impl HttpService for Transport {
         }
         let (head, body) = response.into_parts();
         let listing = without_unusable_keys(&String::from_utf8_lossy(&body.bytes().await?));
+        let element = |tag: &str| Some(listing.split_once(tag)?.1.split_once('<')?.0.trim());
+        if element("<IsTruncated>").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+            && element("<NextContinuationToken>").is_none_or(str::is_empty)
+        {
+            let text = "the listing is incomplete: the service must support ListObjectsV2";
+            return Err(HttpError::new(HttpErrorKind::Decode, io::Error::other(text)));
+        }
         Ok(HttpResponse::from_parts(head, Bytes::from(listing).into()))
     }
 }

@@ -27,6 +27,7 @@ pub struct Bucket {
     is_failing: Arc<AtomicBool>,
     /// Whether uploads with a checksum are rejected, rather than those without one.
     rejects_checksums: Arc<AtomicBool>,
+    omits_continuation_tokens: Arc<AtomicBool>,
     /// The session token that requests must carry, if any.
     token: Arc<Mutex<Option<String>>>,
 }
@@ -41,6 +42,7 @@ impl Bucket {
             files: Arc::default(),
             is_failing: Arc::default(),
             rejects_checksums: Arc::default(),
+            omits_continuation_tokens: Arc::default(),
             token: Arc::default(),
         };
         let serving = bucket.clone();
@@ -75,6 +77,11 @@ impl Bucket {
     /// Rejects uploads that have a checksum, instead of requiring one as Object Lock does.
     pub fn reject_checksums(&self) {
         self.rejects_checksums.store(true, Ordering::Release);
+    }
+
+    /// Omits the continuation token from listings, like a service without `ListObjectsV2`.
+    pub fn omit_continuation_tokens(&self) {
+        self.omits_continuation_tokens.store(true, Ordering::Release);
     }
 
     /// Rejects all requests that do not carry this session token.
@@ -128,7 +135,9 @@ impl Bucket {
                         && name.as_str() > parameter("start-after")
                 });
                 let skipped = parameter("continuation-token").parse().unwrap_or(0);
-                if listed.clone().count() > skipped + PAGE_LEN {
+                let is_truncated = listed.clone().count() > skipped + PAGE_LEN;
+                _ = write!(xml, "<IsTruncated>{is_truncated}</IsTruncated>");
+                if is_truncated && !self.omits_continuation_tokens.load(Ordering::Acquire) {
                     let next = skipped + PAGE_LEN;
                     _ = write!(xml, "<NextContinuationToken>{next}</NextContinuationToken>");
                 }

@@ -188,3 +188,12 @@ fn renewed_credentials_are_used_without_a_restart() {
     wait_for("s3://b", &variables, 2);
     wait_for_no_lag(&server);
 }
+
+#[test]
+fn a_listing_that_cannot_be_continued_is_an_error() {
+    let bucket = Bucket::start();
+    bucket.omit_continuation_tokens();
+    (0..4).for_each(|n| bucket.insert(&n.to_string()));
+    let output = backup(&["list", "--from=s3://b"], &bucket.variables());
+    assert!(!output.status.success() && text(&output).contains("ListObjectsV2"), "{output:?}");
+}
