@@ -50,6 +50,25 @@ fn read_credentials() -> Option<AwsCredential> {
     })
 }
 
+/// Warns if requests may use another identity than the profile describes. This is not an error: the
+/// credentials file may appear later, and a profile may only be meant to set the region.
+pub(super) fn warn_about_unused_identity() {
+    const UNSUPPORTED: [&str; 3] = ["role_arn", "credential_process", "sso_role_name"];
+    if variable("AWS_ACCESS_KEY_ID").is_some() {
+        return;
+    }
+    if let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some()) {
+        tracing::warn!("{name} in the AWS profile is not supported; using other credentials");
+    } else if let Some(profile) = variable("AWS_PROFILE")
+        && read_credentials().is_none()
+    {
+        tracing::warn!(
+            profile,
+            "AWS_PROFILE has no keys in the credentials file; using the machine's role"
+        );
+    }
+}
+
 /// Returns a setting from the config file.
 pub(super) fn setting(name: &str) -> Option<String> {
     read_profile("AWS_CONFIG_FILE", ".aws/config")?.remove(name)
@@ -101,10 +120,17 @@ fn read_profile(path_variable: &str, default_path: &str) -> Option<BTreeMap<Stri
 }
 
 /// Returns the non-empty values in the sections `[PROFILE]` and `[profile PROFILE]`, by lowercase
-/// name.
+/// name. Settings that are nested under a service other than `s3` are skipped.
 fn parse_profile(text: &str, profile: &str) -> BTreeMap<String, String> {
     let (mut values, mut is_selected) = (BTreeMap::new(), false);
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    let mut skipped_indent = None;
+    for line in text.trim_start_matches('\u{feff}').lines() {
+        let (indent, line) = (line.len() - line.trim_start().len(), line.trim());
+        let is_nested = skipped_indent.is_some_and(|parent| indent > parent);
+        if is_nested || line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        skipped_indent = None;
         if let Some((section, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
             let section = section.trim();
             is_selected = section.strip_prefix("profile ").unwrap_or(section).trim() == profile;
@@ -113,6 +139,8 @@ fn parse_profile(text: &str, profile: &str) -> BTreeMap<String, String> {
             let value = value[..end.unwrap_or(value.len())].trim();
             if !value.is_empty() {
                 values.insert(name.trim().to_ascii_lowercase(), value.to_owned());
+            } else if name.trim() != "s3" {
+                skipped_indent = Some(indent);
             }
         }
     }
@@ -134,6 +162,7 @@ mod tests {
             ("\u{feff}[p]\nKEY=a", "p", Some("a")),
             ("[default]\nkey=x\n[profile  p] # note\nkey = a ; note", "p", Some("a")),
             ("[p]\n#key=a\nkey=", "p", None),
+            ("[p]\nsts =\n  key=x\ns3 =\n  key=a\nec2 =\n  key=z", "p", Some("a")),
             ("[other]\nkey=x", "p", None),
         ] {
             assert_eq!(

@@ -2,7 +2,7 @@
 //!
 //! The standard environment variables configure it: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`,
 //! `AWS_REGION`, `AWS_ENDPOINT_URL` and so on. If they provide no credentials, these are read from
-//! `~/.aws/credentials`. The region and the CA bundle can also come from `~/.aws/config`.
+//! `~/.aws/credentials`. The region, endpoint and CA bundle can also come from `~/.aws/config`.
 
 use std::{
     env,
@@ -56,6 +56,7 @@ impl Bucket {
         }
         check_printable("the bucket name", name)?;
         let credentials = FileCredentials::find();
+        aws_profile::warn_about_unused_identity();
         Ok(Bucket {
             has_file_credentials: credentials.is_some(),
             store: client(name, credentials)?,
@@ -134,14 +135,17 @@ fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<Amaz
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
     }
-    if let Some(endpoint) =
-        ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(variable)
+    if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
+        .into_iter()
+        .find_map(variable)
+        .or_else(|| aws_profile::setting("endpoint_url"))
     {
         // The client panics on an endpoint that it cannot parse.
         let is_valid = url::Url::parse(&endpoint).is_ok_and(|url| url.has_host())
             && endpoint.parse::<http::Uri>().is_ok();
         if !is_valid {
-            let text = "invalid AWS_ENDPOINT_URL: expected a URL such as https://s3.example.com";
+            let text = "invalid AWS_ENDPOINT_URL or endpoint_url: expected a URL such as \
+                        https://s3.example.com";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         builder = builder.with_allow_http(endpoint.starts_with("http://")).with_endpoint(endpoint);
