@@ -66,7 +66,7 @@ pub(super) fn build(
     backup::read(&mut config, raw)?;
     services::read_dns(&mut config, raw)?;
     config.client_tls = tls::client_port(raw, notices)?;
-    config.peer_tls = tls::peer_port(raw)?;
+    config.peer_tls = tls::peer_port(raw, notices)?;
     config.auth_token = auth_token::read(raw, notices)?;
     config.bcrypt_cost = bcrypt_cost(raw, notices);
     config.log_outputs = log_outputs(raw)?;
@@ -200,6 +200,14 @@ fn auto_compaction(
         "revision" => match parse_u64(&retention) {
             Some(0) => Ok(AutoCompaction::Off),
             Some(revisions) => Ok(AutoCompaction::Revisions(revisions)),
+            // etcd retains one revision for each nanosecond, so in effect it never compacts.
+            None if parse_duration(&retention).is_some() => {
+                notices.push(format!(
+                    "option {retention_source}: a duration disables compaction in revision mode; \
+                     set auto-compaction-mode to periodic"
+                ));
+                Ok(AutoCompaction::Off)
+            }
             None => Err(retention_error(
                 "the number of revisions to retain, because the mode is revision; 0 disables compaction",
             )),

@@ -118,7 +118,10 @@ pub(super) fn client_port(
 }
 
 /// Reads the TLS options for peer connections: `peer-cert-file` and related options.
-pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
+pub(super) fn peer_port(
+    raw: &RawSettings,
+    notices: &mut Vec<String>,
+) -> Result<PeerTls, ConfigError> {
     let ca_file = file(raw, "peer-trusted-ca-file").or_else(|| file(raw, "peer-ca-file"));
     let serving = TlsConfig {
         cert_file: file(raw, "peer-cert-file"),
@@ -134,10 +137,21 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     };
     pair(raw, "peer-cert-file", "peer-key-file")?;
     pair(raw, "peer-client-cert-file", "peer-client-key-file")?;
-    let port = port(raw, serving, "peer-auto-tls")?;
+    let mut port = port(raw, serving, "peer-auto-tls")?;
     let is_self_signed = port.is_self_signed();
+    // etcd ignores the option too. A CA shows that authentication is intended, so it stays an error.
+    if is_self_signed && port.serving.client_cert_auth && port.serving.ca_file.is_none() {
+        port.serving.client_cert_auth = false;
+        notices.push(
+            "option peer-client-cert-auth has no effect with peer-auto-tls: peers are not authenticated"
+                .to_owned(),
+        );
+    }
     let needs_ca = [
-        ("peer-client-cert-auth", raw.value("peer-client-cert-auth")),
+        (
+            "peer-client-cert-auth",
+            port.serving.client_cert_auth && raw.value("peer-client-cert-auth"),
+        ),
         ("peer-crl-file", port.serving.crl_file.is_some()),
         ("peer-cert-allowed-cn", !port.serving.allowed_cn.is_empty()),
         ("peer-cert-allowed-hostname", !port.serving.allowed_hostname.is_empty()),

@@ -19,8 +19,8 @@ use crate::{
     },
     net::{BoundSocket, bind_all, reserve_port},
     tls::{
-        CertificateMetrics, CertificateReloader, Dialer, PortCertificates, port_certificates,
-        watch_certificates,
+        CertificateMetrics, CertificateReloader, Dialer, PortCertificates, SettingError, TlsError,
+        port_certificates, watch_certificates,
     },
 };
 
@@ -138,6 +138,9 @@ pub fn check_certificates(config: &Config) -> Result<(), RunError> {
     {
         if is_used && tls.serving.cert_file.is_some() {
             port_certificates(tls.serving.clone(), None, CLIENT_PROTOCOLS)?;
+        } else if is_used && tls.serving.client_cert_auth && tls.serving.ca_file.is_none() {
+            let error = SettingError::MissingClientCa;
+            return Err(TlsError::Setting { setting: "trusted-ca-file", error }.into());
         }
     }
     let dialer = config.peer_tls.dialer()?;

@@ -157,6 +157,19 @@ fn no_store_is_created_while_an_ignored_setting_leads_to_one() {
 }
 
 #[test]
+fn the_check_requires_a_ca_for_clients_of_a_generated_certificate() {
+    let args = [
+        "serve",
+        "--check-config",
+        "--auto-tls",
+        "--client-cert-auth",
+        "--listen-client-urls=https://127.0.0.1:1",
+        "--advertise-client-urls=https://127.0.0.1:1",
+    ];
+    assert!(run_with_error(&args, &[]).0.contains("trusted-ca-file: required"));
+}
+
+#[test]
 fn the_check_covers_the_settings_of_the_backup() {
     let dir = tempfile::tempdir().unwrap();
     for (flag, endpoint, expected) in [
@@ -175,4 +188,28 @@ fn the_check_covers_the_settings_of_the_backup() {
         assert_eq!(output.status.success(), expected.is_none(), "{err}");
         assert!(err.contains(expected.unwrap_or("")), "{err}");
     }
+}
+
+#[test]
+fn the_endpoint_and_role_of_an_aws_profile_are_not_silently_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("aws").display().to_string();
+    let profile = "[p]\naws_access_key_id=dummy\naws_secret_access_key=dummy\nrole_arn=dummy\n\
+                   endpoint_url=127.0.0.1:1";
+    std::fs::write(&file, profile).unwrap();
+    let env = [
+        ("AWS_CONFIG_FILE", &*file),
+        ("AWS_SHARED_CREDENTIALS_FILE", &file),
+        ("AWS_PROFILE", "p"),
+        ("AWS_ACCESS_KEY_ID", ""),
+    ];
+    let output = callboard(&["serve", "--check-config", "--backup-to=s3://b"], &env, dir.path());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("endpoint_url"), "{output:?}");
+
+    let mut variables = test_support::bucket::Bucket::start().variables().to_vec();
+    variables.extend(env.map(|(name, value)| (name, value.to_owned())));
+    let mut server = Server::prepare(&["--backup-to=s3://b"]);
+    server.spawn_with_variables(&variables);
+    server.wait_ready();
+    assert!(server.log().contains("role_arn in the AWS profile"), "{}", server.log());
 }

@@ -405,7 +405,7 @@ fn auto_compaction_settings_mean_what_they_mean_in_etcd() {
     }
     assert_eq!(loaded(&["--auto-compaction-mode=periodic"], &[]).notices.len(), 1);
     for args in [
-        &["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"][..],
+        &["--auto-compaction-mode=revision", "--auto-compaction-retention=5x"][..],
         &["--auto-compaction-mode=periodic", "--auto-compaction-retention=-1h"],
         &["--auto-compaction-retention=99999999999999999"],
         &["--auto-compaction-retention=often"],

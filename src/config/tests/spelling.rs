@@ -229,3 +229,23 @@ fn the_proxy_command_overrides_the_setting_of_a_file() {
     let source = format!("key initial-cluster in {}", path.display());
     assert_eq!(notices, [format!("a proxy does not use these options: {source}")]);
 }
+
+#[test]
+fn combinations_without_effect_in_etcd_are_accepted_with_a_notice() {
+    let args = [
+        "--auto-compaction-mode=revision",
+        "--auto-compaction-retention=5m",
+        "--listen-peer-urls=https://127.0.0.1:1",
+        "--initial-advertise-peer-urls=https://127.0.0.1:1",
+        "--peer-auto-tls",
+        "--peer-client-cert-auth",
+    ];
+    let LoadedConfig { config, notices, .. } = loaded(&args, &[]);
+    assert_eq!(config.auto_compaction, AutoCompaction::Off);
+    assert!(!config.peer_tls.port.serving.client_cert_auth);
+    for text in ["disables compaction", "peers are not authenticated"] {
+        assert!(notices.iter().any(|notice| notice.contains(text)), "{notices:?}");
+    }
+    let (error, _) = rejected(&[&args[..], &["--peer-trusted-ca-file=ca"]].concat(), &[]);
+    assert!(error.contains("conflicts with --peer-auto-tls"), "{error}");
+}
