@@ -39,6 +39,22 @@ fn folders_can_be_browsed() {
 }
 
 #[test]
+fn restoring_an_expired_key_warns_that_it_becomes_permanent() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    dashboard.call("lease/grant", &json!({"ID": 1, "TTL": 600}));
+    dashboard.call("kv/put", &json!({"key": "aw==", "value": "MQ==", "lease": 1}));
+    dashboard.delete("k");
+    let page = browser.open(&dashboard.url("#/keys?key=k&history"));
+    page.allow_problem("status of 404"); // the key no longer exists
+    page.wait_text("No earlier changes");
+    page.wait(".changes li:first-child .difference");
+    page.click(".changes li:last-child summary");
+    page.click(button("Restore…"));
+    page.wait_text("will not expire");
+}
+
+#[test]
 fn changes_appear_without_a_reload() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();

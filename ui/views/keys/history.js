@@ -220,10 +220,14 @@ export class KeyHistory {
     try {
       const current = await readKey(this.key);
       const difference = renderDiff(current && current.bytes, earlier.bytes);
+      const warning =
+        earlier.lease && !current?.lease
+          ? h("p", { class: "warning" }, "The key had a lease or TTL then, but will not expire.")
+          : null;
       if (
         !(await confirmAction(
           `Restore the value from revision ${earlier.revision}?`,
-          difference,
+          [warning, difference],
           "Restore",
         ))
       ) {
@@ -241,9 +245,7 @@ export class KeyHistory {
           "error",
         );
       } else {
-        const hasLostLease = earlier.lease && !current?.lease;
-        const note = hasLostLease ? " The key had a lease or TTL then, and no longer expires." : "";
-        notify(`Restored as revision ${revision}.${note}`);
+        notify(`Restored as revision ${revision}.`);
       }
       this.restart();
     } catch (error) {
