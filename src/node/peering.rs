@@ -315,6 +315,14 @@ impl PeerRuntime {
     /// no later than when RaftNode stops.
     pub(super) async fn stop(&self) {
         const RETRY_DELAY: Duration = Duration::from_millis(5);
+        const SEND_TIMEOUT: Duration = Duration::from_millis(500);
+        // A queued message may be the only one that tells a peer of this member's removal.
+        let sent = async {
+            while self.outbox.depth() > 0 {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        _ = tokio::time::timeout(SEND_TIMEOUT, sent).await;
         self.arbiter.stop();
         if let Some(api) = self.api.get() {
             api.shutdown.trigger();

@@ -83,6 +83,12 @@ async fn try_change<E: Display>(
         true = is_removed, if removes_itself => return Ok(()),
     };
     match applied {
+        // The caller may switch this member off next. A leader announces its removal only after a
+        // sync, and then shuts down.
+        Applied::Members(Ok(())) if removes_itself => {
+            _ = tokio::time::timeout(api.settings.election_timeout, api.shutdown.triggered()).await;
+            Ok(())
+        }
         Applied::Members(result) => result.map_err(MemberChangeError::Invalid),
         other => unreachable!("a change of members was applied as {other:?}"),
     }

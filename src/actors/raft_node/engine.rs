@@ -285,9 +285,10 @@ impl RaftEngine {
         self.node.role() == StateRole::Leader
     }
 
-    /// Returns whether all proposals of this member are applied or have failed.
+    /// Returns whether all proposals of this member are applied or have failed, and the messages
+    /// that announce a membership change have been released.
     pub fn is_settled(&self) -> bool {
-        self.requests.proposals.is_empty()
+        self.requests.proposals.is_empty() && !self.batches.membership_due
     }
 
     /// Returns the size of the in-memory log, in bytes.

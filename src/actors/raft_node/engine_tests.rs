@@ -518,6 +518,7 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
     let effects = engine.end_turn(true);
     let is_end = |effect: &RaftEffect| matches!(effect, RaftEffect::Removed);
     assert!(!engine.is_leader() && sent(&effects).is_empty() && !effects.iter().any(is_end));
+    assert!(!engine.is_settled(), "a shutdown would drop the announcement");
     let number = effects.iter().find_map(|effect| match effect {
         RaftEffect::Append { number, .. } => Some(*number),
         _ => None,
@@ -527,6 +528,7 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
     });
     let mut effects = engine.end_turn(true);
     effects.truncate(effects.iter().position(is_end).expect("it stops"));
+    assert!(engine.is_settled());
     assert!(sent(&effects).iter().any(|message| message.commit == last.0), "{effects:?}");
 }
 
