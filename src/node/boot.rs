@@ -48,7 +48,7 @@ use crate::{
         v2_tree::stats::V2Stats,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
-    types::{DirectoryId, MemberId},
+    types::{DirectoryId, Index, MemberId},
 };
 
 /// How long startup waits for another process to release the data directory, and how often it
@@ -218,6 +218,9 @@ pub fn open(
     };
     let (mut recovered, mut wal) =
         recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, on_progress)?;
+    if !config.force_new_cluster {
+        check_members_known(&recovered, data_dir.wal())?;
+    }
     log_recovery(&recovered, data_dir.wal());
     let own = recovered.meta.member_id;
     let mut known_peers = KnownPeers::open(disk, data_dir)?;
@@ -260,6 +263,14 @@ fn initial_state(meta: &WalMeta) -> State {
         0 => State::new(Vec::new()),
         _ => State::bootstrap(meta.voters.iter().map(member).collect()),
     }
+}
+
+/// Rejects a state that is based on [`initial_state`] if there are peers, because theirs differs.
+fn check_members_known(recovered: &Recovered, wal_dir: &Path) -> Result<(), RecoveryError> {
+    if recovered.snapshot.is_none() && recovered.state.members().len() > 1 {
+        return Err(WalError::NeedsSnapshot { dir: wal_dir.to_owned(), index: Index(1) }.into());
+    }
+    Ok(())
 }
 
 fn log_recovery(recovered: &Recovered, wal_dir: &Path) {

@@ -346,3 +346,33 @@ fn invalid_requests_are_rejected() {
         assert!(response.status() == status && response.text().contains(text), "{text}");
     }
 }
+
+/// Only that snapshot has the founders' peer URLs.
+#[test]
+fn founder_without_its_first_snapshot_rejoins_or_continues_alone() {
+    fn damage_snapshots(member: &mut Server) {
+        member.kill();
+        for entry in fs::read_dir(member.data_dir().join("member/snap")).unwrap() {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|extension| extension == "snap") {
+                fs::write(path, "damaged").unwrap();
+            }
+        }
+    }
+    let mut cluster = Cluster::start(3, &FAST);
+    cluster.put(0, "/marker", MARKER);
+    cluster.agree();
+    damage_snapshots(cluster.member(2));
+    cluster.member(2).spawn();
+    assert_fails_with(&mut cluster, 2, "depends on the snapshot at index 1");
+    cluster.member(2).spawn_with(&["--auto-rejoin"]);
+    cluster.member(2).wait_ready();
+    assert_eq!(cluster.get(2, "/marker").as_deref(), Some(MARKER));
+
+    (0..3).for_each(|n| cluster.member(n).kill());
+    damage_snapshots(cluster.member(0));
+    cluster.member(0).spawn_with(&["--force-new-cluster"]);
+    cluster.member(0).wait_ready();
+    cluster.member(0).restart();
+    assert_eq!(cluster.get(0, "/marker").as_deref(), Some(MARKER));
+}
