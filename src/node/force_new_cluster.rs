@@ -1,9 +1,9 @@
 //! `--force-new-cluster`: turns a member into a single-member cluster after the other members are
 //! lost.
 //!
-//! As in etcd, entries not known to be committed are discarded. Entries that remove all other
-//! members are then appended to the log as committed, and synced. An interrupted startup can
-//! therefore be retried with or without the flag.
+//! As in etcd, entries not known to be committed are discarded, unless the member was the only
+//! voter. Entries that remove all other members are then appended to the log as committed, and
+//! synced. An interrupted startup can therefore be retried with or without the flag.
 
 use raft::eraftpb;
 
@@ -12,15 +12,17 @@ use crate::{
     clock::wall_clock,
     command::{Command, MemberChange, Proposal, ProposalId},
     storage::{
-        recovery::{RecentEntries, Recovered},
-        wal::{Entry, EntryType, Wal, WalBatch, WalError},
+        recovery::{RecentEntries, Recovered, RecoveryError},
+        wal::{Entry, EntryType, Wal, WalBatch},
     },
     types::{Index, MemberId},
 };
 
 /// Makes `own` the only member of the recovered cluster.
-pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<(), WalError> {
-    let dropped = recovered.entries.len();
+pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<(), RecoveryError> {
+    let is_sole_voter = recovered.state.membership().voters().eq([own]);
+    let kept = if is_sole_voter { apply_tail(recovered, own)? } else { 0 };
+    let dropped = recovered.entries.len() - kept;
     recovered.entries.clear();
     let changes = changes(recovered, own);
     tracing::warn!(
@@ -46,13 +48,31 @@ pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<
     // With no other members, there are no lagging followers to retain entries for.
     let applied = (recovered.state.applied_index, recovered.state.applied_term);
     recovered.recent = RecentEntries { after: applied, entries: Vec::new() };
-    if entries.is_empty() && dropped == 0 {
+    if entries.is_empty() && kept == 0 {
         return Ok(());
     }
     recovered.hard_state.commit = recovered.state.applied_index;
     let hard_state = Some(recovered.hard_state);
     wal.append(&WalBatch { snapshot_mark: None, entries: &entries, hard_state })?;
-    wal.sync()
+    Ok(wal.sync()?)
+}
+
+/// Applies the entries after the recorded commit index, up to any that removes `own`, and returns
+/// their number. A sole voter acknowledges an entry as soon as it is durable. That includes entries
+/// after the addition of a voter, which takes effect only when it is applied.
+fn apply_tail(recovered: &mut Recovered, own: MemberId) -> Result<usize, RecoveryError> {
+    let Recovered { state, entries, .. } = recovered;
+    for (at, entry) in entries.iter().enumerate() {
+        let proposal = Proposal::decode_entry(entry.index, entry.proposal())?;
+        if let Some(Proposal { command: Command::Members(change), .. }) = &proposal
+            && matches!(change, MemberChange::Remove { id } if *id == own)
+            && state.membership().check(change).is_ok()
+        {
+            return Ok(at);
+        }
+        state.apply(entry.index, entry.term, proposal.as_ref());
+    }
+    Ok(entries.len())
 }
 
 /// Returns the changes that leave `own` as the only member. A learner is promoted first, as the

@@ -80,6 +80,17 @@ fn one_of_three_members_can_continue_alone_after_a_graceful_shutdown() {
     cluster.put(follower, "/k", "after");
 }
 
+#[test]
+fn a_forced_sole_voter_keeps_its_last_write_after_a_crash() {
+    let mut cluster = Cluster::start(1, &FAST);
+    cluster.put(0, "/k", "last");
+    for flags in [FORCE, &[]] {
+        cluster.member(0).kill();
+        cluster.member(0).spawn_with(flags);
+        assert_eq!(cluster.get(0, "/k").as_deref(), Some("last"));
+    }
+}
+
 /// The commit index is persisted with the next entries, or shortly afterward if there are none.
 #[test]
 fn a_member_without_a_quorum_serves_the_last_write() {
