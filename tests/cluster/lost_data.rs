@@ -4,8 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use test_support::{
-    cluster::{Cluster, FAST},
+    cluster::{Cluster, FAST, SETTLE},
     http::Request,
+    process::Process,
+    programs,
 };
 
 const WAITING: &str = "is waiting for these peers";
@@ -115,4 +117,36 @@ fn learner_joins_while_a_voter_is_down() {
     cluster.member(2).kill();
     let learner = cluster.join(0, r#","isLearner":true"#);
     cluster.member(learner).wait_for_log("ready to serve client requests");
+}
+
+#[test]
+fn replace_rejects_the_peer_url_of_another_member() {
+    let cluster = Cluster::start(2, &FAST);
+    for name in ["misspelled", "n1"] {
+        let url = cluster[0].peer_url();
+        let output =
+            cluster.command(&[0], &["member", "replace", name, "--yes", "--peer-urls", url]);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("belongs to n0"), "{error}");
+    }
+    assert_eq!(cluster.members_at(0).len(), 2);
+}
+
+#[test]
+fn replace_replaces_a_lost_learner() {
+    let mut cluster = Cluster::start(1, &FAST);
+    let learner = cluster.join(0, r#","isLearner":true"#);
+    let is_listed = |cluster: &Cluster| cluster.members_at(0).iter().any(|it| it.name == "n1");
+    cluster.eventually(0, |_| is_listed(&cluster).then_some(()));
+    cluster.wipe(learner);
+    let output = cluster.command(&[0], &["member", "replace", "n0"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("max-learners"), "{output:?}");
+
+    let mut replace = Command::new(programs::callboard());
+    replace.args(["--endpoints", &cluster[0].endpoint(), "member", "replace", "n1", "--yes"]);
+    let mut replace = Process::spawn_piped(&mut replace);
+    replace.next_line(SETTLE).expect("the command that starts the replacement");
+    assert!(!is_listed(&cluster));
+    cluster.member(learner).spawn();
+    assert!(replace.wait_exit().success());
 }

@@ -4,6 +4,7 @@
 
 use std::{
     fmt::Write as _,
+    slice,
     time::{Duration, Instant},
 };
 
@@ -62,11 +63,18 @@ pub struct ReplaceArgs {
 pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let members = list(context, client).await?;
-    let old = members::find(&members, &args.member)?.filter(|member| !member.is_learner);
-    if let Some(old) = old {
+    let old = match members::find(&members, &args.member)? {
+        Some(learner) if learner.is_learner => {
+            is_learner_lost(context, client, learner, args.yes).await?.then_some(learner)
+        }
+        voter => voter,
+    };
+    let replacement = Replacement::new(context, client, &args, &members, old)?;
+    replacement.check_peer_urls(&members, old)?;
+    if let Some(old) = old.filter(|old| !old.is_learner) {
+        replacement.warn_of_learners(&members);
         check(context, client, &members, old, args.yes).await?;
     }
-    let replacement = Replacement::new(context, client, &args, &members, old)?;
     let work = async {
         if let Some(old) = old {
             replacement.remove(old.id).await?;
@@ -86,6 +94,26 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
 async fn list(context: &Context, client: &Client) -> Result<Vec<Member>, RpcError> {
     let request = MemberListRequest { linearizable: true };
     Ok(client.call(request, context.global.command_timeout()).await?.members)
+}
+
+/// Returns whether a learner is to be replaced. It may instead be the replacement from an
+/// interrupted run, so this needs the user's consent.
+async fn is_learner_lost(
+    context: &Context,
+    client: &Client,
+    learner: &Member,
+    yes: bool,
+) -> Result<bool, CommandError> {
+    let name = &learner.name;
+    if name.is_empty() || status(client, learner).await.is_some() {
+        return Ok(false);
+    }
+    let question = format!("The learner {name} is not responding. Replace it instead of waiting?");
+    let is_lost = yes || (context.is_interactive() && context.ask(&question)?);
+    if !is_lost {
+        eprintln!("waiting for the learner {name}, which is not responding; --yes replaces it");
+    }
+    Ok(is_lost)
 }
 
 /// Checks that the cluster can operate without the member, and prompts for confirmation to remove
@@ -179,14 +207,13 @@ impl Replacement<'_> {
             let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
             urls.map(str::to_owned).collect()
         };
-        let learner = members.iter().find(|member| member.is_learner);
-        let peer_urls = match (old, learner) {
+        let named = members::find(members, &args.member)?.filter(|it| !it.name.is_empty());
+        let unstarted = members.iter().find(|member| member.is_learner && member.name.is_empty());
+        let peer_urls = match (old, named.or(unstarted)) {
             _ if !args.peer_urls.is_empty() => members::parse_peer_urls(&args.peer_urls)?,
             (Some(old), _) => old.peer_ur_ls.clone(),
             // The replacement already exists because an earlier run was interrupted.
-            (None, Some(learner)) if [args.member.as_str(), ""].contains(&&*learner.name) => {
-                learner.peer_ur_ls.clone()
-            }
+            (None, Some(learner)) => learner.peer_ur_ls.clone(),
             _ => {
                 let message = format!("there is no member {:?}", args.member);
                 return Err(CommandError::arguments(message)
@@ -212,10 +239,44 @@ impl Replacement<'_> {
         Ok(Replacement {
             context,
             client: client.with_endpoints(endpoints),
-            name: old.map_or(&args.member, |old| &old.name).clone(),
+            name: old.or(named).map_or(&args.member, |member| &member.name).clone(),
             peer_urls,
             client_urls,
         })
+    }
+
+    fn shares_peer_url(&self, member: &Member) -> bool {
+        member.peer_ur_ls.iter().any(|url| self.peer_urls.contains(url))
+    }
+
+    /// Rejects the peer URLs of an unrelated member, which would be taken for the replacement.
+    fn check_peer_urls(
+        &self,
+        members: &[Member],
+        old: Option<&Member>,
+    ) -> Result<(), CommandError> {
+        let is_related = |member: &Member| {
+            old == Some(member)
+                || if member.name.is_empty() { member.is_learner } else { member.name == self.name }
+        };
+        let Some(owner) = members.iter().find(|it| self.shares_peer_url(it) && !is_related(it))
+        else {
+            return Ok(());
+        };
+        let owner = members::names(slice::from_ref(owner));
+        let message = format!("the peer URL belongs to {owner}, not to {:?}", self.name);
+        Err(CommandError::arguments(message).with_hint("check the name and --peer-urls"))
+    }
+
+    /// Warns that there may be no room for the replacement. Members do not report their limit.
+    fn warn_of_learners(&self, members: &[Member]) {
+        for learner in members.iter().filter(|it| it.is_learner && !self.shares_peer_url(it)) {
+            eprintln!(
+                "warning: {} is a learner; unless max-learners allows another, the replacement \
+                 cannot be added until it is promoted or removed",
+                members::names(slice::from_ref(learner))
+            );
+        }
     }
 
     /// Returns the command line that resumes after an interruption.
@@ -251,9 +312,7 @@ impl Replacement<'_> {
         loop {
             let members = self.list().await?;
             // Another member may have the same name.
-            let is_successor =
-                |member: &&Member| member.peer_ur_ls.iter().any(|url| self.peer_urls.contains(url));
-            if let Some(successor) = members.iter().find(is_successor) {
+            if let Some(successor) = members.iter().find(|member| self.shares_peer_url(member)) {
                 eprintln!("added {} ({:x})", self.name, successor.id);
                 return Ok(successor.id);
             }
