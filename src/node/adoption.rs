@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use self::late::Scout;
 pub use self::preflight::AdoptionError;
-use super::{RunError, boot, http_setup, ports::Ports};
+use super::{RunError, backup, boot, dns::BoundDns, http_setup, ports::Ports, system};
 use crate::{
     admission::adoption::{self, AdoptionStep, Awaited, Peer, agreement},
     bootstrap::Poller,
@@ -68,9 +68,8 @@ pub(super) async fn adopt(
     ports: &mut Ports,
     files: EtcdFiles,
 ) -> Result<(), RunError> {
-    // An error in these files must not surface after etcd is locked out.
-    http_setup::authenticator(config)?;
     ports.open_peer_port(config)?;
+    check_files_and_sockets(config)?;
     let mut adoption = Adoption { config, ports, is_fenced: files.pledged().is_some() };
     let result = tokio::select! {
         result = Box::pin(adoption.run(files, dialer)) => result,
@@ -81,6 +80,18 @@ pub(super) async fn adopt(
     let is_fenced = Some(adoption.is_fenced).filter(|_| !is_late);
     ports.status.borrow_mut().adoption = None;
     result.map_err(|error| RunError::Adoption { error, is_fenced })
+}
+
+/// Opens and closes what the member otherwise opens only after its data, so that an error in the
+/// configuration surfaces before etcd is locked out.
+fn check_files_and_sockets(config: &Config) -> Result<(), RunError> {
+    http_setup::authenticator(config)?;
+    backup::check_settings(config).map_err(system("checking the backup's settings"))?;
+    BoundDns::bind(config)?;
+    if let Some(audit) = http_setup::open_audit_log(config)? {
+        audit.close();
+    }
+    Ok(())
 }
 
 struct Adoption<'a> {

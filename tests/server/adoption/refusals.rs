@@ -1,6 +1,6 @@
 //! What an adoption of a single member does with a v2 store, and when it is rejected.
 
-use std::fs;
+use std::{fs, net::TcpListener};
 
 use serde_json::json;
 use test_support::{http::Client, server::Server};
@@ -94,4 +94,26 @@ fn the_option_never_founds_an_empty_cluster() {
     assert_eq!(server.wait_exit().code(), Some(1));
     assert!(server.log().contains("has no data to adopt"), "{}", server.log());
     assert!(!server.data_dir().exists());
+}
+
+#[test]
+fn an_unusable_file_or_port_is_found_before_etcd_is_locked_out() {
+    let Some(mut member) = Member::single(&[]) else { return };
+    member.server.kill();
+    let (files, data) = (member.files(), member.server.data_dir().display().to_string());
+    let (missing, busy) =
+        (format!("{data}/missing/file"), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (address, backup) =
+        (busy.local_addr().unwrap().to_string(), format!("--backup-to={data}2"));
+    for (flag, value) in
+        [("--audit-log", &missing), ("--backup-key-file", &missing), ("--listen-dns", &address)]
+    {
+        member.start_callboard(&["--adopt-etcd-data", &backup, flag, value]);
+        assert_eq!(member.server.wait_exit().code(), Some(1));
+        assert!(member.server.log().lines().last().unwrap().contains(value), "{flag}");
+        assert_eq!(member.files(), files, "{flag}");
+    }
+    let audit = format!("--audit-log={data}/audit.log");
+    member.start_callboard(&["--adopt-etcd-data", &audit]);
+    member.server.wait_ready();
 }
