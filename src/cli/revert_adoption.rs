@@ -24,7 +24,11 @@ pub(super) fn run(args: &RevertAdoptionArgs, streams: &mut StdStreams<'_>) -> To
     let reverted = adoption::revert(Arc::new(RealDisk), &args.dir, args.wal_dir.as_deref())?;
     streams.print(&format!(
         "{} belongs to etcd again. Revert all other adopted members before you start it.\n\
-         Any writes made since the adoption are kept in {} and {}.\n",
+         Any writes made since the adoption are kept in {} and {}.\n\
+         Under systemd, remove Callboard's drop-in for etcd.service and run `systemctl \
+         daemon-reload`, or the next start adopts the directory again.\n\
+         If backup-to is set, move this cluster's backup out of the destination before you adopt \
+         again.\n",
         args.dir.display(),
         reverted.snap.display(),
         reverted.wal.display(),

@@ -98,6 +98,7 @@ fn a_failed_revert_never_leads_back_to_the_old_data() {
     fs::write(data.join("member/wal/reverted"), "the name is taken").unwrap();
     let (is_reverted, said) = revert();
     assert!(is_reverted && said.contains("member/wal/reverted-2"), "{said}");
+    assert!(said.contains("daemon-reload") && said.contains("backup-to"), "{said}");
     // The manual's way to recover the later writes.
     let mut recovered = Server::prepare(&[]);
     fs::create_dir_all(recovered.data_dir().join("member")).unwrap();
