@@ -11,9 +11,12 @@ use serde::{Deserialize, de::DeserializeOwned};
 use super::error::EtcdDirError;
 use crate::{
     command::{KeyRange, PasswordHash, V2AuthChange, V2Permissions, V2RolePut, V2UserPut},
-    storage::mvcc::{
-        State,
-        auth::{AuthState, keys_of_pattern},
+    storage::{
+        mvcc::{
+            State,
+            auth::{AuthState, keys_of_pattern},
+        },
+        v2_tree::read,
     },
 };
 
@@ -74,6 +77,30 @@ pub(super) fn convert(store: &State) -> Result<AuthState, EtcdDirError> {
     let users = auth.users().iter().map(|(name, user)| (name.clone(), (**user).clone()));
     let roles = auth.roles().iter().map(|(name, role)| (name.clone(), (**role).clone()));
     Ok(AuthState::imported(true, auth.revision(), users.collect(), roles.collect()))
+}
+
+/// Describes the patterns that name a directory of `v2` without the keys below it. That is enough
+/// to list the directory or to add in-order keys in etcd, but not in Callboard.
+pub(super) fn describe_directory_patterns(v2: &State) -> Vec<String> {
+    let mut notices = Vec::new();
+    for (name, role) in v2.auth.roles() {
+        let granted = v2.auth.permissions_of_role(name);
+        for permission in role.permissions.iter().filter(|it| it.keys.is_one()) {
+            let pattern = String::from_utf8_lossy(&permission.keys.key);
+            let path = pattern.trim_end_matches('/');
+            let below = KeyRange::children_of(path.as_bytes());
+            let is_narrowed = (permission.read && !granted.may_read(&below))
+                || (permission.write && !granted.may_write(&below));
+            if is_narrowed && (path.is_empty() || read::is_dir(v2, path.as_bytes())) {
+                notices.push(format!(
+                    "the role {name:?} has a permission on the directory {pattern:?}; unlike in \
+                     etcd, listing or changing it also requires one on {:?}",
+                    format!("{path}/*")
+                ));
+            }
+        }
+    }
+    notices
 }
 
 fn parse<T: DeserializeOwned>(path: &str, json: &[u8]) -> Result<T, EtcdDirError> {

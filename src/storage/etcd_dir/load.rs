@@ -5,14 +5,13 @@ use std::path::Path;
 use prost::Message as _;
 
 use super::{
-    BACKUP_INDEX_MARGIN,
+    BACKUP_INDEX_MARGIN, auth,
     error::{EntryError, EtcdDirError},
     log::{self, Log},
     merge,
     messages::{AnyRequest, ConfChange, Entry},
     replay::Replay,
     snapshot::{self, Snapshot},
-    store_json::StoredTree,
 };
 use crate::{
     storage::{disk::Disk, etcd_db::ImportedDatabase, mvcc::State, state_file::meta_of},
@@ -39,6 +38,7 @@ pub fn load(
     let (snapshot, log) = find_snapshot(disk, member)?;
     let mut notices = Vec::new();
     let (v2, v3_entries) = replay(snapshot, &log, time, &mut notices)?;
+    notices.extend(auth::describe_directory_patterns(&v2));
     let database = member.join("snap/db");
     let state = merge::add_v3_store(disk, &database, v2, &v3_entries, time, &mut notices)?;
     notices.extend(merge::describe_guest(&state));
@@ -61,7 +61,7 @@ fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), Etcd
         }
     }
     let log = blame_corrupt_snapshot(log::read(disk, &wal, Index(0), &|_| true), corruption)?;
-    Ok((Snapshot { index: Index(0), tree: StoredTree::default() }, log))
+    Ok((Snapshot::default(), log))
 }
 
 /// Returns the log. If the log does not continue from an older snapshot, reports the corruption of

@@ -21,8 +21,8 @@ use super::{
     merge,
     messages::{AnyRequest, Entry},
     replay::Replay,
-    snapshot,
-    store_json::{INDEX_MAX, StoredTree},
+    snapshot::{self, Snapshot},
+    store_json::INDEX_MAX,
     v3_replay::V3Replay,
 };
 use crate::{
@@ -105,7 +105,7 @@ pub fn read_member(
     options: &ReadOptions<'_>,
     on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<EtcdMember, EtcdDirError> {
-    let Sources { database, path, tree, log } = find_sources(disk, paths)?;
+    let Sources { database, path, snapshot, log } = find_sources(disk, paths)?;
     let in_database = |error| EtcdDirError::Database { path: path.clone(), error };
     let (applied, cluster_version) = (database.consistent_index, database.cluster_version);
     let (Some(member), Some(cluster)) = (log.member, log.cluster) else {
@@ -118,7 +118,8 @@ pub fn read_member(
     }
     let committed = log.commit.min(end.1).max(applied);
 
-    let mut v2 = Replay::new(tree, options.time)?;
+    let mut v2 = Replay::new(snapshot.tree, options.time)?;
+    v2.members.learners = snapshot.learners;
     if cluster_version >= WITHOUT_V2_STORE {
         v2.members = Members::new(&database.membership().map_err(in_database)?);
     }
@@ -181,9 +182,9 @@ pub fn read_member(
 struct Sources {
     database: MemberDatabase,
     path: PathBuf,
-    /// The v2 store.
-    tree: StoredTree,
-    /// The entries after `tree` or, if the release has no v2 store, after `database`.
+    /// Empty if there is none, or if the release has no v2 store.
+    snapshot: Snapshot,
+    /// The entries after `snapshot` or, if the release has no v2 store, after `database`.
     log: Log,
 }
 
@@ -210,15 +211,15 @@ fn find_sources(disk: &dyn Disk, paths: &EtcdPaths) -> Result<Sources, EtcdDirEr
         if !has_v2_store && !is_ahead {
             break;
         }
-        let tree = match file.filter(|_| has_v2_store).map(|file| snapshot::read(disk, &file)) {
-            Some(Ok(snapshot)) => snapshot.tree,
+        let snapshot = match file.filter(|_| has_v2_store).map(|file| snapshot::read(disk, &file)) {
+            Some(Ok(snapshot)) => snapshot,
             Some(Err(error @ EtcdDirError::Snapshot { .. })) => {
                 skipped = skipped.or(Some(error));
                 continue;
             }
             Some(Err(error)) => return Err(error),
             None if has_v2_store => continue,
-            None => StoredTree::default(),
+            None => Snapshot::default(),
         };
         let log = read_log(index, database)?;
         if !log.has_snapshot || log.commit < index {
@@ -230,13 +231,13 @@ fn find_sources(disk: &dyn Disk, paths: &EtcdPaths) -> Result<Sources, EtcdDirEr
         let (database, path) = newer.unwrap_or(own);
         // The database of a later release may include entries after the snapshot.
         let log = if has_v2_store { log } else { read_log(database.consistent_index, &database)? };
-        return Ok(Sources { database, path, tree, log });
+        return Ok(Sources { database, path, snapshot, log });
     }
     let (database, path) = own;
     let has_v2_store = database.cluster_version < WITHOUT_V2_STORE;
     let log = read_log(if has_v2_store { Index(0) } else { database.consistent_index }, &database);
     let log = load::blame_corrupt_snapshot(log, skipped)?;
-    Ok(Sources { database, path, tree: StoredTree::default(), log })
+    Ok(Sources { database, path, snapshot: Snapshot::default(), log })
 }
 
 /// Returns whether an entry may change the v2 store or the members.

@@ -24,7 +24,11 @@ const ADD_LEARNER: i32 = 3;
 /// The members of the cluster.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Members {
+    /// The members' attributes, by which etcd accepts or rejects a change.
     by_id: BTreeMap<MemberId, Member>,
+    /// The learners in Raft's configuration; all other members vote. The attributes can disagree,
+    /// because etcd clears `isLearner` when it updates the peer URLs.
+    pub learners: BTreeSet<MemberId>,
     removed: BTreeSet<MemberId>,
     /// The cluster version: the lowest etcd version among the members.
     version: String,
@@ -37,17 +41,21 @@ impl Members {
     pub fn new(membership: &Membership) -> Members {
         let by_id = membership.members().iter().map(|member| (member.id, member.clone()));
         let removed = membership.removed().clone();
-        Members { by_id: by_id.collect(), removed, ..Members::default() }
+        let learners =
+            membership.members().iter().filter(|it| it.learner).map(|it| it.id).collect();
+        Members { by_id: by_id.collect(), learners, removed, ..Members::default() }
     }
 
     /// Returns the current members.
     pub fn membership(&self) -> Membership {
-        Membership::restore(self.by_id.values().cloned().collect(), self.removed.clone())
+        let members = self.by_id.values().cloned();
+        let members = members.map(|it| Member { learner: self.learners.contains(&it.id), ..it });
+        Membership::restore(members.collect(), self.removed.clone())
     }
 
     /// Returns the IDs of the current voters.
     pub fn voters(&self) -> BTreeSet<MemberId> {
-        self.by_id.values().filter(|member| !member.learner).map(|member| member.id).collect()
+        self.by_id.keys().filter(|id| !self.learners.contains(id)).copied().collect()
     }
 
     /// Loads a file from the store whose path is below [`ROOT`].
@@ -81,6 +89,7 @@ impl Members {
             }
             // One change deletes the member, and another records its ID as removed.
             self.removed.insert(id);
+            self.learners.remove(&id);
             return Ok(2);
         }
         let json: MemberJson = serde_json::from_slice(&change.context)?;
@@ -94,11 +103,15 @@ impl Members {
             _ if self.removed.contains(&id) => return Ok(0),
             (ADD | ADD_LEARNER, Some(known)) if is_promotion && known.learner => {
                 known.learner = false;
+                self.learners.remove(&id);
             }
             (ADD | ADD_LEARNER, None) if !is_promotion && has_free_urls && has_room => {
+                self.learners.extend(new.learner.then_some(id));
                 self.by_id.insert(id, new);
             }
-            (UPDATE, Some(known)) if has_free_urls => known.peer_urls = new.peer_urls,
+            (UPDATE, Some(known)) if has_free_urls => {
+                (known.peer_urls, known.learner) = (new.peer_urls, new.learner);
+            }
             _ => return Ok(0),
         }
         Ok(1)

@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::error::EtcdDirError;
+use super::{auth::describe_directory_patterns, error::EtcdDirError};
 use crate::{
     storage::{
         disk::Disk,
@@ -152,6 +152,7 @@ pub(super) fn adopt_both(
         }
     }
     let auth = if has_auth(&v2) {
+        notices.extend(describe_directory_patterns(&v2));
         Arc::clone(&v2.auth)
     } else {
         Arc::new(v3.auth.converted_from_v3(notices))

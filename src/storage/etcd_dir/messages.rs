@@ -91,8 +91,17 @@ pub(super) struct Snapshot {
 /// `raftpb.SnapshotMetadata`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SnapshotMetadata {
+    #[prost(message, optional, tag = "1")]
+    pub conf_state: Option<ConfState>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+}
+
+/// `raftpb.ConfState`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfState {
+    #[prost(uint64, repeated, tag = "2")]
+    pub learners: Vec<u64>,
 }
 
 /// `etcdserverpb.Request`: a v2 API request. All fields are declared, because a request is

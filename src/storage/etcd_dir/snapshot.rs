@@ -1,7 +1,7 @@
 //! Reads a v2 snapshot file: a checksum, the index of its last entry, and the store as JSON.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     path::{Path, PathBuf},
 };
@@ -15,16 +15,22 @@ use super::{
     messages,
     store_json::{INDEX_MAX, StoredTree},
 };
-use crate::{storage::disk::Disk, types::Index};
+use crate::{
+    storage::disk::Disk,
+    types::{Index, MemberId},
+};
 
 /// An upper bound on the size of a store's JSON, including all values.
 const FILE_BYTES_MAX: u64 = 16 << 30;
 
 /// A snapshot of the v2 store.
+#[derive(Default)]
 pub(super) struct Snapshot {
     /// The last log entry included in the snapshot.
     pub index: Index,
     pub tree: StoredTree,
+    /// The learners in Raft's configuration.
+    pub learners: BTreeSet<MemberId>,
 }
 
 /// Returns the paths of the snapshots, newest first.
@@ -68,11 +74,12 @@ fn parse(bytes: Bytes) -> Result<Snapshot, SnapshotCorruption> {
         return Err(SnapshotCorruption::Checksum);
     }
     let snapshot = messages::Snapshot::decode(file.data)?;
-    let index = snapshot.metadata.map_or(0, |metadata| metadata.index);
+    let messages::SnapshotMetadata { conf_state, index } = snapshot.metadata.unwrap_or_default();
     if index > INDEX_MAX {
         return Err(SnapshotCorruption::Index(index));
     }
-    Ok(Snapshot { index: Index(index), tree: StoredTree::parse(&snapshot.data)? })
+    let learners = conf_state.unwrap_or_default().learners.into_iter().map(MemberId).collect();
+    Ok(Snapshot { index: Index(index), tree: StoredTree::parse(&snapshot.data)?, learners })
 }
 
 #[cfg(test)]
@@ -82,7 +89,7 @@ mod tests {
     #[test]
     fn all_corruption_is_detected() {
         let json = r#"{"Root":{"Path":"/","Children":{}},"CurrentIndex":5}"#;
-        let metadata = Some(messages::SnapshotMetadata { index: 7 });
+        let metadata = Some(messages::SnapshotMetadata { conf_state: None, index: 7 });
         let data = messages::Snapshot { data: json.into(), metadata }.encode_to_vec();
         let crc = crc32c::crc32c(&data);
         let bytes = messages::SnapshotFile { crc, data: data.into() }.encode_to_vec();

@@ -300,3 +300,26 @@ fn a_corrupt_alarm_prevents_the_adoption_of_a_cluster() {
     members[0].server.kill();
     members[0].assert_rejected(&[], "etcd has a CORRUPT alarm");
 }
+
+#[test]
+fn a_learner_whose_url_was_updated_does_not_become_a_voter() {
+    // The update is in a snapshot, or only in the log.
+    for flag in ["--snapshot-count=2", "--snapshot-count=1000"] {
+        let Some(mut member) = Member::single(&[flag, "--enable-v2=true"]) else { return };
+        let absent = Server::prepare(&[]);
+        let [old, new] =
+            [absent.peer_addr(), absent.client_addr()].map(|it| format!("http://{it}"));
+        let request = json!({"peerURLs": [old], "isLearner": true});
+        let id = retry(&member, "cluster/member/add", request)["member"]["ID"].take();
+        retry(&member, "cluster/member/update", json!({"ID": id, "peerURLs": [new]}));
+        for _ in 0..10 {
+            retry(&member, "kv/put", json!({"key": b64("key")}));
+        }
+        member.server.kill();
+        member.adopt();
+        member.server.wait_ready();
+        let (_, members) = members_of(&member);
+        let learner = members.as_array().unwrap().iter().find(|it| it["ID"] == id).unwrap();
+        assert_eq!(learner["isLearner"], true, "{flag}");
+    }
+}
