@@ -249,6 +249,11 @@ fn auth(database: &Database) -> Result<AuthState, EtcdDbError> {
             kept.write |= is_same && next.write;
             is_same
         });
+        // To etcd, a range that starts with the empty key has no keys. It stays in the role until
+        // the conversion, because an entry of the log may still revoke it.
+        for permission in permissions.iter_mut().filter(|it| it.keys.key.is_empty()) {
+            (permission.read, permission.write) = (false, false);
+        }
         roles.insert(text(role.name)?, Role { permissions });
         Ok(())
     })?;

@@ -169,8 +169,9 @@ impl AuthState {
     }
 
     /// Converts the users and roles of etcd's v3 API, to which `guest` is an ordinary name. Such a
-    /// role is renamed, because it would give its permissions to v2 clients without credentials;
-    /// `notices` then says so. As in [`AuthState::imported`], earlier tokens become invalid.
+    /// role is renamed, because it would give its permissions to v2 clients without credentials.
+    /// Permissions with an empty key are dropped. `notices` reports both. As in
+    /// [`AuthState::imported`], earlier tokens become invalid.
     pub(crate) fn converted_from_v3(&self, notices: &mut Vec<String>) -> AuthState {
         let is_taken = |name: &String| {
             self.roles.contains_key(name) || self.users.values().any(|it| it.roles.contains(name))
@@ -196,7 +197,17 @@ impl AuthState {
             let roles = roles.map(rename).collect();
             (name.clone(), User { password_hash, roles, since: self.revision })
         });
-        let roles = self.roles.iter().map(|(name, role)| (rename(name), Role::clone(role)));
+        let roles = self.roles.iter().map(|(name, role)| {
+            let (name, mut permissions) = (rename(name), role.permissions.clone());
+            permissions.retain(|permission| !permission.keys.key.is_empty());
+            if permissions.len() < role.permissions.len() {
+                notices.push(format!(
+                    "the role {name:?} has permissions with an empty key, which grant nothing in \
+                     etcd and are dropped"
+                ));
+            }
+            (name, Role { permissions })
+        });
         AuthState::imported(self.enabled, self.revision, users.collect(), roles.collect())
     }
 

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use test_support::http::{Client, Request};
+
 use super::clusters::{Clusters, Side};
 
 /// Creates `root` and `ann` with the password `old`.
@@ -152,4 +154,21 @@ fn a_permission_that_was_reduced_in_etcd_is_reduced_in_the_new_cluster() {
     assert_ne!(new.ok("role get app"), reduced);
     clusters.migrate("--switch").exits(0, &[]);
     assert_eq!(new.ok("role get app"), reduced);
+}
+
+#[test]
+fn permissions_that_cover_no_keys_in_etcd_are_skipped() {
+    let Some(clusters) = Clusters::start() else { return };
+    clusters.old().ok("role add app");
+    clusters.old().ok("role grant-permission app read kept");
+    let expected = clusters.old().ok("role get app");
+    let (mut etcd, mut notices) = (Client::new(clusters.etcd.client_addr()), Vec::new());
+    // From the empty key to the end, and from "m" to "c". Later releases of etcd reject both.
+    for range in [r#"{"range_end":"AA=="}"#, r#"{"key":"bQ==","range_end":"Yw=="}"#] {
+        let body = format!(r#"{{"name":"app","perm":{range}}}"#);
+        let response = etcd.send(&Request::new("POST", "/v3/auth/role/grant").body(body)).unwrap();
+        notices.extend((response.status() == 200).then_some("that cover no keys"));
+    }
+    clusters.migrate("--switch").exits(0, &notices);
+    assert_eq!(clusters.new_side().ok("role get app"), expected);
 }

@@ -4,6 +4,7 @@ mod agreement;
 mod cluster;
 mod conversion;
 mod oracle;
+mod permissions;
 mod refusals;
 mod workload;
 

@@ -35,6 +35,9 @@ pub struct Accounts {
     pub users: BTreeMap<String, BTreeSet<String>>,
     /// The permissions of each role.
     pub roles: BTreeMap<String, Permissions>,
+    /// The roles that have permissions on no keys. Older releases of etcd store those, but Callboard
+    /// rejects them, so `roles` omits them.
+    pub roles_with_empty_ranges: Vec<String>,
 }
 
 impl Accounts {
@@ -93,9 +96,13 @@ impl Accounts {
         let mut accounts = Accounts::default();
         for role in cluster.call(AuthRoleListRequest {}).await?.roles {
             let response = cluster.call(AuthRoleGetRequest { role: role.clone() }).await?;
-            let permissions = response.perm.into_iter();
+            let is_empty = |it: &Permission| role != ROOT && is_empty_range(it, cluster);
+            if response.perm.iter().any(is_empty) {
+                accounts.roles_with_empty_ranges.push(role.clone());
+            }
+            let permissions = response.perm.into_iter().filter(|it| !is_empty(it));
             let by_range = permissions.map(|it| ((it.key.to_vec(), it.range_end.to_vec()), it));
-            accounts.roles.insert(role, by_range.collect());
+            accounts.roles.insert(role.clone(), by_range.collect());
         }
         for name in cluster.call(AuthUserListRequest {}).await?.users {
             let response = cluster.call(AuthUserGetRequest { name: name.clone() }).await?;
@@ -103,6 +110,12 @@ impl Accounts {
         }
         Ok(accounts)
     }
+}
+
+/// Returns whether a permission covers no keys. In etcd, the empty key sorts after all others.
+fn is_empty_range(Permission { key, range_end, .. }: &Permission, cluster: &V3Cluster<'_>) -> bool {
+    (key.is_empty() && !cluster.is_callboard)
+        || (!matches!(range_end[..], [] | [0]) && key >= range_end)
 }
 
 /// Grants and revokes roles so that `user`, who has `present`, ends up with `wanted`.

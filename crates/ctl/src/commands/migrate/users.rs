@@ -91,7 +91,11 @@ impl UserPlan {
             context
                 .note(format_args!("skipping users and roles: only root can read them in {name}"));
         }
-        let wanted = plan.accounts.clone().unwrap_or_default().users;
+        let Accounts { users: wanted, roles_with_empty_ranges, .. } =
+            plan.accounts.clone().unwrap_or_default();
+        for role in roles_with_empty_ranges {
+            context.note(format_args!("skipping permissions of role {role:?} that cover no keys"));
+        }
         warn(context, "unknown users in --passwords", &missing_from(&wanted, options.given.keys()));
         let extra = if plan.accounts.is_some() && target.is_callboard {
             extra_users(source, target, &wanted).await?
