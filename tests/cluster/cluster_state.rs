@@ -1,7 +1,10 @@
 //! `/cluster`: each member describes all of them.
 
 use serde_json::Value;
-use test_support::cluster::Cluster;
+use test_support::{
+    cluster::{Cluster, FAST},
+    server::free_addrs,
+};
 
 fn describe(cluster: &Cluster, n: usize) -> Value {
     let response = cluster.client(n).get("/cluster").expect("a response");
@@ -43,4 +46,17 @@ fn each_member_describes_all() {
     let problem = &state["problems"][0];
     assert_eq!((&problem["severity"], &problem["check"]), (&"error".into(), &"member-down".into()));
     assert!(problem["steps"][0]["command"].is_string(), "{problem}");
+}
+
+#[test]
+fn unreachable_client_urls_are_not_a_loss_of_quorum() {
+    let [unused] = free_addrs();
+    let mut cluster = Cluster::stopped(3, &FAST);
+    let flag = format!("--advertise-client-urls=http://{unused}");
+    (0..3).for_each(|n| cluster.member(n).spawn_with(&[&flag]));
+    cluster.eventually(0, |_| {
+        let doctor = String::from_utf8(cluster.command(&[0], &["doctor"]).stdout).unwrap();
+        let is_explained = doctor.contains("n1 is running but unreachable from here");
+        (is_explained && !doctor.contains("no quorum")).then_some(())
+    });
 }

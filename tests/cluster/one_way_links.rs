@@ -25,6 +25,7 @@ fn one_direction_keeps_the_quorum_until_the_other_returns() {
     }
     let doctor = String::from_utf8(cluster.command(&[0], &["doctor"]).stdout).unwrap();
     assert!(doctor.contains("n0 cannot reach n1 at its peer URL"), "{doctor}");
+    assert!(doctor.contains("clientAuth"), "{doctor}");
 
     // They also elect a leader this way.
     (0..2).for_each(|n| cluster.member(n).kill());

@@ -12,6 +12,19 @@ const LAG_MAX: u64 = 5000;
 /// The tolerated clock skew, in seconds.
 const CLOCK_DIFFERENCE_MAX: f64 = 1.0;
 
+/// Whether a quorum of voters responds to this client, or has confirmed a linearizable read.
+fn is_quorum_running(state: &ClusterState) -> bool {
+    let (up, all) = state.votes();
+    let has_quorum = |member: &MemberState| {
+        // A read that is denied counts as a success, so the member's connections must agree.
+        let connected = state.voters().filter(|other| member.is_connected_to(other) != Some(false));
+        matches!(member.read, Some(Ok(_))) && connected.count() > all / 2
+    };
+    // The receiver of a snapshot confirms reads, but not writes.
+    let has_receiver = state.voters().any(|member| member.snapshot.is_some());
+    up > all / 2 || (!has_receiver && state.voters().any(has_quorum))
+}
+
 /// A quorum of voters must respond and agree on a leader.
 pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     let (up, all) = state.votes();
@@ -20,6 +33,9 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     }
     let needed = all / 2 + 1;
     if up < needed {
+        if is_quorum_running(state) {
+            return Vec::new(); // `members_down` reports those that do not respond
+        }
         let absent = state.voters().filter(|member| !member.is_up());
         let (receiving, down): (Vec<&MemberState>, Vec<&MemberState>) =
             absent.partition(|member| member.snapshot.is_some());
@@ -60,8 +76,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
 
 /// Every member that has been started should respond.
 pub fn members_down(state: &ClusterState) -> Vec<Problem> {
-    let (up, all) = state.votes();
-    if up < all / 2 + 1 {
+    if !is_quorum_running(state) {
         return Vec::new(); // `quorum` reports them
     }
     let down = state.members.iter().filter(|member| member.role == Role::Down);
@@ -71,7 +86,9 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     if !down.is_empty() {
         let verb = if down.len() == 1 { "is" } else { "are" };
         let message = format!("{} {verb} not responding: {}", names(&down), causes(&down));
-        let is_last = up == all / 2 + 1 && down.iter().any(|member| !member.is_learner);
+        let (up, all) = state.votes();
+        let running = up + hidden.iter().filter(|member| !member.is_learner).count();
+        let is_last = running == all / 2 + 1 && down.iter().any(|member| !member.is_learner);
         let danger = if is_last { "One more failure causes a loss of quorum. " } else { "" };
         let problem = Problem::new(Severity::Error, "member-down", message);
         problems.push(match connections::remedy(&causes(&down)) {
@@ -156,8 +173,7 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
 
 /// Members that respond must be able to serve linearizable reads.
 pub fn reads(state: &ClusterState) -> Vec<Problem> {
-    let (up, all) = state.votes();
-    if up < all / 2 + 1 {
+    if !is_quorum_running(state) {
         return Vec::new();
     }
     let failed: Vec<(&MemberState, &ProbeError)> = state
@@ -222,8 +238,9 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
             let (callers, urls) = (names(&callers), member.peer_urls.join(","));
             let message = format!("{callers} cannot reach {name} at its peer URL, {urls}");
             let problem = Problem::new(Severity::Warning, "peer-connection", message).because(
-                "It works over its own connections, but cannot receive snapshots. Open its \
-                 firewall or, if it runs at another address, update the URL",
+                "It works over its own connections, but cannot receive snapshots. The callers' \
+                 logs have the cause. Check its firewall, and that all peer certificates are trusted \
+                 and allow both serverAuth and clientAuth. If it has moved, update the URL",
             );
             let example = example_url(member.peer_urls.iter().map(String::as_str), 2380);
             problems.push(problem.client(format!("member update {name} --peer-urls={example}")));
