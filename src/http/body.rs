@@ -12,7 +12,7 @@ use actix_web::{
     http::header,
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::service::{
@@ -149,7 +149,12 @@ async fn next_chunk(
     deadline: Instant,
     len_max: usize,
 ) -> Result<Option<Bytes>, BodyError> {
-    match timeout_at(deadline, payload.next()).await.map_err(|_| BodyError::Slow)? {
+    // Most chunks have arrived already, and need no timer.
+    let chunk = match payload.next().now_or_never() {
+        Some(chunk) => chunk,
+        None => timeout_at(deadline, payload.next()).await.map_err(|_| BodyError::Slow)?,
+    };
+    match chunk {
         Some(Ok(chunk)) if chunk.len() > len_max => Err(BodyError::TooLarge),
         chunk => chunk.transpose().map_err(|_| BodyError::Broken),
     }
