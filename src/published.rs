@@ -66,6 +66,8 @@ pub struct PublishedState {
     /// The status of the other members, as this one sees them.
     pub peers: ArcSwap<BTreeMap<MemberId, Arc<PeerStatus>>>,
     pub peer_port: PeerPortMetrics,
+    /// The largest store that fits in the memory of each member, as far as it has announced one.
+    store_limits: ArcSwap<BTreeMap<MemberId, u64>>,
     /// The users of valid tokens.
     pub sessions: Sessions,
     pub identity: MemberIdentity,
@@ -86,9 +88,25 @@ impl PublishedState {
             obstacles: Obstacles::default(),
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
+            store_limits: ArcSwap::default(),
             sessions: Sessions::default(),
             identity,
         })
+    }
+
+    /// Records the largest store that fits in a member's memory. It applies while that member is
+    /// down too, or the member could not load the history when it returns.
+    pub fn set_store_limit(&self, member: MemberId, bytes: Option<u64>) {
+        self.store_limits.rcu(|limits| {
+            let others = limits.iter().filter(|(id, _)| **id != member).map(|(id, it)| (*id, *it));
+            others.chain(bytes.map(|bytes| (member, bytes))).collect::<BTreeMap<_, _>>()
+        });
+    }
+
+    /// Returns the lowest such limit among the current members.
+    pub fn store_limit(&self) -> Option<u64> {
+        let (limits, state) = (self.store_limits.load(), self.state.load());
+        state.members().iter().filter_map(|member| limits.get(&member.id)).min().copied()
     }
 
     /// Returns whether this member is the leader.

@@ -334,6 +334,7 @@ pub fn store_driver(
         .compacts_automatically
         .set((config.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
+    published.set_store_limit(member, history_limit(config).memory);
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =
         ApplyTimer { metrics: Arc::clone(metrics), warn_after: config.warning_apply_duration };

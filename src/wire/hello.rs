@@ -29,6 +29,8 @@ pub const PROTOCOL_VERSION: &str = "X-Callboard-Protocol";
 pub const SERVER_VERSION: &str = "X-Callboard-Server-Version";
 /// The peer URLs of the connecting member, separated by commas.
 pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
+/// See [`Hello::store_bytes_max`]; a decimal number.
+pub const STORE_LIMIT: &str = "X-Callboard-Store-Limit";
 
 /// The maximum length of the server version and of the URL list. Longer values are ignored.
 const TEXT_MAX: usize = 4096;
@@ -48,6 +50,8 @@ pub struct Hello {
     /// The connecting member's peer URLs. A lagging member may not know a new member yet, even if
     /// that member is already the leader. These URLs allow it to respond.
     pub peer_urls: Vec<String>,
+    /// The largest store that fits in its memory, if it has the default history.
+    pub store_bytes_max: Option<u64>,
     /// Its history. `None` for releases before 0.3.0.
     pub introduction: Option<Introduction>,
 }
@@ -143,12 +147,13 @@ impl Hello {
             (SERVER_VERSION, self.server_version.clone()),
             (PEER_URLS, self.peer_urls.join(",")),
         ];
+        headers.extend(self.store_bytes_max.map(|bytes| (STORE_LIMIT, bytes.to_string())));
         headers.extend(self.introduction.iter().flat_map(Introduction::headers));
         headers
     }
 
     /// Reads the message from request headers. `header` returns the value of a header.
-    /// [`SERVER_VERSION`], [`PEER_URLS`] and the introduction may be missing.
+    /// [`SERVER_VERSION`], [`PEER_URLS`], [`STORE_LIMIT`] and the introduction may be missing.
     pub fn parse<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Hello, HelloError> {
         let hex = |name: &'static str| {
             let digits = |text: &&str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -169,6 +174,7 @@ impl Hello {
             protocol,
             server_version: text(SERVER_VERSION).to_owned(),
             peer_urls: urls.map(str::to_owned).collect(),
+            store_bytes_max: text(STORE_LIMIT).parse().ok(),
             introduction: Introduction::parse(&header)
                 .map_err(|it| HelloError::Header { name: it.0 })?,
         })
@@ -214,6 +220,7 @@ mod tests {
             to: MemberId(0xb),
             protocol: PROTOCOL,
             server_version: "0.1.0".to_owned(),
+            store_bytes_max: None,
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
             introduction: Some(Introduction::default()),
         }

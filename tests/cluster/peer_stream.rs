@@ -339,6 +339,7 @@ fn hello(from: u64, to: u64) -> Hello {
         to: MemberId(to),
         protocol: PROTOCOL,
         server_version: "0".to_owned(),
+        store_bytes_max: None,
         peer_urls: Vec::new(),
     }
 }

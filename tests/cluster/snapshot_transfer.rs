@@ -144,6 +144,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
         to,
         protocol: PROTOCOL,
         server_version: String::new(),
+        store_bytes_max: None,
         peer_urls: Vec::new(),
         introduction: None,
     };

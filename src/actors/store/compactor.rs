@@ -1,8 +1,8 @@
 //! Schedules automatic history compaction, based on etcd's `--auto-compaction-*` options and a size
 //! limit.
 //!
-//! The leader makes the decision; the compaction itself is a command in the log. A follower with
-//! less memory than the leader proposes the compactions that it needs.
+//! The leader makes the decision; the compaction itself is a command in the log. A follower
+//! proposes one only if the history outgrows a memory limit, which the leader may not know.
 
 use std::collections::VecDeque;
 
@@ -110,6 +110,11 @@ impl Compactor {
     pub fn with_limit(retention: Retention, limit: HistoryLimit) -> Self {
         let (samples, shortened_at, proposed) = (VecDeque::new(), None, None);
         Compactor { retention, limit, now: 0, shortened_at, samples, proposed }
+    }
+
+    /// Sets the largest store that fits in the memory of all members. A configured history ignores it.
+    pub fn set_store_limit(&mut self, bytes: u64) {
+        self.limit.memory = self.limit.memory.and(Some(bytes));
     }
 
     /// Returns whether the limit has recently cut the history shorter than the retention.

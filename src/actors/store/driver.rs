@@ -170,6 +170,9 @@ impl StoreDriver {
     pub fn tick(&mut self, output: &mut impl StoreOutput) {
         let is_leader = self.published.is_leader();
         let term = self.published.raft.term();
+        if let Some(bytes) = self.published.store_limit() {
+            self.engine.set_store_limit(bytes);
+        }
         self.handle(StoreInput::Tick { is_leader, term }, output);
         let (gauge, is_shortened) =
             (&self.timer.metrics.memory.history_shortened, self.engine.is_history_shortened());

@@ -182,6 +182,11 @@ impl StoreEngine {
         self.patterns.len()
     }
 
+    /// See [`Compactor::set_store_limit`].
+    pub fn set_store_limit(&mut self, bytes: u64) {
+        self.compactor.set_store_limit(bytes);
+    }
+
     /// Returns whether a size limit has recently cut the history shorter than its retention.
     pub fn is_history_shortened(&self) -> bool {
         self.compactor.has_shortened()

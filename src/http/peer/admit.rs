@@ -31,5 +31,6 @@ pub(super) async fn accepted(
         api.registry.record_roster(hello.from, &theirs.roster, published).await?;
         published.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
     }
+    published.set_store_limit(hello.from, hello.store_bytes_max);
     Ok(hello)
 }
