@@ -28,7 +28,7 @@ use crate::actors::mailbox::{MailboxLimiter, MailboxPermit};
 
 /// The reserve is this fraction of a budget, in addition to it.
 const RESERVE_DIVISOR: usize = 8;
-/// One client may hold this fraction of the reserve.
+/// A connection may use the reserve while it holds less than this fraction of it.
 const RESERVE_SHARE_DIVISOR: usize = 8;
 
 /// The client whose turn a request waits for.
@@ -323,7 +323,11 @@ impl Schedule {
         if on_connection + held + self.bytes < self.bytes_max {
             return Some(Source::Budget);
         }
-        self.fits_reserve(held.saturating_add(bytes)).then_some(Source::Reserve)
+        // Behind a proxy, one address has both the downloads and the pages that must pass them. It
+        // leaves half of the reserve to others.
+        let is_ample = 2 * self.reserve_bytes < self.bytes_max / RESERVE_DIVISOR;
+        let own = if holder.connection.is_some() && is_ample { on_connection } else { held };
+        self.fits_reserve(own.saturating_add(bytes)).then_some(Source::Reserve)
     }
 
     fn fits_reserve(&self, bytes: usize) -> bool {
@@ -340,10 +344,12 @@ impl Schedule {
             return None;
         }
         let (at, number, source) = self.order.iter().enumerate().find_map(|(at, client)| {
-            // A request passes earlier ones of its client that wait only for their own connection.
+            // A request passes earlier ones from other connections of its client.
             let has_room = self.held_by(client) + self.bytes < self.bytes_max;
+            let count = if matches!(client, BudgetClient::Connection(_)) { 1 } else { usize::MAX };
+            let candidates = self.waiting.get(client)?.iter().take(count);
             let mut candidates =
-                self.waiting.get(client)?.iter().take(if has_room { usize::MAX } else { 1 });
+                candidates.filter(|(_, it)| has_room || self.fits_reserve(it.bytes));
             candidates.find_map(|(number, waiter)| {
                 Some((at, *number, self.source_for(&waiter.holder, waiter.bytes)?))
             })

@@ -459,3 +459,26 @@ fn defragmentation_returns_memory_and_disk_space() {
     let is_returned = poll(WAIT / 4, || matches!(usage(), (..110, ..110)).then_some(()));
     assert!(is_returned.is_some(), "MiB of memory and disk for 24 MiB of data: {:?}", usage());
 }
+
+#[test]
+fn a_page_passes_the_unread_lists_of_its_own_address() {
+    let server = Server::start(&["--max-response-bytes=4194304", "--stalled-client-timeout=10m"]);
+    let grpc = Grpc::connect(server.client_addr());
+    put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
+    let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let options = || ClientOptions { window_bytes: 1024, connection_window_bytes: 1 << 20 };
+    let clients = [(); 12].map(|()| Grpc::connect_with(server.client_addr(), options()));
+    let mut unread = clients.each_ref().map(|client| client.stream("/etcdserverpb.KV/Range"));
+    for call in &mut unread {
+        call.send_bytes(framed(&range), true);
+    }
+    let are_waiting = |least| {
+        let metrics = server.client().get("/metrics").unwrap().text();
+        (least..12)
+            .any(|count| metrics.contains(&format!("depth{{mailbox=\"large-reads\"}} {count}\n")))
+    };
+    poll(WAIT, || are_waiting(8).then_some(())).expect("most of them wait");
+    let page = pb::RangeRequest { limit: 500, ..range };
+    grpc.unary::<_, pb::RangeResponse>("/etcdserverpb.KV/Range", &page).unwrap();
+    assert!(are_waiting(5));
+}
