@@ -22,7 +22,6 @@ use crate::{
         ApiContext,
         activity::{clients::Counter, trace, usage},
         jobs::JOBS,
-        memory,
     },
     storage::mvcc::State,
 };
@@ -112,10 +111,8 @@ pub fn v2_cost(command: &V2Command) -> Option<u64> {
 /// Returns the maximum size of a v3 write in bytes, or `None` if it needs no space.
 pub fn v3_cost(op: &V3Op) -> Option<u64> {
     let bytes = match op {
-        V3Op::Put(put) => put_cost(put),
-        V3Op::Txn(txn) => txn_cost(txn),
         V3Op::LeaseGrant { .. } => LEASE_BYTES,
-        _ => 0,
+        _ => sum_puts(op, &put_cost),
     };
     Some(bytes).filter(|&bytes| bytes > 0)
 }
@@ -124,12 +121,20 @@ fn put_cost(put: &V3Put) -> u64 {
     (KEY_BYTES + put.key.len() + put.value.len()) as u64
 }
 
+fn sum_puts(op: &V3Op, cost: &impl Fn(&V3Put) -> u64) -> u64 {
+    match op {
+        V3Op::Put(put) => cost(put),
+        V3Op::Txn(txn) => txn_cost(txn, cost),
+        _ => 0,
+    }
+}
+
 /// Returns the cost of the larger branch. The API has already limited the nesting depth.
-fn txn_cost(txn: &V3Txn) -> u64 {
+fn txn_cost(txn: &V3Txn, cost: &impl Fn(&V3Put) -> u64) -> u64 {
     let branch = |ops: &[V3RequestOp]| {
         let costs = ops.iter().map(|op| match op {
-            V3RequestOp::Put(put) => put_cost(put),
-            V3RequestOp::Txn(inner) => txn_cost(inner),
+            V3RequestOp::Put(put) => cost(put),
+            V3RequestOp::Txn(inner) => txn_cost(inner, cost),
             V3RequestOp::Range(_) | V3RequestOp::DeleteRange(_) => 0,
         });
         costs.sum::<u64>()
@@ -137,10 +142,31 @@ fn txn_cost(txn: &V3Txn) -> u64 {
     branch(&txn.success).max(branch(&txn.failure))
 }
 
+/// Returns the size of the stored value that a v2 write copies, into a new version or an error.
+pub fn v2_copied_bytes(api: &ApiContext, command: &V2Command) -> usize {
+    let copies = match &command.op {
+        V2Op::Set(write) | V2Op::Update(write) => write.refresh,
+        V2Op::CompareAndSwap { compare, write } => write.refresh || !compare.prev_value.is_empty(),
+        V2Op::CompareAndDelete(compare) => !compare.prev_value.is_empty(),
+        V2Op::Create(_) | V2Op::CreateInOrder(_) | V2Op::Delete { .. } => false,
+    };
+    if copies { stored_bytes(api, &command.path) } else { 0 }
+}
+
+/// Returns the size of the stored values that a v3 write copies into new versions.
+pub fn v3_copied_bytes(api: &ApiContext, op: &V3Op) -> usize {
+    let copied =
+        |put: &V3Put| if put.ignore_value { stored_bytes(api, &put.key) as u64 } else { 0 };
+    sum_puts(op, &copied) as usize
+}
+
+fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
+    api.published.state.load().key(key).map_or(0, |record| record.value().len())
+}
+
 /// Returns whether `bytes` fit within the quota. If not, waits until the alarm is raised or the
 /// request times out.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
-    memory::throttle(api, bytes).await;
     let Some(limit) = api.settings.quota_backend_bytes else { return true };
     // The second case is rare; boxing keeps write futures small.
     api.published.state.load().size_bytes() + bytes < limit

@@ -22,6 +22,7 @@ use super::{
     budget::{Budget, BudgetClient, Turn, attach},
     error::RequestError,
     limits::WriteBudgets,
+    memory::throttle,
 };
 
 /// The limit on the number of writes is enough for those up to this size.
@@ -78,30 +79,32 @@ impl ApiContext {
         Ok(BodyTurn { received, _guard: guard })
     }
 
-    /// Reserves the memory for a write of `bytes`. The result must last until the write has been
-    /// applied. It waits until the request timeout.
+    /// Reserves the memory for a write that brings `own_bytes`, and copies `copied_bytes` of stored
+    /// values. The result must last until the write has been applied.
     pub async fn write_turn(
         &self,
         client: impl FnOnce() -> BudgetClient,
-        bytes: u64,
+        own_bytes: u64,
+        copied_bytes: usize,
     ) -> Result<Option<Turn>, RequestError> {
-        let bytes = bytes as usize;
-        if bytes <= UNCOUNTED_BYTES {
-            return Ok(None);
+        let (bytes, mut turn) = (own_bytes as usize + copied_bytes, None);
+        if bytes > UNCOUNTED_BYTES {
+            let budget = &self.write_budgets(bytes).proposals;
+            let client =
+                if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
+            turn = budget.try_enter(client.clone(), bytes);
+            if turn.is_none() {
+                let entered = self.enter(budget, client, bytes, own_bytes as usize + REQUEST_BYTES);
+                // Boxed, so that it does not enlarge the future of every write.
+                turn = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
+                    Ok(turn) => Some(turn?),
+                    Err(_) if self.has_no_leader() => return Err(RequestError::NoLeader),
+                    Err(_) => return Err(self.reject_write()),
+                };
+            }
         }
-        let budget = &self.write_budgets(bytes).proposals;
-        let client = if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
-        if let Some(turn) = budget.try_enter(client.clone(), bytes) {
-            return Ok(Some(turn));
-        }
-        let turn = self.enter(budget, client, bytes, bytes + REQUEST_BYTES);
-        // Boxed, so that it does not enlarge the future of every write.
-        let turn = Box::pin(timeout(self.settings.request_timeout, turn)).await;
-        match turn {
-            Ok(turn) => turn.map(Some),
-            Err(_) if self.has_no_leader() => Err(RequestError::NoLeader),
-            Err(_) => Err(self.reject_write()),
-        }
+        throttle(self, bytes as u64).await;
+        Ok(turn)
     }
 
     fn write_budgets(&self, bytes: usize) -> &WriteBudgets {

@@ -482,3 +482,20 @@ fn a_page_passes_the_unread_lists_of_its_own_address() {
     grpc.unary::<_, pb::RangeResponse>("/etcdserverpb.KV/Range", &page).unwrap();
     assert!(are_waiting(5));
 }
+
+#[test]
+fn tiny_writes_that_copy_a_large_value_take_turns() {
+    let (server, grpc) = start(32 * MIB);
+    put_all(&grpc, ["/k".to_owned()].into_iter(), MIB);
+    let touch =
+        framed(&pb::PutRequest { key: "/k".into(), ignore_value: true, ..Default::default() });
+    let mut calls: Vec<_> = (0..600).map(|_| grpc.stream("/etcdserverpb.KV/Put")).collect();
+    for call in &mut calls {
+        call.send_bytes(touch.clone(), true);
+    }
+    for mut call in calls {
+        _ = call.recv::<pb::PutResponse>(); // on a slow machine, the last ones time out
+    }
+    let peak = memory(&server, "VmHWM:");
+    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
+}

@@ -162,7 +162,7 @@ impl V2Error {
         body.extend_from_slice(br#","index":"#);
         json::push_u64(&mut body, index);
         body.extend_from_slice(b"}\n");
-        let mut response = response::json(status, body);
+        let mut response = response::json(status, api.limits.write_responses.track(body.into()));
         set_cluster_id(&mut response, api);
         response::set_number(&mut response, &X_ETCD_INDEX, index);
         match self {

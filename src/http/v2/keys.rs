@@ -373,7 +373,8 @@ async fn write(
         let request_path = RequestPath { path: &command.path, has_slash };
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
         let client = || credentials.budget_client(&grant);
-        let turn = api.write_turn(client, quota::v2_cost(&command).unwrap_or(0)).await?;
+        let cost = quota::v2_cost(&command).unwrap_or(0);
+        let turn = api.write_turn(client, cost, quota::v2_copied_bytes(api, &command)).await?;
         if attempt == 0 {
             check_depth_and_quota(api, &command).await?;
         }
@@ -383,6 +384,10 @@ async fn write(
             Applied::V2Denied => continue,
             other => unreachable!("a v2 command was applied as {other:?}"),
         };
+        if let Err(error) = &result {
+            // It can hold a copy of the value, which the turn covers until it is a response.
+            api.limits.write_responses.wait_for_room(error.cause.len()).await;
+        }
         drop(turn);
         let record = result?;
         let versions =

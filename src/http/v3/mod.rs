@@ -94,7 +94,8 @@ impl Services {
     ) -> Result<(Revision, V3Outcome), RpcError> {
         let (client, cost) = (|| self.api.budget_client(caller), quota::v3_cost(&op));
         let caller = self.api.authorize(caller, &op)?;
-        let _turn = self.api.write_turn(client, cost.unwrap_or(0)).await?;
+        let copied_bytes = quota::v3_copied_bytes(&self.api, &op);
+        let _turn = self.api.write_turn(client, cost.unwrap_or(0), copied_bytes).await?;
         if let Some(bytes) = cost
             && !quota::has_room(&self.api, bytes).await
         {
