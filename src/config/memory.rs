@@ -29,6 +29,8 @@ pub struct MemoryTable {
     pub small_writes: usize,
     /// The bodies of smaller requests. Like connections, they come on top of the bound.
     pub small_requests: usize,
+    /// The large bodies that arrive slowly, which come on top as well.
+    pub slow_bodies: usize,
     /// The writes that wait for a turn. They too come on top, so they get little unless the member
     /// has memory to spare.
     pub queued_large_writes: usize,
@@ -65,6 +67,7 @@ impl MemoryTable {
             large_writes: 3 * part,
             small_writes: 2 * part,
             small_requests: 4 * part,
+            slow_bodies: 32 * part,
             queued_large_writes: (48 * part).max(spare_share),
             queued_small_writes: (32 * part).max(spare_share),
             raft_log: 16 * part,
@@ -111,6 +114,7 @@ mod tests {
             large_writes,
             small_writes: _, // a part of `raft_log`
             small_requests: _,
+            slow_bodies: _,
             queued_large_writes: _,
             queued_small_writes: _,
             raft_log,

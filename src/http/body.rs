@@ -22,7 +22,7 @@ use crate::service::{
         trace::{self, Stage},
     },
     error::RequestError,
-    write_turns::{BUFFERED_BODY_BYTES, SMALL_WRITE_BYTES},
+    write_turns::{BUFFERED_BODY_BYTES, BodyTurn, SMALL_WRITE_BYTES},
 };
 
 /// How long a client may take to send a body.
@@ -115,21 +115,21 @@ async fn read_rest(
     api: Option<&ApiContext>,
 ) -> Result<Bytes, BodyError> {
     let (mut turn, mut waited) = (None, Duration::ZERO);
-    loop {
+    while let Some(chunk) = next_chunk(&mut payload, deadline + waited, limit - body.len()).await? {
+        let received = body.len() + chunk.len();
         // A body of unknown length counts as the largest possible once it is not small.
-        let len = declared.or((body.len() > SMALL_WRITE_BYTES).then_some(limit)).unwrap_or(0);
-        if let Some(api) = api.filter(|_| turn.is_none() && len > BUFFERED_BODY_BYTES) {
-            let started = Instant::now();
-            turn = Some(api.body_turn(len).await?);
-            waited = started.elapsed();
-            body.reserve(declared.unwrap_or(0));
+        let len = declared.or((received > SMALL_WRITE_BYTES).then_some(limit)).unwrap_or(0);
+        // A client that has sent next to nothing would waste its turn.
+        let needs_turn = len > BUFFERED_BODY_BYTES && received > BUFFERED_BODY_BYTES / 2;
+        if let Some(api) = api.filter(|_| needs_turn) {
+            while !turn.as_ref().is_some_and(|turn: &BodyTurn| turn.grow_to(received)) {
+                let started = Instant::now();
+                turn = Some(api.body_turn(len).await?);
+                waited += started.elapsed();
+                body.reserve(declared.unwrap_or(0).saturating_sub(body.len()));
+            }
         }
-        let chunk = next_chunk(&mut payload, deadline + waited, limit - body.len()).await?;
-        let Some(chunk) = chunk else { break };
         body.extend_from_slice(&chunk);
-        if let Some(turn) = &turn {
-            turn.count_received(chunk.len());
-        }
     }
     if waited > trace::HALF_CLOSE_GRACE {
         // If the client has left meanwhile, that shows only behind the body.

@@ -203,6 +203,8 @@ pub struct Limits {
     pub large_reads: Arc<Budget>,
     pub large_writes: WriteBudgets,
     pub small_writes: WriteBudgets,
+    /// The bodies that arrive slowly, and have passed their turns on.
+    pub slow_bodies: Arc<MailboxLimiter>,
     /// The writes that did not get one of their turns.
     pub large_writes_rejected: AtomicU64,
     /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
@@ -244,6 +246,7 @@ impl Limits {
                 memory.small_writes,
                 memory.queued_small_writes,
             ),
+            slow_bodies: MailboxLimiter::of_bytes("slow-bodies", usize::MAX, memory.slow_bodies),
             store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),

@@ -24,6 +24,7 @@ use super::{
     limits::WriteBudgets,
     memory::throttle,
 };
+use crate::actors::mailbox::MailboxPermit;
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
@@ -33,29 +34,35 @@ pub const BUFFERED_BODY_BYTES: usize = 8 << 10;
 pub const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// The memory of a waiting request besides its body: its stream, task and headers.
 const REQUEST_BYTES: usize = 4 << 10;
-/// The longest turn of a request's body.
-const BODY_TURN_MAX: Duration = Duration::from_secs(5);
-/// A body loses its turn if less than [`SMALL_WRITE_BYTES`] arrive in this time, twice in a row. Once
-/// could be due to this member being busy.
+/// The longest time for which a body that is still arriving is counted.
+const RECEIVE_TIME_MAX: Duration = Duration::from_secs(30);
+/// The longest time for which a complete body is counted. That of a watch or a lock stays in use.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(5);
+/// A body is slow if less than `PROGRESS_BYTES` arrive in `PROGRESS_INTERVAL`.
+const PROGRESS_BYTES: usize = 128 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// The value of [`BodyTurn::received`] for a complete body.
+const COMPLETE: usize = usize::MAX;
 
-/// The right to receive and hold a request body. It ends when it is dropped, and earlier if the
-/// sender is slow, so that others are not held up.
+/// The right to receive and hold a request body. It ends when it is dropped, or if the sender is slow
+/// and has sent little.
 #[derive(Debug)]
 pub struct BodyTurn {
-    /// The bytes so far, or `usize::MAX` once the body is complete.
+    /// The bytes so far.
     received: Arc<AtomicUsize>,
-    _guard: oneshot::Sender<()>,
+    guard: oneshot::Sender<()>,
 }
 
 impl BodyTurn {
-    pub fn count_received(&self, bytes: usize) {
-        self.received.fetch_add(bytes, Relaxed);
+    /// Records that the body has grown to `len` bytes. Returns `false` if that needs a new turn.
+    pub fn grow_to(&self, len: usize) -> bool {
+        self.received.store(len, Relaxed);
+        len <= SMALL_WRITE_BYTES || !self.guard.is_closed()
     }
 
     /// Makes the turn last as long as the complete body.
     pub fn attach_to(self, body: Bytes) -> Bytes {
-        self.received.store(usize::MAX, Relaxed);
+        self.received.store(COMPLETE, Relaxed);
         attach(body, self)
     }
 }
@@ -75,8 +82,10 @@ impl ApiContext {
             self.enter(budget, BudgetClient::connection(), bytes, queued_bytes).await?
         };
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
-        actix::spawn(hold_while_progressing(turn, Arc::clone(&received), dropped));
-        Ok(BodyTurn { received, _guard: guard })
+        let slow_bodies = Arc::clone(&self.limits.slow_bodies);
+        let count_as_slow = move || slow_bodies.try_acquire_bytes(bytes).ok();
+        actix::spawn(hold_body(turn, count_as_slow, Arc::clone(&received), dropped));
+        Ok(BodyTurn { received, guard })
     }
 
     /// Reserves the memory for a write that brings `own_bytes`, and copies `copied_bytes` of stored
@@ -138,18 +147,53 @@ impl ApiContext {
     }
 }
 
-async fn hold_while_progressing(
-    _turn: Turn,
+/// Accounts for a body until it is dropped. A slow one passes its turn on if it is still small, or if
+/// there is room for it among the slow bodies.
+async fn hold_body(
+    turn: Turn,
+    count_as_slow: impl Fn() -> Option<MailboxPermit>,
     received: Arc<AtomicUsize>,
     mut dropped: oneshot::Receiver<()>,
 ) {
-    let (end, mut before, mut stalls) = (Instant::now() + BODY_TURN_MAX, 0, 0);
-    while stalls < 2
-        && Instant::now() < end
-        && timeout(PROGRESS_INTERVAL, &mut dropped).await.is_err()
-    {
-        let now = received.load(Relaxed);
-        let has_stalled = now != usize::MAX && now - before < SMALL_WRITE_BYTES;
-        (before, stalls) = (now, if has_stalled { stalls + 1 } else { 0 });
+    let (mut turn, mut slow) = (Some(turn), None);
+    let (end, mut before) = (Instant::now() + RECEIVE_TIME_MAX, 0);
+    while Instant::now() < end && timeout(PROGRESS_INTERVAL, &mut dropped).await.is_err() {
+        match received.load(Relaxed) {
+            COMPLETE => {
+                _ = timeout(HOLD_TIME_MAX, dropped).await;
+                return;
+            }
+            ..=SMALL_WRITE_BYTES => return,
+            len if len < before + PROGRESS_BYTES => {
+                slow = slow.or_else(&count_as_slow);
+                turn.take_if(|_| slow.is_some());
+                before = len;
+            }
+            len => before = len,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::mailbox::MailboxLimiter;
+
+    #[actix::test]
+    async fn a_slow_body_keeps_its_turn_unless_it_is_small_or_counted_elsewhere() {
+        let budget = Budget::new(MailboxLimiter::new("test", 1), None);
+        budget.set_limits(usize::MAX, usize::MAX);
+        for (len, has_room, turns, slow) in
+            [(100, true, 0, 0), (50_000, true, 0, 1), (50_000, false, 1, 0), (COMPLETE, true, 1, 0)]
+        {
+            let pool = MailboxLimiter::new("test", 1);
+            let turn = budget.try_enter(BudgetClient::connection(), 1 << 20).unwrap();
+            let (received, (guard, dropped)) = (Arc::new(len.into()), oneshot::channel());
+            let count_as_slow = || has_room.then(|| pool.force_acquire());
+            let mut held = Box::pin(hold_body(turn, count_as_slow, Arc::clone(&received), dropped));
+            _ = timeout(3 * PROGRESS_INTERVAL, &mut held).await;
+            assert_eq!((budget.running(), pool.depth()), (turns, slow), "{len} {has_room}");
+            assert_eq!(BodyTurn { received, guard }.grow_to(60_000), turns + slow == 1);
+        }
     }
 }

@@ -499,3 +499,16 @@ fn tiny_writes_that_copy_a_large_value_take_turns() {
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
+
+#[test]
+fn uploads_that_stall_before_their_bodies_take_no_turns() {
+    let (server, _grpc) = start(32 * MIB);
+    let put = Request::new("PUT", "/kv/k").body(vec![b'v'; MIB + MIB / 3]);
+    let start = &put.to_bytes("localhost")[..1000];
+    let _stalled = [(); 800].map(|()| {
+        let mut connection = TcpStream::connect(server.client_addr()).unwrap();
+        connection.write_all(start).unwrap();
+        connection
+    });
+    server.client().timeout(Duration::from_secs(15)).send(&put).unwrap();
+}

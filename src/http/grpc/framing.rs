@@ -93,6 +93,11 @@ impl GrpcFrameDecoder {
         self.head(self.partial.get(..HEAD_BYTES)?).ok().map(|(_, len)| len)
     }
 
+    /// Returns the number of bytes that have been pushed but not taken.
+    pub fn buffered_len(&self) -> usize {
+        self.partial.len() + self.chunk.len()
+    }
+
     /// Allocates the memory for the rest of the incomplete message.
     pub fn reserve(&mut self) {
         let len = self.announced_len().map_or(0, |len| HEAD_BYTES + len);

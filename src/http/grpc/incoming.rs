@@ -110,10 +110,12 @@ impl GrpcRequestStream {
                 Some(Ok(chunk)) => {
                     // Fails only if the stream was reset, which the next `poll_data` reports too.
                     _ = self.body.flow_control().release_capacity(chunk.len());
-                    if let MessageTurn::Granted(turn) = &self.turn {
-                        turn.count_received(chunk.len());
-                    }
                     self.decoder.push(chunk);
+                    if let MessageTurn::Granted(turn) = &self.turn
+                        && !turn.grow_to(self.decoder.buffered_len())
+                    {
+                        self.turn = MessageTurn::NotNeeded; // it waits for another
+                    }
                 }
                 Some(Err(error)) => {
                     let text = error.to_string();

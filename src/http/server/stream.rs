@@ -17,7 +17,7 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
 };
 
@@ -31,6 +31,9 @@ use crate::http::{
 const AHEAD_BYTES_MAX: usize = 64 * 1024;
 /// The size of a read that does not go directly to the parser.
 const READ_BYTES: usize = 4096;
+/// The most that one read takes. The parser doubles a buffer that a read has mostly filled, and never
+/// shrinks it. With this size, it stays within 32 KiB.
+const PIECE_BYTES: u64 = 12 * 1024;
 /// Timeout for discarding an unused body.
 const UNWANTED_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a finished connection with unread data lingers. Closing it causes a reset, and the
@@ -157,7 +160,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
             return self.ignore_rest();
         }
         let before = buf.filled().len();
-        let result = match Pin::new(&mut self.io).poll_read(cx, buf) {
+        let result = match Pin::new(&mut (&mut self.io).take(PIECE_BYTES)).poll_read(cx, buf) {
             Poll::Ready(result) => result,
             Poll::Pending if is_unwanted => {
                 let timeout = || Box::pin(sleep(UNWANTED_BODY_TIMEOUT));
@@ -310,7 +313,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::io::{AsyncWriteExt as _, duplex};
 
     use super::*;
 
