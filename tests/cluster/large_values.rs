@@ -61,18 +61,24 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     let serve = [env!("CARGO_BIN_EXE_callboard"), "serve"];
     let mut members = fixed_leader::prepare(None);
     members[2].set_command("unshare", &[&on_small_machine[..], &serve].concat());
-    let members = fixed_leader::start(members);
+    let mut members = fixed_leader::start(members).into_members();
     let (grpc, put) = (Grpc::connect(members[0].client_addr()), large_put());
-    for _ in 0..80 {
-        grpc.unary::<_, pb::PutResponse>(PUT, &put).unwrap();
-    }
+    let mut smallest = members.pop().unwrap();
     let size = || {
         let page = members[0].client().get("/metrics").unwrap().text();
         let name = "etcd_mvcc_db_total_size_in_use_in_bytes ";
         page.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok()).unwrap()
     };
-    let has_shrunk = poll(SETTLE, || (20 * MIB..56 * MIB).contains(&size()).then_some(()));
-    assert!(has_shrunk.is_some(), "the store has {} MiB", size() / MIB);
+    for is_running in [true, false] {
+        if !is_running {
+            smallest.kill();
+        }
+        for _ in 0..80 {
+            grpc.unary::<_, pb::PutResponse>(PUT, &put).unwrap();
+        }
+        let has_shrunk = poll(SETTLE, || (20 * MIB..56 * MIB).contains(&size()).then_some(()));
+        assert!(has_shrunk.is_some(), "the store has {} MiB", size() / MIB);
+    }
 }
 
 #[test]

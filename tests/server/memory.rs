@@ -1,12 +1,13 @@
 //! The memory bound as the kernel measures it, the size of the history, and the return of memory
 //! and disk space.
 
+mod writes;
+
 use std::{
     fs,
     io::{Read as _, Write as _},
     net::{Shutdown, TcpStream},
     path::Path,
-    sync::Barrier,
     time::Duration,
 };
 
@@ -15,7 +16,7 @@ use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_reques
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    grpc::{Call, ClientOptions, Grpc, frame, framed},
+    grpc::{Call, ClientOptions, Grpc, framed},
     http::{Client, Request, StreamingResponse},
     server::Server,
 };
@@ -151,78 +152,6 @@ fn a_watch_is_told_if_the_compacted_revision_was_too_large_to_keep() {
     assert_eq!(next(&mut watch(&grpc, resumed)).compact_revision, deleted + 1);
 }
 
-/// Together, the requests are larger than the bound.
-#[test]
-fn a_burst_of_large_writes_is_received_in_turns() {
-    const WRITES: usize = 200;
-    let (server, grpc) = start(32 * MIB);
-    let value = Bytes::from(vec![b'v'; MIB + MIB / 3]);
-    // They are rejected when they are applied, so they leave nothing behind.
-    let put =
-        pb::PutRequest { key: "k".into(), value: value.clone(), lease: 7, ..Default::default() };
-    let (put, mut calls) =
-        (framed(&put), [(); WRITES].map(|()| grpc.stream("/etcdserverpb.KV/Put")));
-    for call in &mut calls {
-        call.send_bytes(put.clone(), true);
-    }
-    put_all(&grpc, ["small".to_owned()].into_iter(), 1);
-    for mut call in calls {
-        assert!(call.end().message.contains("lease not found"));
-    }
-    let put = Request::new("PUT", "/kv/k?lease=7").body(value);
-    let client = || Client::new(server.client_addr()).timeout(WAIT);
-    std::thread::scope(|scope| {
-        for _ in 0..WRITES {
-            scope
-                .spawn(|| assert!(client().send(&put).unwrap().text().contains("lease not found")));
-        }
-    });
-    let peak = memory(&server, "VmHWM:");
-    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
-}
-
-/// Each connection would otherwise keep a buffer of 128 KiB, and a request that waits another.
-#[test]
-fn bodies_that_wait_stay_in_their_sockets() {
-    const CONNECTIONS: usize = 800;
-    let (server, _grpc) = start(32 * MIB);
-    let put = Request::new("PUT", "/kv/k?lease=7").body(vec![b'v'; 300_000]);
-    let (before, barrier) = (memory(&server, "VmHWM:"), Barrier::new(CONNECTIONS));
-    std::thread::scope(|scope| {
-        for _ in 0..CONNECTIONS {
-            scope.spawn(|| {
-                let mut client = Client::new(server.client_addr()).timeout(WAIT);
-                barrier.wait();
-                let response = client.send(&put);
-                barrier.wait();
-                assert!(response.unwrap().text().contains("lease not found"));
-            });
-        }
-    });
-    let grown = memory(&server, "VmHWM:") - before;
-    assert!(grown < 100 * MIB, "{} MiB more", grown / MIB);
-}
-
-/// Each byte of the value takes six in JSON, and the responses have it twice.
-#[test]
-fn unread_v2_responses_are_counted_or_shared() {
-    let server = Server::start(&["--max-response-bytes=1073741824"]);
-    let set = Request::new("PUT", "/v2/keys/k")
-        .header("Content-Type", "application/x-www-form-urlencoded")
-        .body(format!("value={}", "<".repeat(MIB)));
-    server.client().timeout(WAIT).send(&set).unwrap();
-    let wait = Request::new("GET", "/v2/keys/k?wait=true");
-    let open = |request| StreamingResponse::open(server.client_addr(), request, WAIT).unwrap();
-    let mut polls = [&wait; 30].map(open);
-    let _unread = open(&set);
-    let metrics = server.client().get("/metrics").unwrap().text();
-    let counted = metrics.lines().find_map(|line| line.strip_prefix("callboard_response_bytes "));
-    assert!(counted.unwrap().parse::<usize>().unwrap() > 12 * MIB);
-    assert!(polls[29].next_line(WAIT).unwrap().unwrap().len() > 12 * MIB);
-    let peak = memory(&server, "VmHWM:");
-    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
-}
-
 #[test]
 fn a_serving_member_gets_no_huge_pages() {
     let (mut server, grpc) = start(QUOTA);
@@ -232,80 +161,6 @@ fn a_serving_member_gets_no_huge_pages() {
     server.restart();
     assert_eq!(memory(&server, "THP_enabled:"), 0);
     assert_within_bound(&server);
-}
-
-/// The responses have few keys, and together they are larger than the bound.
-#[test]
-fn a_burst_of_writes_with_large_responses_stays_within_the_bound() {
-    let (server, grpc) = start(32 * MIB);
-    put_all(&grpc, (0..100).map(|key| format!("a/{key}")), 9000);
-    let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
-    let put = pb::PutRequest { key: "b".into(), ..Default::default() };
-    let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(range)];
-    let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
-    let txn = framed(&pb::TxnRequest { success, ..Default::default() });
-    let mut unread = [(); 500].map(|()| grpc.stream("/etcdserverpb.KV/Txn"));
-    for call in &mut unread {
-        call.send_bytes(txn.clone(), true);
-    }
-    let other = Grpc::connect(server.client_addr());
-    let revision = || put_all(&other, ["c".to_owned()].into_iter(), 1);
-    (0..50).for_each(|_| _ = revision());
-    poll(WAIT, || (revision() > 550).then_some(())).expect("they are applied");
-    let peak = memory(&server, "VmHWM:");
-    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
-}
-
-#[test]
-fn senders_that_stall_do_not_block_large_writes() {
-    let (server, grpc) = start(32 * MIB);
-    let put =
-        pb::PutRequest { key: "k".into(), value: vec![b'v'; MIB].into(), ..Default::default() };
-    let mut stalled = [(); 200].map(|()| grpc.stream("/etcdserverpb.KV/Put"));
-    for call in &mut stalled {
-        call.send_bytes(framed(&put).slice(..100), false);
-    }
-    put_all(&grpc, ["behind them".to_owned()].into_iter(), 1);
-    Grpc::connect(server.client_addr())
-        .unary::<_, pb::PutResponse>("/etcdserverpb.KV/Put", &put)
-        .unwrap();
-}
-
-/// h2 closes a connection on which too many streams are reset, and with it the client's leases.
-#[test]
-fn a_connection_outlasts_the_rejection_of_many_large_writes() {
-    let (_server, grpc) = start(32 * MIB);
-    let value = vec![b'v'; 200_000].into();
-    let put = framed(&pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() });
-    let mut calls: Vec<_> = (0..2500).map(|_| grpc.stream("/etcdserverpb.KV/Put")).collect();
-    for call in &mut calls {
-        call.send_bytes(put.clone(), true);
-    }
-    for mut call in calls {
-        let message = call.end().message;
-        assert!(message.contains("lease not found") || message.contains("too many"), "{message}");
-    }
-    put_all(&grpc, ["afterward".to_owned()].into_iter(), 1);
-}
-
-#[test]
-fn compressed_writes_are_decompressed_in_turns() {
-    let (server, grpc) = start(32 * MIB);
-    let value = vec![b'v'; MIB + MIB / 3].into();
-    let put = pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() };
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-    encoder.write_all(&framed(&put)[5..]).unwrap();
-    let put = frame(1, &encoder.finish().unwrap());
-    let open = |()| grpc.stream_with(&[("grpc-encoding", "gzip")], "/etcdserverpb.KV/Put");
-    let mut calls = [(); 200].map(open);
-    for call in &mut calls {
-        call.send_bytes(put.clone(), true);
-    }
-    for mut call in calls {
-        assert!(call.end().message.contains("lease not found"));
-    }
-    let peak = memory(&server, "VmHWM:");
-    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
 
 #[test]
@@ -481,34 +336,4 @@ fn a_page_passes_the_unread_lists_of_its_own_address() {
     let page = pb::RangeRequest { limit: 500, ..range };
     grpc.unary::<_, pb::RangeResponse>("/etcdserverpb.KV/Range", &page).unwrap();
     assert!(are_waiting(5));
-}
-
-#[test]
-fn tiny_writes_that_copy_a_large_value_take_turns() {
-    let (server, grpc) = start(32 * MIB);
-    put_all(&grpc, ["/k".to_owned()].into_iter(), MIB);
-    let touch =
-        framed(&pb::PutRequest { key: "/k".into(), ignore_value: true, ..Default::default() });
-    let mut calls: Vec<_> = (0..600).map(|_| grpc.stream("/etcdserverpb.KV/Put")).collect();
-    for call in &mut calls {
-        call.send_bytes(touch.clone(), true);
-    }
-    for mut call in calls {
-        _ = call.recv::<pb::PutResponse>(); // on a slow machine, the last ones time out
-    }
-    let peak = memory(&server, "VmHWM:");
-    assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
-}
-
-#[test]
-fn uploads_that_stall_before_their_bodies_take_no_turns() {
-    let (server, _grpc) = start(32 * MIB);
-    let put = Request::new("PUT", "/kv/k").body(vec![b'v'; MIB + MIB / 3]);
-    let start = &put.to_bytes("localhost")[..1000];
-    let _stalled = [(); 800].map(|()| {
-        let mut connection = TcpStream::connect(server.client_addr()).unwrap();
-        connection.write_all(start).unwrap();
-        connection
-    });
-    server.client().timeout(Duration::from_secs(15)).send(&put).unwrap();
 }
