@@ -122,6 +122,8 @@ pub struct Turn {
 enum Source {
     Budget,
     Reserve,
+    /// Outside the budget, so that it counts only toward its client's share.
+    Elsewhere,
 }
 
 /// Removes a request from the queue when its request is dropped.
@@ -372,7 +374,9 @@ impl Schedule {
         if source == Source::Reserve {
             self.reserve_bytes = self.reserve_bytes - before + after;
         }
-        self.bytes = self.bytes - before + after;
+        if source != Source::Elsewhere {
+            self.bytes = self.bytes - before + after;
+        }
         for client in holder.connection.iter().chain([&holder.client]) {
             let held = self.held.remove(client).unwrap_or(0) - before + after;
             if held > 0 {
@@ -390,6 +394,15 @@ impl Turn {
         self.queue.update(|schedule| {
             schedule.running -= usize::from(was_running);
             schedule.replace_bytes(&self.holder, self.source, before, bytes);
+        });
+    }
+
+    /// Makes the memory available to other clients. The caller must count it elsewhere.
+    pub fn yield_to_others(&mut self) {
+        let before = std::mem::replace(&mut self.source, Source::Elsewhere);
+        self.queue.update(|schedule| {
+            schedule.replace_bytes(&self.holder, before, self.bytes, 0);
+            schedule.replace_bytes(&self.holder, Source::Elsewhere, 0, self.bytes);
         });
     }
 

@@ -150,13 +150,12 @@ impl ApiContext {
 /// Accounts for a body until it is dropped. A slow one passes its turn on if it is still small, or if
 /// there is room for it among the slow bodies.
 async fn hold_body(
-    turn: Turn,
+    mut turn: Turn,
     count_as_slow: impl Fn() -> Option<MailboxPermit>,
     received: Arc<AtomicUsize>,
     mut dropped: oneshot::Receiver<()>,
 ) {
-    let (mut turn, mut slow) = (Some(turn), None);
-    let (end, mut before) = (Instant::now() + RECEIVE_TIME_MAX, 0);
+    let (end, mut before, mut slow) = (Instant::now() + RECEIVE_TIME_MAX, 0, None);
     while Instant::now() < end && timeout(PROGRESS_INTERVAL, &mut dropped).await.is_err() {
         match received.load(Relaxed) {
             COMPLETE => {
@@ -164,9 +163,9 @@ async fn hold_body(
                 return;
             }
             ..=SMALL_WRITE_BYTES => return,
-            len if len < before + PROGRESS_BYTES => {
-                slow = slow.or_else(&count_as_slow);
-                turn.take_if(|_| slow.is_some());
+            len if len < before + PROGRESS_BYTES && slow.is_none() => {
+                // More bodies from the same connection would only make all of them slower.
+                slow = count_as_slow().inspect(|_| turn.yield_to_others());
                 before = len;
             }
             len => before = len,
@@ -187,12 +186,12 @@ mod tests {
             [(100, true, 0, 0), (50_000, true, 0, 1), (50_000, false, 1, 0), (COMPLETE, true, 1, 0)]
         {
             let pool = MailboxLimiter::new("test", 1);
-            let turn = budget.try_enter(BudgetClient::connection(), 1 << 20).unwrap();
+            let turn = budget.try_enter(BudgetClient::connection(), 1).unwrap();
             let (received, (guard, dropped)) = (Arc::new(len.into()), oneshot::channel());
             let count_as_slow = || has_room.then(|| pool.force_acquire());
             let mut held = Box::pin(hold_body(turn, count_as_slow, Arc::clone(&received), dropped));
             _ = timeout(3 * PROGRESS_INTERVAL, &mut held).await;
-            assert_eq!((budget.running(), pool.depth()), (turns, slow), "{len} {has_room}");
+            assert_eq!((budget.bytes(), pool.depth()), (turns, slow), "{len} {has_room}");
             assert_eq!(BodyTurn { received, guard }.grow_to(60_000), turns + slow == 1);
         }
     }

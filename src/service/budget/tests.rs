@@ -95,3 +95,14 @@ fn the_queue_is_bounded_by_the_memory_of_its_requests() {
         assert_eq!(queue.mailbox.depth(), depth, "{user}");
     }
 }
+
+#[test]
+fn yielded_memory_goes_only_to_other_clients() {
+    let queue = queue(100, 100, 50);
+    let mut slow = start(&queue, "slow", 50);
+    let (mut own, other) = (wait(&queue, "slow"), wait(&queue, "other"));
+    slow.yield_to_others();
+    assert!(other.now_or_never().is_some() && own.as_mut().now_or_never().is_none());
+    drop(slow);
+    assert!(own.now_or_never().is_some() && queue.bytes() == 0);
+}
