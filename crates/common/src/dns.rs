@@ -71,18 +71,17 @@ impl Resolver {
         name: Name,
         query: impl Fn(&'a TokioResolver, Name) -> F,
     ) -> Result<T, NetError> {
-        let (names, query) = (&self.candidates(name), &query);
-        let last = self.servers.len() as u32 - 1;
+        let (names, query) = (&self.candidates(name.clone()), &query);
+        let is_complete = names[0].num_labels() == name.num_labels();
         let mut attempts = Vec::new();
         for (rank, server) in (0..).zip(&self.servers) {
             attempts.push(Box::pin(async move {
                 sleep(FALLBACK_DELAY * rank).await;
-                let result = search(names, |name| query(server, name)).await;
+                let result = search(names, is_complete, |name| query(server, name)).await;
                 match &result {
                     Ok(_) => {}
                     Err(error) if error.is_no_records_found() => sleep(NEGATIVE_DELAY * rank).await,
-                    Err(NetError::Dns(_)) => sleep(NEGATIVE_DELAY * last).await,
-                    // A server that does not respond leaves the result to the others.
+                    // A server that fails leaves the result to the others.
                     Err(error) => return Err(error.clone()),
                 }
                 Ok(result)
@@ -93,16 +92,20 @@ impl Resolver {
 }
 
 /// Returns the records of the first name that has any. The error says that there are none only if
-/// that is known for every name.
+/// that is known for every name or, as in glibc, for a first name that `is_complete` without a domain.
 async fn search<T, F: Future<Output = Result<T, NetError>>>(
     names: &[Name],
+    is_complete: bool,
     query: impl Fn(Name) -> F,
 ) -> Result<T, NetError> {
     let mut failure: Option<NetError> = None;
     for name in names {
         match query(name.clone()).await {
             Ok(found) => return Ok(found),
-            Err(error) => failure = failure.filter(|it| !it.is_no_records_found()).or(Some(error)),
+            Err(error) => {
+                failure =
+                    failure.filter(|it| is_complete || !it.is_no_records_found()).or(Some(error));
+            }
         }
     }
     Err(failure.unwrap_or(NetError::Message("no name to look up")))
@@ -206,6 +209,7 @@ mod tests {
             (None, Some(NoError), NoError),
             (None, Some(NXDomain), NXDomain),
             (Some(ServFail), Some(NoError), NoError),
+            (Some(ServFail), Some(NXDomain), NXDomain),
             // NXDOMAIN in the search domain does not hide the failure.
             (Some(ServFail), Some(ServFail), ServFail),
         ] {
