@@ -225,8 +225,9 @@ $ check() {
 >   setpriv --bounding-set=-all --inh-caps=-all callboard export /app/ $3
 >   echo $(stat -c '%u:%g %a' out/x.yaml; cat out/x.yaml)
 > }
-> check 0:33 640 out/x.yaml; check 33:0 660 out/
+> check 0:33 644 out/x.yaml; check 0:33 640 out/x.yaml; check 33:0 660 out/
 > check 33:33 664 out/x.yaml; check 33:33 640 out/x.yaml
+0:0 644 x.yaml: 1
 0:33 640 x.yaml: 1
 33:0 660 1
 0:0 644 x.yaml: 1

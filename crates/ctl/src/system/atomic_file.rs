@@ -16,8 +16,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{Access, XattrFlags, access, fsetxattr, getxattr};
+use rustix::{
+    fs::{Access, FallocateFlags, XattrFlags, access, fallocate, fsetxattr, getxattr},
+    io::Errno,
+};
 use tempfile::NamedTempFile;
+
+const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 /// A file that replaces another when committed. Until then it has a temporary name in the same
 /// directory; dropping it leaves the original unchanged.
@@ -108,7 +113,15 @@ impl AtomicFile {
 /// Overwrites a file in place. It is truncated last, so readers never find it empty.
 pub fn overwrite(path: &Path, mut content: impl Read) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
-    let length = io::copy(&mut content, &mut file)?;
+    let mut bytes = Vec::new();
+    let length = content.read_to_end(&mut bytes)? as u64;
+    // A full disk must not leave a mix of both versions. Not every file system can reserve space.
+    if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, length)
+    {
+        return Err(error.into());
+    }
+    file.write_all(&bytes)?;
     file.set_len(length)?;
     file.sync_all()
 }
@@ -137,7 +150,10 @@ pub fn copy_access(new: &File, path: &Path, old: &Metadata) -> io::Result<bool> 
     let actual = new.metadata()?;
     let (has_owner, has_group) = (actual.uid() == old.uid(), actual.gid() == old.gid());
     let mut mode = old.mode() & 0o7777;
-    if !has_owner || !has_group {
+    // As after `chown USER`, the group may have the same access as all other users.
+    let has_acl = getxattr(path, ACL_ATTRIBUTE, &mut [0_u8; 0][..]).is_ok();
+    let needs_group = has_acl || mode & 0o2070 != (mode & 0o007) << 3;
+    if !has_owner || (needs_group && !has_group) {
         // In a directory such as `/tmp`, another user may have created the file in order to read it.
         let is_sticky = fs::metadata(path.parent().unwrap_or(path))?.mode() & 0o1000 != 0;
         if (has_owner || !is_sticky) && access(path, Access::WRITE_OK).is_ok() {
@@ -162,10 +178,9 @@ pub fn copy_access(new: &File, path: &Path, old: &Metadata) -> io::Result<bool> 
 /// Copies the old file's access control list, if it has one. Its mode then shows the list's mask, which
 /// would otherwise apply to the group.
 fn keep_acl(file: &File, old: &Path) -> io::Result<()> {
-    const NAME: &str = "system.posix_acl_access";
     let mut acl = vec![0; 64 << 10];
-    let Ok(len) = getxattr(old, NAME, &mut acl[..]) else { return Ok(()) };
-    Ok(fsetxattr(file, NAME, &acl[..len], XattrFlags::empty())?)
+    let Ok(len) = getxattr(old, ACL_ATTRIBUTE, &mut acl[..]) else { return Ok(()) };
+    Ok(fsetxattr(file, ACL_ATTRIBUTE, &acl[..len], XattrFlags::empty())?)
 }
 
 /// Replaces a file, or creates it with `mode`. Streams are written to directly.
