@@ -55,8 +55,8 @@ async fn check_no_renewals(retired: &impl Cluster, host: &impl Host) -> Result<(
             if lease.ttl > ttl || is_overdue {
                 return Err(Error::Failed(format!(
                     "cannot finish: lease {id:x} is still being renewed in {name}\n\
-                     move its client, and run `migrate` until it exits by itself; --force \
-                     finishes anyway"
+                     a client or a running `migrate` renews it; move all clients, and run \
+                     `migrate` until it exits by itself; --force finishes anyway"
                 )));
             }
             if !is_waiting.replace(true) {
