@@ -142,7 +142,10 @@ async fn upgrade(
     if let Some(theirs) = &theirs
         && status == StatusCode::PRECONDITION_FAILED
     {
-        published.report_conflict(hello.to, theirs.store);
+        // Removing the peer during this call has resolved the conflict.
+        if !published.state.load().membership().removed().contains(&hello.to) {
+            published.report_conflict(hello.to, theirs.store);
+        }
         let error = HelloError::DifferentHistory;
         return Err(ConnectFailure::Rejected { status: error.status(), text: error.to_string() });
     }
