@@ -95,9 +95,11 @@ async fn try_change<E: Display>(
 }
 
 /// Creates a change that adds a member with a new, unique ID.
-pub fn addition(peer_urls: Vec<String>, learner: bool) -> MemberChange {
-    let seconds = wall_clock().0 / 1_000_000_000;
-    let id = identity::added_member_id(&peer_urls, seconds);
+pub fn addition(api: &ApiContext, peer_urls: Vec<String>, learner: bool) -> MemberChange {
+    let (state, seconds) = (api.published.state.load(), wall_clock().0 / 1_000_000_000);
+    // A member with these URLs may have been added and removed in this second.
+    let mut ids = (seconds..u64::MAX).map(|seconds| identity::added_member_id(&peer_urls, seconds));
+    let id = ids.find(|id| !state.membership().removed().contains(id)).expect("few IDs are used");
     MemberChange::Add { id, peer_urls, learner, learners_max: None }
 }
 

@@ -72,7 +72,8 @@ async fn add(
     credentials: Credentials,
     body: RequestBody,
 ) -> ApiResponse {
-    let addition = |new: MemberChangeRequest| membership::addition(new.peer_urls, new.learner);
+    let addition =
+        |new: MemberChangeRequest| membership::addition(&api, new.peer_urls, new.learner);
     change_with_body(&api, &request, &credentials, body, addition).await
 }
 

@@ -30,7 +30,7 @@ impl Services {
         self.api.authorize_root(caller)?;
         let urls =
             membership::peer_urls(&request.peer_ur_ls).map_err(|_| RpcError::MemberBadUrls)?;
-        let change = membership::addition(urls.clone(), request.is_learner);
+        let change = membership::addition(&self.api, urls.clone(), request.is_learner);
         let MemberChange::Add { id, .. } = change else {
             unreachable!("adding a member returns it")
         };
