@@ -120,6 +120,7 @@ pub async fn guard(api: Arc<ApiContext>) {
 
 /// Makes an idle process return freed memory to the system. mimalloc does that for a thread's
 /// heap once per 10,000 allocations of more than 1 KiB, and has no safe function that asks for it.
+/// A purge delay of 0 would instead cost puts of 100 kB 60% more CPU.
 async fn return_freed_pages(api: Arc<ApiContext>) {
     const FREED_MIN: u64 = 8 << 20;
     /// Each round takes a fraction of a millisecond, and covers a part of the memory.
