@@ -129,11 +129,12 @@ async fn version_1_and_ca_certificates_are_accepted_as_in_go() {
             ca.sign(CertificateSpec { serial: 66, ..VALID }),
             rejected("is revoked"),
         ),
+        ("a revocation list of another CA with the same name", &unsigned, ca.sign(VALID), Ok(())),
         (
-            "a revocation list of another CA with the same name",
+            "revoked by another CA with the same name",
             &unsigned,
-            ca.sign(VALID),
-            rejected("is not signed with the issuer's key"),
+            ca.sign(CertificateSpec { serial: 66, ..VALID }),
+            rejected("is revoked"),
         ),
         (
             "from an intermediate CA, not revoked",

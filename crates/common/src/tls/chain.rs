@@ -102,19 +102,6 @@ impl TrustStore {
         self.roots.subjects()
     }
 
-    /// Returns the trusted certificates with the given subject.
-    pub(super) fn with_subject<'a>(
-        &'a self,
-        subject: &X509Name<'_>,
-    ) -> impl Iterator<Item = X509Certificate<'a>> + use<'a> {
-        // Comparing the anchors' subjects, which lack tag and length, avoids parsing every
-        // certificate.
-        let subject = der::contents(subject.as_raw()).map(<[u8]>::to_vec);
-        let all = self.certificates.iter().zip(&self.roots.roots);
-        all.filter(move |(_, root)| Some(root.subject.as_ref()) == subject.as_deref())
-            .filter_map(|(certificate, _)| parse_certificate(certificate).ok())
-    }
-
     /// Verifies that `leaf` is trusted for `purpose` at time `now`. `intermediates` are the other
     /// certificates that the peer sent, in any order. Host names and revocation are not checked.
     pub fn verify(

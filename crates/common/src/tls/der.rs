@@ -1,4 +1,4 @@
-//! DER helpers for certificates and certificate revocation lists (CRLs).
+//! DER helpers for certificates.
 
 use webpki::Error;
 use x509_parser::{asn1_rs::Any, prelude::*};
@@ -49,21 +49,19 @@ pub(super) fn encode(tag: u8, contents: &[u8]) -> Vec<u8> {
     [&[tag, 0x80 | digits.len() as u8], digits, contents].concat()
 }
 
-/// The outer structure of certificates and CRLs: `SEQUENCE { content, algorithm, signature }`.
+/// The outer structure of a certificate: `SEQUENCE { content, algorithm, signature }`.
 #[derive(Debug)]
 pub(super) struct Signed<'a> {
     /// The bytes that the signature covers.
     pub content: &'a [u8],
-    /// The algorithm identifier, without tag and length.
-    pub algorithm: &'a [u8],
     pub signature: &'a [u8],
 }
 
 impl<'a> Signed<'a> {
     pub(super) fn parse(der: &'a [u8]) -> Option<Signed<'a>> {
-        let [content, algorithm, signature] = elements(der)?[..] else { return None };
+        let [content, _algorithm, signature] = elements(der)?[..] else { return None };
         // The first byte of a BIT STRING counts its unused bits. A signature has none.
         let signature = contents(signature)?.strip_prefix(&[0])?;
-        Some(Signed { content, algorithm: contents(algorithm)?, signature })
+        Some(Signed { content, signature })
     }
 }

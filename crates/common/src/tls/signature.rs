@@ -1,4 +1,4 @@
-//! Verifies CRL and handshake signatures with the algorithms of the rustls crypto provider.
+//! Verifies handshake signatures with the algorithms of the rustls crypto provider.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
@@ -6,39 +6,7 @@ use rustls::{
     crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, SubjectPublicKeyInfoDer},
 };
-use webpki::Error as ChainError;
 use x509_parser::prelude::*;
-
-use super::der::Signed;
-
-/// Checks that a DER-encoded CRL was signed with the given key.
-pub(super) fn check_signature(
-    der: &[u8],
-    public_key: &SubjectPublicKeyInfo<'_>,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<(), ChainError> {
-    let signed = Signed::parse(der).ok_or(ChainError::BadDer)?;
-    let public_key = SubjectPublicKeyInfoDer::from(public_key.raw);
-    let public_key = webpki::RawPublicKeyEntity::try_from(&public_key)?;
-    let mut candidates = algorithms
-        .all
-        .iter()
-        .filter(|algorithm| algorithm.signature_alg_id().as_ref() == signed.algorithm)
-        .peekable();
-    if candidates.peek().is_none() {
-        return Err(ChainError::UnsupportedSignatureAlgorithmContext(
-            webpki::UnsupportedSignatureAlgorithmContext {
-                signature_algorithm_id: signed.algorithm.to_vec(),
-                supported_algorithms: Vec::new(),
-            },
-        ));
-    }
-    // Several algorithms can match, because an ECDSA signature does not identify its curve.
-    let is_valid = candidates.any(|algorithm| {
-        public_key.verify_signature(*algorithm, signed.content, signed.signature).is_ok()
-    });
-    if is_valid { Ok(()) } else { Err(ChainError::InvalidSignatureForPublicKey) }
-}
 
 /// Returns whether rustls can extract the public key from a certificate. It cannot if, for example,
 /// the certificate predates v3 or has a critical extension that webpki does not know.

@@ -19,7 +19,7 @@ use super::{
     error::{TlsError, rejected_certificate},
     files,
     identity::{AllowedNames, NameNotAllowed, identity_of},
-    revocation::{self, RevocationList, Status},
+    revocation::RevocationList,
 };
 
 /// The reason for rejecting a certificate. `callboard doctor` recognizes parts of these messages.
@@ -31,8 +31,6 @@ enum Rejection {
     WrongHost { host: String, names: String },
     #[error("serial number {0} is revoked")]
     Revoked(String),
-    #[error("the issuer's certificate revocation list (CRL) is not signed with the issuer's key")]
-    UnverifiedCrl,
     #[error(transparent)]
     NameNotAllowed(#[from] NameNotAllowed),
 }
@@ -60,7 +58,7 @@ impl CertificateVerifier {
         let mut crls = Vec::new();
         if let Some(crl_file) = &settings.crl_file {
             for crl in files::crls(crl_file)? {
-                let crl = RevocationList::parse(crl, &trusted, &algorithms);
+                let crl = RevocationList::parse(&crl);
                 crls.push(crl.map_err(|error| files::content_error(crl_file, error))?);
             }
         }
@@ -102,10 +100,8 @@ impl CertificateVerifier {
         for der in std::iter::once(certificate).chain(intermediates) {
             // A malformed intermediate is not part of the verified path.
             let Ok(parsed) = parse_certificate(der) else { continue };
-            match revocation::status(&self.crls, &parsed, intermediates, &self.algorithms) {
-                Status::Good => {}
-                Status::Revoked => return Err(Rejection::Revoked(parsed.raw_serial_as_string())),
-                Status::Unknown => return Err(Rejection::UnverifiedCrl),
+            if self.crls.iter().any(|list| list.contains(&parsed)) {
+                return Err(Rejection::Revoked(parsed.raw_serial_as_string()));
             }
         }
         Ok(())
