@@ -112,6 +112,25 @@ impl Server {
         self
     }
 
+    /// Replaces files in `/etc`, for this member only, with files of the same names in
+    /// [`Server::dir`]. Returns `None` if the test must be skipped.
+    pub fn with_etc_files(mut self, files: &[(&str, &str)]) -> Option<Self> {
+        let mut steps = Vec::new();
+        for (name, text) in files {
+            std::fs::write(self.dir().join(name), text).unwrap();
+            steps.push(format!(r#"mount --bind "$0/{name}" /etc/{name} && "#));
+        }
+        let script = steps.concat() + r#"exec "$@""#;
+        let (dir, binary) = (self.dir().to_owned(), self.binary.clone());
+        let args = ["-Urm", "sh", "-c", &script, dir.to_str().unwrap()];
+        let can_mount = Command::new("unshare").args(args).arg("true").status();
+        if !can_mount.is_ok_and(|status| status.success()) {
+            return programs::skip("cannot mount a file in a user namespace");
+        }
+        self.set_command("unshare", &[&args[..], &[binary.to_str().unwrap(), "serve"]].concat());
+        Some(self)
+    }
+
     /// Makes the member the only founder of its cluster.
     #[must_use]
     pub fn alone(self) -> Self {

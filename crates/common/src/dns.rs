@@ -50,8 +50,10 @@ impl Resolver {
         if servers.is_empty() {
             servers.push(build(Vec::new())?);
         }
-        let domain = config.domain.filter(|domain| !config.search.contains(domain));
-        let search = domain.into_iter().chain(config.search).collect();
+        let mut search = config.search;
+        if search.is_empty() {
+            search.extend(config.domain);
+        }
         Ok(Resolver { servers, search, ndots: options.ndots })
     }
 

@@ -191,6 +191,24 @@ fn a_changed_hosts_file_is_read_again() {
     poll(TIMEOUT, || (resolve(dns) == (NOERROR, 2)).then_some(())).expect("the new address");
 }
 
+/// Asserts that an instance at `host` gets the addresses of `expected`, not those of `other`.
+fn assert_resolves_as(host: &str, expected: &str, other: &str) {
+    // With addresses of both families in the file, the name server is never asked.
+    let hosts = format!("::2 {expected} {other}\n10.0.0.1 {expected} {other}\n10.0.0.2 {expected}");
+    let files =
+        [("hosts", &*hosts), ("resolv.conf", "nameserver 127.0.0.1\ndomain own\nsearch corp\n")];
+    let dns = free_addr();
+    let server = Server::prepare(&[&format!("--listen-dns={dns}")]).with_etc_files(&files);
+    let Some(server) = server.map(Server::started) else { return };
+    register(&server, "web/a", &format!("{host}:80"));
+    poll(TIMEOUT, || (resolve(dns) == (NOERROR, 2)).then_some(())).expect("both addresses");
+}
+
+#[test]
+fn search_domains_replace_the_local_domain() {
+    assert_resolves_as("db", "db.corp", "db.own");
+}
+
 #[test]
 fn a_full_mailbox_answers_servfail() {
     let (server, dns) = start_with_dns(&["--mailbox-dns=1"]);
