@@ -16,7 +16,7 @@ use hickory_resolver::{
     lookup::Lookup,
     lookup_ip::LookupIp,
     net::{NetError, runtime::TokioRuntimeProvider},
-    proto::rr::{IntoName as _, Name, RData, Record},
+    proto::rr::{Name, RData, Record},
     system_conf::read_system_conf,
 };
 use tokio::time::sleep;
@@ -134,7 +134,9 @@ pub fn lookup_srv<'a>(
     resolver: &'a Resolver,
     name: &'a str,
 ) -> BoxFuture<'a, Result<Lookup, NetError>> {
-    Box::pin(async move { resolver.lookup(name.into_name()?, TokioResolver::srv_lookup).await })
+    Box::pin(async move {
+        resolver.lookup(Name::from_str_relaxed(name)?, TokioResolver::srv_lookup).await
+    })
 }
 
 /// Looks up the addresses of a host name.
@@ -142,7 +144,9 @@ pub fn lookup_ip<'a>(
     resolver: &'a Resolver,
     host: &'a str,
 ) -> BoxFuture<'a, Result<LookupIp, NetError>> {
-    Box::pin(async move { resolver.lookup(host.into_name()?, TokioResolver::lookup_ip).await })
+    Box::pin(async move {
+        resolver.lookup(Name::from_str_relaxed(host)?, TokioResolver::lookup_ip).await
+    })
 }
 
 /// Looks up the PTR records of an address.

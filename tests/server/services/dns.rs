@@ -210,6 +210,11 @@ fn search_domains_replace_the_local_domain() {
 }
 
 #[test]
+fn a_host_name_may_contain_underscores() {
+    assert_resolves_as("app_web_1.corp", "app_web_1.corp", "other");
+}
+
+#[test]
 fn a_full_mailbox_answers_servfail() {
     let (server, dns) = start_with_dns(&["--mailbox-dns=1"]);
     register(&server, "web/a", "10.0.0.1:80");
