@@ -5,18 +5,22 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, select_ok};
 use hickory_resolver::{
-    TokioResolver,
-    config::{NameServerConfig, ResolverConfig, ResolverOpts},
+    Hosts, TokioResolver,
+    config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts},
     lookup::Lookup,
     lookup_ip::LookupIp,
     net::{NetError, runtime::TokioRuntimeProvider},
-    proto::rr::{Name, RData, Record},
+    proto::{
+        op::Query,
+        rr::{Name, RData, Record, RecordType},
+    },
     system_conf::read_system_conf,
 };
 use tokio::time::sleep;
@@ -25,6 +29,12 @@ use tokio::time::sleep;
 const FALLBACK_DELAY: Duration = Duration::from_millis(200);
 /// How long a response without records waits for each name server that could overrule it.
 const NEGATIVE_DELAY: Duration = Duration::from_secs(1);
+/// The addresses that distributions list for the machine's own name in the hosts file.
+const OWN_ADDRESSES: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::LOCALHOST),
+    IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)),
+    IpAddr::V6(Ipv6Addr::LOCALHOST),
+];
 
 /// A resolver that prefers name servers in their configured order, since a fallback may not know
 /// private zones. hickory alone either races them, or never gets past a dead one.
@@ -32,6 +42,7 @@ const NEGATIVE_DELAY: Duration = Duration::from_secs(1);
 pub struct Resolver {
     /// One resolver for each name server. Never empty.
     servers: Vec<TokioResolver>,
+    hosts: Arc<Hosts>,
     search: Vec<Name>,
     ndots: usize,
 }
@@ -39,11 +50,16 @@ pub struct Resolver {
 impl Resolver {
     /// Creates a resolver. Without name servers, it uses only the hosts file.
     pub fn new(config: ResolverConfig, options: &ResolverOpts) -> Result<Resolver, NetError> {
-        let build = |servers| {
+        let hosts = Arc::new(Hosts::from_system().unwrap_or_default());
+        let mut options = options.clone();
+        options.use_hosts_file = ResolveHosts::Never; // all servers share `hosts`
+        let build = |servers| -> Result<_, NetError> {
             let config = ResolverConfig::from_name_servers(servers);
             let builder =
                 TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-            builder.with_options(options.clone()).build()
+            let mut resolver = builder.with_options(options.clone()).build()?;
+            resolver.set_hosts(Arc::clone(&hosts));
+            Ok(resolver)
         };
         let servers = config.name_servers.into_iter().map(|server| build(vec![server]));
         let mut servers = servers.collect::<Result<Vec<_>, _>>()?;
@@ -54,7 +70,19 @@ impl Resolver {
         if search.is_empty() {
             search.extend(config.domain);
         }
-        Ok(Resolver { servers, search, ndots: options.ndots })
+        Ok(Resolver { servers, hosts, search, ndots: options.ndots })
+    }
+
+    /// Returns the addresses of a name in the hosts file, unless one is in `OWN_ADDRESSES`: other
+    /// machines cannot use those, and a search domain may have the real address.
+    fn lookup_in_hosts(&self, name: &Name) -> Option<LookupIp> {
+        let query = |kind| Query::query(name.clone(), kind);
+        let found = [RecordType::A, RecordType::AAAA]
+            .map(|kind| self.hosts.lookup_static_host(&query(kind)));
+        let records = found.iter().flatten().flat_map(Lookup::answers).cloned();
+        let lookup = LookupIp::from(Lookup::new_with_max_ttl(query(RecordType::A), records));
+        let is_own = lookup.iter().any(|address| OWN_ADDRESSES.contains(&address));
+        (found.iter().any(Option::is_some) && !is_own).then_some(lookup)
     }
 
     /// Returns the absolute names that `name` may stand for, in the order of resolv.conf(5).
@@ -145,7 +173,11 @@ pub fn lookup_ip<'a>(
     host: &'a str,
 ) -> BoxFuture<'a, Result<LookupIp, NetError>> {
     Box::pin(async move {
-        resolver.lookup(Name::from_str_relaxed(host)?, TokioResolver::lookup_ip).await
+        let name = Name::from_str_relaxed(host)?;
+        match resolver.lookup_in_hosts(&name) {
+            Some(found) => Ok(found),
+            None => resolver.lookup(name, TokioResolver::lookup_ip).await,
+        }
     })
 }
 

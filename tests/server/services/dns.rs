@@ -195,6 +195,7 @@ fn a_changed_hosts_file_is_read_again() {
 fn assert_resolves_as(host: &str, expected: &str, other: &str) {
     // With addresses of both families in the file, the name server is never asked.
     let hosts = format!("::2 {expected} {other}\n10.0.0.1 {expected} {other}\n10.0.0.2 {expected}");
+    let hosts = hosts + "\n127.0.1.1 machine\n";
     let files =
         [("hosts", &*hosts), ("resolv.conf", "nameserver 127.0.0.1\ndomain own\nsearch corp\n")];
     let dns = free_addr();
@@ -212,6 +213,12 @@ fn search_domains_replace_the_local_domain() {
 #[test]
 fn a_host_name_may_contain_underscores() {
     assert_resolves_as("app_web_1.corp", "app_web_1.corp", "other");
+}
+
+#[test]
+fn the_hosts_file_precedes_search_domains_except_for_the_machine_itself() {
+    assert_resolves_as("db", "db", "db.corp db.own");
+    assert_resolves_as("machine", "machine.corp", "other");
 }
 
 #[test]
