@@ -199,7 +199,7 @@ pub struct SrvTarget {
 pub fn srv_targets(records: &[Record]) -> impl Iterator<Item = SrvTarget> {
     records.iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => {
-            let host = srv.target.to_utf8();
+            let host = srv.target.to_ascii();
             Some(SrvTarget { host, port: srv.port, priority: srv.priority })
         }
         _ => None,
@@ -212,6 +212,7 @@ mod tests {
         Message,
         ResponseCode::{self, NXDomain, NoError, ServFail},
     };
+    use hickory_resolver::proto::rr::rdata::SRV;
     use tokio::net::UdpSocket;
 
     use super::*;
@@ -237,6 +238,14 @@ mod tests {
             }
         });
         address
+    }
+
+    #[test]
+    fn srv_targets_keep_their_spelling() {
+        let host = "A_1.xn--bcher-kva.example.";
+        let srv = RData::SRV(SRV::new(0, 0, 1, Name::from_ascii(host).unwrap()));
+        let records = [Record::from_rdata(Name::root(), 1, srv)];
+        assert_eq!(srv_targets(&records).next().unwrap().host, host);
     }
 
     #[tokio::test]

@@ -41,10 +41,11 @@ async fn resolves_to(name: &str, address: IpAddr) -> bool {
     resolved.is_ok_and(|mut resolved| resolved.any(|it| it.ip().to_canonical() == address))
 }
 
-/// Returns whether the certificate covers a DNS name. A leading `*` matches one or more labels.
+/// Returns whether the certificate covers a lowercase DNS name. A leading `*` matches one or more
+/// labels.
 fn has_dns_name(identity: &CertificateIdentity, name: &str) -> bool {
     identity.dns_names.iter().any(|pattern| match pattern.strip_prefix('*') {
-        Some(parent) => name.len() > parent.len() && name.ends_with(parent),
+        Some(parent) => name.len() > parent.len() && name.ends_with(&parent.to_ascii_lowercase()),
         None => pattern.eq_ignore_ascii_case(name),
     })
 }
@@ -54,7 +55,7 @@ async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
     let Some(resolver) = resolver() else { return BTreeSet::new() };
     let Ok(lookup) = lookup_ptr(&resolver, address).await else { return BTreeSet::new() };
     let name = |data: &RData| match data {
-        RData::PTR(name) => Some(name.0.to_utf8().trim_end_matches('.').to_ascii_lowercase()),
+        RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_ascii_lowercase()),
         _ => None,
     };
     lookup.answers().iter().filter_map(|record| name(&record.data)).collect()
@@ -102,12 +103,13 @@ mod tests {
 
     #[test]
     fn a_wildcard_matches_by_suffix() {
-        let identity = identity(&[], &["*.a.example", "b.example"]);
+        let identity = identity(&[], &["*.a.example", "b.example", "*.D.example"]);
         for (name, expected) in [
             ("x.a.example", true),
             (".a.example", false),
             ("a.example", false),
             ("b.example", true),
+            ("x.d.example", true),
             ("c.example", false),
         ] {
             assert_eq!(has_dns_name(&identity, name), expected, "{name}");
