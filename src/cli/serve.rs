@@ -5,7 +5,7 @@ use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, process::C
 
 use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
-use super::startup::{load_config, verify_new_member, with_logging};
+use super::startup::{load_config, verify_new_member_with_retries, with_logging};
 use super::{StdStreams, serve_help};
 use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
 use crate::node::{self, RunOutcome};
@@ -50,7 +50,7 @@ pub(super) fn run(
         (DataOwner::None | DataOwner::Proxy, _) | (DataOwner::Member, ProxyMode::Off) => {}
     }
     if loaded.config.proxy == ProxyMode::Off
-        && let Err(error) = verify_new_member(&loaded)
+        && let Err(error) = verify_new_member_with_retries(&loaded, streams)
     {
         streams.print_error_with_notices(&loaded.notices, &error);
         return error.exit_status().code();

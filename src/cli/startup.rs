@@ -3,6 +3,8 @@
 
 use std::ffi::OsString;
 use std::fmt::Display;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::data_owner::{DataOwner, holds_store};
 use super::{StdStreams, version};
@@ -11,6 +13,10 @@ use crate::config::flags::{self, ParsedArgs};
 use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode};
 use crate::node;
 use crate::telemetry::Telemetry;
+
+/// How long a new member waits for its own host name to resolve, as in etcd.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the configuration from the command line and the environment. After printing help, the
 /// version, the result of `--check-config` or an error, it returns the exit status as `Err`.
@@ -55,7 +61,7 @@ pub(super) fn load_config(
 }
 
 /// Checks the rules for a member that has no data.
-pub(super) fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError> {
+fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError> {
     let LoadedConfig { config, ignored_directories, .. } = loaded;
     if !holds_store(&config.data_dir)
         && let Some(ignored) = ignored_directories.iter().find(|it| holds_store(&it.path))
@@ -69,6 +75,24 @@ pub(super) fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError
     match DataOwner::of_dir(&config.data_dir) {
         DataOwner::None => config::verify_bootstrap(config),
         _ => Ok(()), // only a member without data uses the `initial-*` options
+    }
+}
+
+/// Like [`verify_new_member`], but waits for the member's DNS record, which often appears only
+/// after its container has started.
+pub(super) fn verify_new_member_with_retries(
+    loaded: &LoadedConfig,
+    streams: &mut StdStreams<'_>,
+) -> Result<(), ConfigError> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
+    loop {
+        match verify_new_member(loaded) {
+            Err(error @ ConfigError::Unresolved { .. }) if Instant::now() < deadline => {
+                streams.print_error(format_args!("notice: {error}; retrying"));
+                thread::sleep(RESOLVE_INTERVAL);
+            }
+            result => return result,
+        }
     }
 }
 

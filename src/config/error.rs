@@ -140,6 +140,11 @@ pub enum ConfigError {
         /// The data directory in effect.
         data_dir: PathBuf,
     },
+    /// The host in one of this member's peer URLs has no address, perhaps only for now.
+    #[error(
+        "cannot resolve {url} in DNS to compare --initial-advertise-peer-urls with --initial-cluster: {reason}"
+    )]
+    Unresolved { url: String, reason: String },
     /// A TOML file has an unknown key.
     #[error("unknown key {key} in {}{}", path.display(), did_you_mean(.suggestion.as_deref()))]
     UnknownKey {

@@ -2,7 +2,7 @@
 
 use std::net::ToSocketAddrs;
 
-use super::url::Url;
+use super::{error::ConfigError, url::Url};
 
 /// One member of `initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,23 +48,30 @@ pub fn parse_members(text: &str) -> Result<Vec<InitialMember>, InvalidMember> {
 /// Returns whether two sorted URL lists are equal or resolve to the same addresses, as a host name
 /// and its IP address do. Blocks on DNS lookups unless the lists are equal.
 pub fn have_same_addresses(left: &[Url], right: &[Url]) -> bool {
-    left == right || addresses(left).is_some_and(|left| Some(left) == addresses(right))
+    compare_addresses(left, right).unwrap_or(false)
+}
+
+/// Like [`have_same_addresses`], but fails if the result depends on a name that does not resolve.
+pub(super) fn compare_addresses(left: &[Url], right: &[Url]) -> Result<bool, ConfigError> {
+    Ok(left == right || (left.len() == right.len() && addresses(left)? == addresses(right)?))
 }
 
 /// Resolves each URL to one address, preferring IPv4 as Go does, and sorts the result. A Unix
-/// socket resolves to its path. Returns `None` if a name cannot be resolved.
-fn addresses(urls: &[Url]) -> Option<Vec<String>> {
+/// socket resolves to its path.
+fn addresses(urls: &[Url]) -> Result<Vec<String>, ConfigError> {
     let mut addresses = Vec::new();
     for url in urls {
         if url.scheme().is_unix() {
             addresses.push(url.host().to_owned());
             continue;
         }
-        let resolved = url.address().to_socket_addrs().ok()?;
-        addresses.push(resolved.min()?.to_string());
+        let unresolved = |reason| ConfigError::Unresolved { url: url.to_string(), reason };
+        let resolved = url.address().to_socket_addrs().map_err(|it| unresolved(it.to_string()))?;
+        let address = resolved.min().ok_or_else(|| unresolved("no addresses".to_owned()))?;
+        addresses.push(address.to_string());
     }
     addresses.sort();
-    Some(addresses)
+    Ok(addresses)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! options of a member without data, like etcd's bootstrap check.
 
 use super::error::{ConfigError, ValueSource};
-use super::members::have_same_addresses;
+use super::members::compare_addresses;
 use super::raw::RawSettings;
 use super::tls::{CLIENT_HTTPS, PEER_HTTPS, check_https};
 use super::url::Url;
@@ -245,7 +245,7 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         ));
     };
     // The cluster already has the peer URLs of a joining member, so etcd does not compare them.
-    if !joins && !have_same_addresses(&member.peer_urls, &config.initial_advertise_peer_urls) {
+    if !joins && !compare_addresses(&member.peer_urls, &config.initial_advertise_peer_urls)? {
         let join = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
         return Err(rule(
             "initial-advertise-peer-urls",

@@ -28,6 +28,17 @@ fn run_with_error(args: &[&str], env: &[(&str, &str)]) -> (String, i32) {
 }
 
 #[test]
+fn a_new_member_waits_for_its_host_name() {
+    let files = [("hosts", ""), ("nsswitch.conf", "hosts: files\n")];
+    let Some(mut server) = Server::named("n1").with_etc_files(&files) else { return };
+    let peer = server.peer_addr();
+    server.spawn_with(&[&format!("--initial-cluster=n1=http://late.example:{}", peer.port())]);
+    server.wait_for_log("cannot resolve http://late.example");
+    std::fs::write(server.dir().join("hosts"), format!("{} late.example\n", peer.ip())).unwrap();
+    server.wait_ready();
+}
+
+#[test]
 fn an_error_is_one_line_with_etcds_exit_status() {
     for (args, env, line, status) in [
         (
