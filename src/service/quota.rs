@@ -18,6 +18,7 @@ use crate::{
     actors::{raft_node::Propose, store::compactor::HistoryLimit},
     clock::wall_clock,
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
+    published::Unavailable,
     service::{
         ApiContext,
         activity::{clients::Counter, trace, usage},
@@ -55,8 +56,8 @@ struct OwnAlarm {
 struct Cause {
     /// Whether an attempt to raise the alarm is in progress.
     is_raising: bool,
-    /// The size of the largest write rejected since the alarm was raised. `None` if an operator
-    /// raised the alarm, in which case it is not cleared automatically.
+    /// The size of the largest write rejected since the alarm was raised. `None` if an operator or
+    /// an earlier process raised the alarm, in which case it is not cleared automatically.
     rejected_bytes: Option<u64>,
 }
 
@@ -291,15 +292,18 @@ impl UsageMonitor {
 
 /// Checks usage periodically while the member is running. Logs warnings, and clears the member's
 /// own alarm once space is available. An alarm that an operator raised while there was space is
-/// left active.
+/// left active. So is one from before a restart, because the log does not tell the two apart.
 pub async fn guard(api: Arc<ApiContext>) {
-    let Some(limit) = api.settings.quota_backend_bytes else { return };
+    let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
+    let mut has_advised_disarm = false;
     let alarm = &api.quota.alarm;
     let mut monitor = UsageMonitor::default();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        // Until the member has caught up, it may see an alarm that was cleared long ago.
+        let is_current = !api.published.availability().is(Unavailable::CatchingUp);
         let (used, is_raised, rejected) = {
             let mut cause = alarm.cause();
             let state = api.published.state.load();
@@ -322,6 +326,7 @@ pub async fn guard(api: Arc<ApiContext>) {
             );
         }
         if !is_raised {
+            has_advised_disarm = false;
             continue;
         }
         if action.is_full {
@@ -338,6 +343,14 @@ pub async fn guard(api: Arc<ApiContext>) {
                     "space is available again; cleared the NOSPACE alarm"
                 );
             }
+        } else if is_current && !has_advised_disarm {
+            has_advised_disarm = true;
+            tracing::warn!(
+                used_bytes = used,
+                "the NOSPACE alarm stays although there is space: it was raised before a restart \
+                 or by a client, or quota-auto-disarm is off. To allow writes, run `callboard \
+                 alarm disarm`"
+            );
         }
     }
 }

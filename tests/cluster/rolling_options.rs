@@ -51,3 +51,21 @@ fn requests_that_only_the_changed_members_allow_reach_all() {
         cluster.agree();
     }
 }
+
+#[test]
+fn an_alarm_that_outlasts_a_raised_quota_is_explained() {
+    let mut cluster = Cluster::start(1, &["--quota-backend-bytes=10000"]);
+    assert_eq!(
+        cluster.client(0).put("/k", &[("value", &"x".repeat(10_000))]).unwrap().status(),
+        500
+    );
+    cluster.member(0).terminate();
+    cluster.member(0).spawn_with(&["--quota-backend-bytes=10000000"]);
+    cluster[0].wait_for_log("the NOSPACE alarm stays although there is space");
+    cluster.eventually(0, |_| {
+        let text = String::from_utf8(cluster.command(&[0], &["doctor"]).stdout).unwrap();
+        text.contains("a NOSPACE alarm is active at 0%").then_some(())
+    });
+    assert!(cluster.command(&[0], &["alarm", "disarm"]).status.success());
+    cluster.put(0, "/k", "v");
+}

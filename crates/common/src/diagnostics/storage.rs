@@ -45,15 +45,7 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
         alarms.map(|alarm| state.name_of(alarm.member)).collect()
     };
     if !raised_by("NOSPACE").is_empty() {
-        let quota = state.members.iter().filter_map(|member| member.quota).min();
-        let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
-        let message = format!("writes are rejected: the storage quota{quota} is exceeded");
-        let problem = Problem::new(Severity::Error, "alarm-nospace", message).because(if has_history(state) {
-            "Compact the history. If that does not free enough space, delete keys and compact again"
-        } else {
-            "The history is too small to matter. Delete keys and then compact, or raise the quota"
-        });
-        problems.push(free_space(problem, state).client("alarm disarm"));
+        problems.push(no_space(state).client("alarm disarm"));
     }
     for name in raised_by("CORRUPT") {
         let message = format!("the data on {name} has diverged from the other members");
@@ -63,6 +55,33 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
         problems.push(problem.client(format!("member replace {name}")).client("alarm disarm"));
     }
     problems
+}
+
+/// Describes a NOSPACE alarm, which can outlast its cause.
+fn no_space(state: &ClusterState) -> Problem {
+    let problem = |cause: String| {
+        Problem::new(Severity::Error, "alarm-nospace", format!("writes are rejected: {cause}"))
+    };
+    let quota = state.members.iter().filter_map(|member| member.quota).min();
+    let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
+    let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
+    if let Some(percent) = used.filter(|used| *used < QUOTA_USED_MAX).map(|used| used * 100.0) {
+        let cause =
+            format!("a NOSPACE alarm is active at {percent:.0}% of the storage quota{quota}");
+        return problem(cause).because(
+            "If a client raised it, or its member has stopped or restarted since, only `alarm \
+             disarm` clears it. Do that unless writes are blocked on purpose. If it returns, a \
+             write needs more than the remaining space: free some, or raise the quota",
+        );
+    }
+    let remedy = if has_history(state) {
+        "Compact the history. If that does not free enough space, delete keys and compact again"
+    } else {
+        "The history is too small to matter. Delete keys and then compact, or raise the quota"
+    };
+    let problem = problem(format!("the storage quota{quota} is exceeded"))
+        .because(format!("{remedy}. After a restart, the alarm may stay until it is disarmed"));
+    free_space(problem, state)
 }
 
 /// The quota should not be close to exhaustion.
@@ -179,8 +198,9 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
         return Vec::new();
     }
     let message = format!("the disk on {} is full", names(&members));
-    let problem = Problem::new(Severity::Error, "disk-full", message)
-        .because("It rejects writes until space is freed, then recovers automatically");
+    let problem = Problem::new(Severity::Error, "disk-full", message).because(
+        "It rejects writes until space is freed, then recovers automatically",
+    );
     let command = format!("df -h /var/lib/{}", service(&members));
     vec![problem.on(members, command)]
 }

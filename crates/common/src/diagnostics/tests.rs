@@ -348,6 +348,7 @@ fn a_negligible_history_is_not_worth_compacting() {
         let mut state = cluster(&[]);
         state.alarms.push(Alarm { member: IDS[1], kind: "NOSPACE".to_owned() });
         for member in &mut state.members {
+            member.db_size = member.quota;
             member.metrics = Metrics::parse(&format!(
                 "callboard_mvcc_history_bytes {history}\netcd_mvcc_db_total_size_in_bytes 2000000"
             ));
