@@ -59,7 +59,13 @@ pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]
 /// Adds all metrics to `page`.
 pub(super) fn write(page: &mut Page, api: &ApiContext) {
     for family in api.monitoring.metrics.families() {
-        page.registered(&family);
+        // The WAL is preallocated, so it may not have noticed yet.
+        if family.name() == "callboard_disk_full" && api.published.obstacles.lacks_space_for_peer()
+        {
+            page.gauge(family.name(), family.help(), 1);
+        } else {
+            page.registered(&family);
+        }
     }
     server(page, api);
     peers::write(page, &api.published);

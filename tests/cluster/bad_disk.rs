@@ -187,3 +187,23 @@ fn a_lock_is_renewed_although_its_user_cannot_log_in() {
     fs::write(dir.path().join("full"), "").unwrap();
     assert!(lock.wait_exit().success(), "{}", lock.log());
 }
+
+#[test]
+fn a_full_disk_that_keeps_a_new_member_out_is_reported() {
+    if !can_mount() {
+        return;
+    }
+    let mut members = Cluster::stopped(1, &["--wal-segment-bytes=1048576"]);
+    let program = test_support::programs::callboard();
+    let args = on_small_disk(&members[0].data_dir(), program.to_str().unwrap());
+    members[0]
+        .set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
+    let mut members = members.started();
+    let filler = fill_disk(&members[0]);
+    let learner = members.join(0, r#","isLearner":true"#);
+    wait_for_metric(&members[0], "callboard_disk_full 1");
+    members[learner].wait_for_log("it may not accept this member yet");
+    assert!(!members[learner].log().contains("firewall"));
+    fs::remove_file(filler).unwrap();
+    members[learner].wait_for_log("ready to serve client requests");
+}

@@ -95,6 +95,13 @@ pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
             task.status.is_reversed.store(is_reversed, Ordering::Relaxed);
             attempt = match task.run_connection(connected, is_reversed, &mut session, start).await {
                 DisconnectReason::Closed => break 'sessions,
+                // The peer checks this member only after it has opened the stream.
+                DisconnectReason::Failed(_)
+                    if is_reversed && task.status.active_since().is_none() =>
+                {
+                    let reason = "it may not accept this member yet; run `callboard doctor`";
+                    Err(ConnectFailure::Unreachable(reason.to_owned()))
+                }
                 DisconnectReason::Failed(reason) => Err(ConnectFailure::Unreachable(reason)),
                 DisconnectReason::Replaced(connected) => {
                     task.message_dropped(&mut session, start); // those that were in flight
@@ -199,6 +206,14 @@ impl PeerTask {
                             peer = peer(),
                             "established TCP streaming connection with remote peer"
                         );
+                        if self.status.is_reversed.load(Ordering::Relaxed) {
+                            warn!(
+                                peer = peer(),
+                                "cannot reach the peer's URL; sending on a stream that it has \
+                                 opened. It cannot receive snapshots this way: check the \
+                                 firewall, or run `callboard member update`"
+                            );
+                        }
                     } else if !active && was_active {
                         self.status.mark_inactive();
                         info!(peer = peer(), "peer became inactive");
@@ -227,13 +242,6 @@ impl PeerTask {
         session: &mut PeerSession,
         start: Instant,
     ) -> DisconnectReason {
-        if is_reversed {
-            warn!(
-                peer = format!("{:x}", self.id),
-                "cannot reach the peer's URL; sending on a stream that it has opened. It cannot \
-                 receive snapshots this way: check the firewall, or run `callboard member update`"
-            );
-        }
         let mut redial = Box::pin(self.redial());
         let Connected { io, read_already, mut roster_size } = connected;
         let mut out = SendBuffer { needs_flush: io.is_secure(), ..SendBuffer::default() };

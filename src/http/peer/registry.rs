@@ -188,6 +188,9 @@ fn check_recorded(
 ) -> Result<(), HelloError> {
     match recorded {
         Err(error) if !published.state.load().membership().has_published(peer) => {
+            if error.is_no_space() {
+                published.obstacles.record_no_space_for_peer();
+            }
             Err(HelloError::NotRecorded(error.to_string()))
         }
         _ => Ok(()),
