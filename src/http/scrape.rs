@@ -211,8 +211,9 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     }
     let of = |read: fn(&CertificateMetrics) -> u64| used.clone().map(move |it| (it.0, read(&it.1)));
     let help = "The time at which the certificate or its CA expires, in Unix seconds.";
+    let expiries = of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs());
     page.family(Gauge, "callboard_tls_certificate_not_after_seconds", help)
-        .by("of", of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs()));
+        .by("of", expiries.filter(|&(_, time)| time > 0)); // 0 stands for no certificate
     page.family(Counter, "callboard_tls_reloads_total", "Successful certificate reloads.")
         .by("of", of(|it| load(&it.reloads)));
     let help = "Failed certificate reloads. The previous certificates remain in use.";

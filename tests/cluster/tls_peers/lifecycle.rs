@@ -133,6 +133,8 @@ fn auto_tls_certificates_are_generated_once() {
     for n in 0..3 {
         let reloads = fixture.metric(n, "callboard_tls_reloads_total{of=\"peer-calls\"}");
         assert_eq!(reloads, Some(0), "the certificate exists from the start");
+        let expiry = "callboard_tls_certificate_not_after_seconds{of=\"peer-calls\"}";
+        assert_eq!(fixture.metric(n, expiry), None, "calls present no certificate");
     }
     fixture.cluster.put(0, "/k", "one");
     let before = bytes(&fixture.own_certificate(0));

@@ -71,7 +71,8 @@ pub fn of_connection(member: &MemberState, chain: &[impl AsRef<[u8]>]) -> Option
 pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
     let name = member.label();
     let loaded = member.metrics.by_label("callboard_tls_certificate_not_after_seconds", "of");
-    let certificates = loaded.map(|(of, time)| {
+    // Releases before 0.4.0 report 0 where there is no certificate.
+    let certificates = loaded.filter(|(_, time)| *time > 0.0).map(|(of, time)| {
         let place = match of {
             "client" => "client port",
             "peer" => "peer port",
@@ -106,6 +107,13 @@ fn not_after(certificate: &[u8]) -> Option<i64> {
 mod tests {
     use super::*;
     use crate::cluster::Metrics;
+
+    #[test]
+    fn an_expiry_of_zero_is_no_certificate() {
+        let metrics =
+            Metrics::parse("callboard_tls_certificate_not_after_seconds{of=\"peer\"} 0\n");
+        assert!(of_metrics(&MemberState { metrics, ..MemberState::default() }).is_empty());
+    }
 
     #[test]
     fn a_certificate_is_listed_once_for_each_member() {
