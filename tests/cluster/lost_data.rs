@@ -8,7 +8,10 @@ use test_support::{
     http::Request,
     process::Process,
     programs,
+    server::free_addrs,
 };
+
+use crate::fixed_leader::{self, wait_for_metric};
 
 const WAITING: &str = "is waiting for these peers";
 const BOOTSTRAPPED: &str = "has already been bootstrapped";
@@ -149,4 +152,44 @@ fn replace_replaces_a_lost_learner() {
     assert!(!is_listed(&cluster));
     cluster.member(learner).spawn();
     assert!(replace.wait_exit().success());
+}
+
+/// Starts three members, of which n2 advertises the client address that `address` returns.
+fn with_misleading_client_url(address: fn(&Cluster) -> String) -> Cluster {
+    let mut cluster = fixed_leader::prepare(None);
+    let url = format!("--advertise-client-urls=http://{}", address(&cluster));
+    cluster.member(2).spawn_with(&[&url]);
+    (0..2).for_each(|n| cluster.member(n).spawn());
+    (0..3).for_each(|n| cluster.member(n).wait_ready());
+    cluster
+}
+
+/// Waits until the others see n2 as active or not, and starts to replace it.
+fn replace_third(cluster: &Cluster, id: &str, is_active: bool) -> Process {
+    for n in 0..2 {
+        let labels = format!(r#"Local="{}",Remote="{id}""#, cluster.id(n));
+        let line = format!("etcd_network_active_peers{{{labels}}} {}", u8::from(is_active));
+        wait_for_metric(&cluster[n], &line);
+    }
+    let mut replace = Command::new(programs::callboard());
+    replace.args(["--endpoints", &cluster[0].endpoint(), "--command-timeout=30s"]);
+    Process::spawn_piped(replace.args(["member", "replace", "n2"]))
+}
+
+#[test]
+fn replace_keeps_a_voter_that_only_its_peers_reach() {
+    let cluster = with_misleading_client_url(|_| free_addrs::<1>()[0].to_string());
+    let id = cluster.id(2);
+    let mut replace = replace_third(&cluster, &id, true);
+    assert_eq!(replace.wait_exit().code(), Some(1));
+    assert!(cluster.members_at(0).iter().any(|member| member.id == id));
+}
+
+#[test]
+fn replace_replaces_a_lost_voter_at_whose_url_another_responds() {
+    let mut cluster = with_misleading_client_url(|cluster| cluster[0].endpoint());
+    let id = cluster.id(2);
+    cluster.wipe(2);
+    let replace = replace_third(&cluster, &id, false);
+    replace.next_line(SETTLE).expect("the command that starts the replacement");
 }

@@ -8,11 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use callboard_common::cluster::{ClusterState, Role};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::{
-    cluster::members,
+    cluster::{MetricsClient, Scope, members, probe_cluster},
     context::Context,
     error::{CommandError, ExitStatus},
     input::quoting::shell_quoted,
@@ -105,7 +106,12 @@ async fn is_learner_lost(
     yes: bool,
 ) -> Result<bool, CommandError> {
     let name = &learner.name;
-    if name.is_empty() || status(client, learner).await.is_some() {
+    if name.is_empty() {
+        return Ok(false);
+    }
+    if let Some(status) = status(client, learner).await
+        && (is_from(&status, learner) || !is_gone(&probe(context, client).await, learner.id))
+    {
         return Ok(false);
     }
     let question = format!("The learner {name} is not responding. Replace it instead of waiting?");
@@ -126,28 +132,28 @@ async fn check(
     yes: bool,
 ) -> Result<(), CommandError> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
-    let statuses = join_all(voters.iter().map(|member| status(client, member))).await;
-    let works =
-        |status: &Option<StatusResponse>| status.as_ref().is_some_and(|status| status.leader != 0);
-    let (mut silent, mut old_works) = (Vec::new(), false);
-    for (member, status) in voters.iter().zip(&statuses) {
-        if member.id == old.id {
-            old_works = works(status);
-        } else if !works(status) {
-            silent.push(format!("{} ({})", member.name, member.client_ur_ls.join(", ")));
-        }
-    }
     let name = &old.name;
     if voters.len() == 1 {
         let message = format!("cannot replace {name} because it is the only member");
         let hint = "add another one with `callboard member add`, or restore a snapshot";
         return Err(CommandError::failure(message).with_hint(hint));
     }
-    let others = voters.len() - 1;
-    let working = others - silent.len();
     if yes {
         return Ok(());
     }
+    let statuses = join_all(voters.iter().map(|member| status(client, member))).await;
+    let state = probe(context, client).await;
+    let (mut silent, mut old_works) = (Vec::new(), false);
+    for (member, status) in voters.iter().zip(&statuses) {
+        let works = is_healthy(member, status.as_ref(), &state);
+        if member.id == old.id {
+            old_works = works;
+        } else if !works {
+            silent.push(format!("{} ({})", member.name, member.client_ur_ls.join(", ")));
+        }
+    }
+    let others = voters.len() - 1;
+    let working = others - silent.len();
     let is_removable = working + usize::from(old_works) > voters.len() / 2;
     if !is_removable || working <= others / 2 {
         let message = format!(
@@ -174,7 +180,42 @@ async fn check(
     }
 }
 
-/// Returns a member's status if it responds at any of its addresses.
+/// Returns the state of the cluster as `doctor` sees it, or an empty one if that fails.
+async fn probe(context: &Context, client: &Client) -> ClusterState {
+    let Ok(metrics) = MetricsClient::new(&context.global, client) else {
+        return ClusterState::default();
+    };
+    probe_cluster(context, &metrics, Scope::All).await.unwrap_or_default()
+}
+
+/// Returns whether a voter works. `status` is the response at its client URLs. These may be out of
+/// reach or lead to another member, so the connections of its peers count too.
+fn is_healthy(voter: &Member, status: Option<&StatusResponse>, state: &ClusterState) -> bool {
+    let has_leader = status.is_some_and(|status| status.leader != 0);
+    if status.is_some_and(|status| is_from(status, voter)) {
+        return has_leader;
+    }
+    match state.members.iter().find(|member| member.id == voter.id) {
+        Some(member) if matches!(member.role, Role::Leader | Role::Follower) => true,
+        Some(member) if state.is_hidden(member) => member.unavailable.is_none(),
+        _ => has_leader && !is_gone(state, voter.id),
+    }
+}
+
+/// Returns whether a member does not respond, and its peers report that they have lost it too.
+fn is_gone(state: &ClusterState, id: u64) -> bool {
+    state.members.iter().find(|member| member.id == id).is_some_and(|member| {
+        member.role == Role::Down
+            && !state.is_hidden(member)
+            && state.members.iter().any(|peer| peer.is_connected_to(member) == Some(false))
+    })
+}
+
+fn is_from(status: &StatusResponse, member: &Member) -> bool {
+    status.header.is_some_and(|header| header.member_id == member.id)
+}
+
+/// Returns the first response at a member's client URLs, which may come from another member.
 async fn status(client: &Client, member: &Member) -> Option<StatusResponse> {
     for url in &member.client_ur_ls {
         let response = client.call_endpoint(url, StatusRequest {}, STATUS_TIMEOUT).await;
