@@ -191,8 +191,8 @@ pub enum AdmissionError {
 pub type IsSameAddress<'a> = &'a dyn Fn(&[String], &[String]) -> bool;
 
 /// Returns whether the member `own` has recently founded its cluster alone and is still its only
-/// voter. If a member of another history calls it, it has lost the data of its real cluster and must
-/// stop serving.
+/// voter. If a member of another history calls it, it may have lost the data of its real cluster
+/// and must stop serving.
 pub fn is_lone_founder(
     history: &RosterRecord,
     cluster: ClusterId,

@@ -257,11 +257,12 @@ impl Machine<'_> {
     fn announce_conflict(&self, opened: &OpenedStorage, caller: Caller) {
         let (store, theirs) = (StoreSummary::of(&opened.recovered.state), caller.store);
         let reason = format!(
-            "this member founded a new cluster ({store}), but member {:x} of its earlier cluster \
-             ({theirs}) has called it with a different history, so it does not serve. To rejoin, \
-             start it with --auto-rejoin; or move its data directory aside, list all members in \
-             initial-cluster, and run `callboard member replace`. To serve this data instead, start \
-             it once with --force-new-cluster",
+            "this member founded a cluster alone ({store}), but member {:x} of another cluster \
+             ({theirs}) has called it with a different history, so it does not serve. Either side \
+             may have the only copy of its writes: copy this data directory, and see \"Two \
+             histories\" in troubleshooting.md. If this member has the right data, stop the other \
+             cluster, and start this member once with --force-new-cluster. If the other cluster \
+             has it, start this member with --auto-rejoin, or use `callboard member replace`",
             caller.member
         );
         tracing::error!("{reason}");

@@ -22,7 +22,7 @@ impl StopReason {
                  down. To rejoin, add it as a new member and start it with an empty data directory"
             ),
             StopReason::Superseded => {
-                tracing::error!("this member's earlier cluster still exists; no longer serving");
+                tracing::error!("another cluster lists this member; no longer serving");
             }
         }
     }

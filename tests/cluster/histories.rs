@@ -207,3 +207,22 @@ fn reverted_majority_stays_apart_from_the_third_member() {
         assert!(problems(&mut cluster, 0, "doctor").contains("two different histories"));
     }
 }
+
+/// The other two were never added, so they found an empty cluster that lists the first.
+#[test]
+fn single_member_next_to_an_empty_cluster_is_told_how_to_keep_its_data() {
+    let mut cluster = Cluster::stopped(3, &FAST);
+    let alone = format!("--initial-cluster=n0={}", cluster[0].peer_url());
+    cluster.member(0).spawn_with(&[&alone]);
+    cluster.put(0, "/old", "1");
+    cluster.member(0).kill();
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    cluster.leader_among(&[1, 2]);
+    cluster.member(0).spawn();
+    cluster[0].wait_for_log("so it does not serve");
+    let log = cluster[0].log();
+    assert!(log.contains("copy this data directory") && !log.contains("earlier cluster"), "{log}");
+    (0..3).for_each(|n| cluster.member(n).kill());
+    cluster.member(0).spawn_with(&["--force-new-cluster"]);
+    assert_eq!(cluster.get(0, "/old").as_deref(), Some("1"));
+}
