@@ -42,6 +42,12 @@ fn a_folder_needs_no_slash_for_a_user_who_may_read_only_it() {
         "--user=ann:ann history /app",
         "--user=ann:ann diff /app",
         "--user=ann:ann revert /app --dry-run",
+        "--user=root:root del --prefix /app/",
+        "--user=root:root history /app",
+        "--user=ann:ann history /app",
+        "--user=ann:ann diff /app",
+        "--user=root:root revert /app",
+        "--user=root:root mv /app/a /app/b",
     ] {
         let output = run(&server, &line.split(' ').collect::<Vec<_>>());
         assert_eq!(output.status, 0, "{line}: {output:?}");

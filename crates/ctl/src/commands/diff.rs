@@ -93,10 +93,7 @@ pub(super) async fn before_last_change(
     context: &Context,
     name: &Bytes,
 ) -> Result<(HistoryTarget, i64), CommandError> {
-    let target = HistoryTarget::find(context, name, &[0]).await?;
-    let target = target
-        .unwrap_or_else(|| HistoryTarget { name: name.clone(), is_folder: name.ends_with(b"/") });
-    let events = history::last_changes(context, &target, 1).await?;
+    let (target, events) = history::find_with_changes(context, name, 1).await?;
     if let Some(last) = events.first() {
         return Ok((target, revision_of(last) - 1));
     }

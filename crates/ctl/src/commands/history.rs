@@ -11,7 +11,7 @@ use crate::{
     error::CommandError,
     input::arguments::to_bytes,
     keys::{
-        history::{self, HistoryTarget, is_deletion, revision_of},
+        history::{self, is_deletion, revision_of},
         revision_times,
         transactions::read_keys,
     },
@@ -44,12 +44,9 @@ pub struct HistoryArgs {
 
 pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandError> {
     let name = to_bytes(&args.name);
-    // A deleted key has a history, too.
-    let target = HistoryTarget::find(context, &name, &[0]).await?;
-    let target = target.unwrap_or(HistoryTarget { is_folder: name.ends_with(b"/"), name });
     // One extra change reveals whether the list is truncated.
     let limit = if args.limit == 0 { 0 } else { args.limit.saturating_add(1) };
-    let mut events = history::last_changes(context, &target, limit).await?;
+    let (target, mut events) = history::find_with_changes(context, &name, limit).await?;
     let is_complete = limit == 0 || events.len() < limit;
     if !is_complete {
         events.pop();

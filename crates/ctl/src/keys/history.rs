@@ -195,6 +195,38 @@ impl<'a> RevisionDiff<'a> {
     }
 }
 
+/// Finds a current or deleted key or folder, and returns it with its [`last_changes`]. A deleted
+/// key takes precedence over a deleted folder of the same name.
+pub async fn find_with_changes(
+    context: &Context,
+    name: &Bytes,
+    limit: usize,
+) -> Result<(HistoryTarget, Vec<Event>), CommandError> {
+    let folder = HistoryTarget { name: folders::folder_prefix(name), is_folder: true };
+    let as_named = match HistoryTarget::find(context, name, &[0]).await {
+        Ok(found) => {
+            let is_settled = found.is_some() || folder.name == *name;
+            let target = found.unwrap_or_else(|| HistoryTarget {
+                name: name.clone(),
+                is_folder: name.ends_with(b"/"),
+            });
+            let events = last_changes(context, &target, limit).await?;
+            if is_settled || !events.is_empty() {
+                return Ok((target, events));
+            }
+            Ok((target, events))
+        }
+        // The permission for a folder does not include the key of the same name.
+        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => Err(error),
+        Err(error) => return Err(error),
+    };
+    match last_changes(context, &folder, limit).await {
+        Ok(events) if events.is_empty() => as_named,
+        Ok(events) => Ok((folder, events)),
+        Err(error) => as_named.and(Err(error)),
+    }
+}
+
 /// Returns up to `limit` recent changes to a key or folder, newest first. A `limit` of 0 means
 /// unlimited.
 pub async fn last_changes(
