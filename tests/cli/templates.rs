@@ -37,6 +37,11 @@ fn everyday_jinja_works() {
         ("{% include 'part.j2' %}", "a,b"),
         ("{{ key(key('/app/active') ~ '/port') | int + 1 }}", "81"),
         ("{{ keys(key('/app/active')) | length }}", "2"),
+        ("{{ key('/none', default='a') }}{{ env('UNSET', 'b') }}", "ab"),
+        ("{{ 'ok' if key('/none', none) is none and env('UNSET', none) is none }}", "ok"),
+        ("{{ 'ok' if key('/none', default=none) is none }}", "ok"),
+        ("  {% if true %}a{% endif %}\nb", "ab"),
+        ("  {%+ if true %}a{% endif +%}\nb", "  a\nb"),
     ] {
         let output = run_with_input(&server, &["render", "-", "-"], template);
         assert_eq!((&*output.stdout, &*output.stderr), (expected, ""), "{template}");
@@ -51,6 +56,8 @@ fn errors_name_their_cause() {
         ("{{ folder('/app/').blue.prot }}", "prot` is undefined"),
         ("{{ typo | tojson }}", "`typo` is undefined"),
         ("{{ {'a': [typo]} | tojson }}", "`typo` is undefined"),
+        ("{{ key('/none', typo) }}", "there is no key /none"),
+        ("{{ key('/none', 1, 2) }}", "too many arguments"),
         ("{{ keys(typo) }}", "`typo` is undefined"),
         ("{{ key('/app/hosts') | int }}", "\"a,b\" is not a number"),
         ("{{ typo | urlencode }}", "`typo` is undefined"),

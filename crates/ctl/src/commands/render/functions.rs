@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use callboard_common::services::Instance;
 use minijinja::{
-    Environment, Error, Value,
-    value::{Kwargs, ValueKind},
+    Environment, Error, ErrorKind, Value,
+    value::{Kwargs, Rest, ValueKind},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -119,8 +119,9 @@ pub fn add_to(
 ) {
     let shared = Arc::new(KeyReader { fetches, services_prefix, results: Mutex::default() });
     let reader = Arc::clone(&shared);
-    environment.add_function("key", move |key: String, default: Option<Value>, named: Kwargs| {
-        let default = default.or(named.get("default")?);
+    environment.add_function("key", move |key: String, rest: Rest<Value>, named: Kwargs| {
+        let by_name = named.has("default").then(|| named.get::<Value>("default")).transpose()?;
+        let default = default_of(&rest, by_name.as_ref())?;
         named.assert_all_used()?;
         reader.key(key, default)
     });
@@ -142,10 +143,21 @@ pub fn add_to(
         let query = Query::Service(name, tags.filter(|tag| !tag.is_empty()).collect());
         shared.get(query).map(Option::unwrap_or_default)
     });
-    environment.add_function("env", move |name: String, default: Option<Value>| {
+    environment.add_function("env", move |name: String, rest: Rest<Value>| {
+        let default = default_of(&rest, None)?;
         let value = variables.get(&name).map(Value::from).or(default);
         value.ok_or_else(|| failed(format!("the environment variable {name} is not set")))
     });
+}
+
+/// Returns the default argument, which may be `none`. A parameter of type `Option` cannot tell that
+/// from a missing argument. If both forms are given, any other value takes precedence over `none`.
+fn default_of(rest: &[Value], by_name: Option<&Value>) -> Result<Option<Value>, Error> {
+    if rest.len() > 1 {
+        return Err(ErrorKind::TooManyArguments.into());
+    }
+    let defined = rest.iter().chain(by_name).filter(|value| !value.is_undefined());
+    Ok(defined.min_by_key(|value| value.is_none()).cloned())
 }
 
 /// Returns a value for templates: text, or bytes if it is not UTF-8.
