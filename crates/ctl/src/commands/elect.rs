@@ -11,12 +11,12 @@ use crate::{
     keys::{
         lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, interrupted},
         range::prefix_end,
-        watcher::Watcher,
+        watcher::{WatchUpdate, Watcher},
     },
     output::without_control_characters,
     rpc::api::{
         etcdserverpb::{
-            RangeRequest, RangeResponse, WatchCreateRequest,
+            RangeRequest, RangeResponse, WatchCreateRequest, WatchResponse,
             range_request::{SortOrder, SortTarget},
         },
         mvccpb::{KeyValue, event::EventType},
@@ -131,10 +131,10 @@ async fn follow_leader(context: &Context, name: &[u8], is_first: bool) -> Result
     };
     let client = context.client().await.map_err(observer_lost)?;
     let mut response = if is_first {
-        context.call(request).await.map_err(observer_lost)?
+        context.call(request.clone()).await.map_err(observer_lost)?
     } else {
         let limit = context.global.command_timeout();
-        context.call_until_served(client, request, limit).await.map_err(observer_lost)?
+        context.call_until_served(client, request.clone(), limit).await.map_err(observer_lost)?
     };
     let mut header = response.header.unwrap_or_default();
     let watch = |key, range_end, start_revision| {
@@ -142,46 +142,72 @@ async fn follow_leader(context: &Context, name: &[u8], is_first: bool) -> Result
             WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         Watcher::new(context, client, request)
     };
-    let leader = if let Some(leader) = response.kvs.pop() {
+    let mut leader = if let Some(leader) = response.kvs.pop() {
         leader
     } else {
         if context.output.is_human_readable {
             context.note("there is no leader yet");
         }
         let mut watcher = watch(queue, range_end, header.revision + 1);
-        let Some(leader) = first_put(&mut watcher).await? else { return Ok(()) };
+        let Some(leader) = first_put(context, &mut watcher, &request).await? else { return Ok(()) };
         header.revision = leader.mod_revision;
         leader
     };
     let mut watcher = watch(leader.key.clone(), Bytes::new(), header.revision + 1);
-    let kvs = vec![leader];
+    let kvs = vec![leader.clone()];
     context.print(&RangeResponse { header: Some(header), kvs, more: false, count: 0 })?;
-    loop {
-        let update = watcher.next().await.map_err(observer_lost)?;
-        if update.canceled {
-            return Ok(());
-        }
+    while let Some(update) = next_change(context, &mut watcher, &request, Some(&leader)).await? {
         for event in update.events {
             if event.r#type() == EventType::Delete {
                 return Ok(());
             }
+            leader = event.kv.unwrap_or_default();
             response.header = update.header;
-            response.kvs = event.kv.into_iter().collect();
+            response.kvs = vec![leader.clone()];
             context.print(&response)?;
         }
     }
+    Ok(())
 }
 
-/// Waits for the first key. Returns `None` if the watch was overtaken by a compaction.
-async fn first_put(watcher: &mut Watcher<'_>) -> Result<Option<KeyValue>, CommandError> {
-    loop {
-        let response = watcher.next().await.map_err(observer_lost)?;
-        if response.canceled {
-            return Ok(None);
-        }
+/// Waits for the first key. Returns `None` if the leader must be read again.
+async fn first_put(
+    context: &Context,
+    watcher: &mut Watcher<'_>,
+    leader_request: &RangeRequest,
+) -> Result<Option<KeyValue>, CommandError> {
+    while let Some(response) = next_change(context, watcher, leader_request, None).await? {
         let mut events = response.events.into_iter();
         if let Some(event) = events.find(|event| event.r#type() == EventType::Put) {
             return Ok(event.kv);
+        }
+    }
+    Ok(None)
+}
+
+/// Waits for events. Returns `None` if the leader must be read again, after a compaction or a
+/// restore.
+async fn next_change(
+    context: &Context,
+    watcher: &mut Watcher<'_>,
+    leader_request: &RangeRequest,
+    leader: Option<&KeyValue>,
+) -> Result<Option<WatchResponse>, CommandError> {
+    let client = context.client().await.map_err(observer_lost)?;
+    loop {
+        if let WatchUpdate::Response(response) =
+            watcher.next_update().await.map_err(observer_lost)?
+        {
+            return Ok((!response.canceled).then_some(response));
+        }
+        // A restored cluster may lack the revision that the watch has reached, or have another
+        // leader there.
+        let request =
+            RangeRequest { revision: watcher.next_revision() - 1, ..leader_request.clone() };
+        let found =
+            context.call_until_served(client, request, context.global.command_timeout()).await;
+        if !found.is_ok_and(|found| found.kvs.first() == leader) {
+            return Ok(None);
         }
     }
 }

@@ -14,7 +14,10 @@ use tonic::Streaming;
 use crate::{
     context::Context,
     error::CommandError,
-    keys::{range::prefix_end, watcher::Watcher},
+    keys::{
+        range::prefix_end,
+        watcher::{WatchUpdate, Watcher},
+    },
     output::without_control_characters,
     rpc::{
         RpcError,
@@ -289,7 +292,10 @@ impl<'a> LeaseSession<'a> {
         let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
         let mut watcher = Watcher::new(self.context, self.client, request);
         loop {
-            let response = watcher.next().await?;
+            // The cluster may have been restored during an interruption.
+            let WatchUpdate::Response(response) = watcher.next_update().await? else {
+                return Ok(());
+            };
             let mut events = response.events.iter();
             // A canceled watch was overtaken by compaction; the caller rechecks the key.
             if response.canceled || events.any(|event| event.r#type() == EventType::Delete) {
