@@ -7,7 +7,8 @@ use std::{
 };
 
 use actix_http::{
-    HttpMessage as _, HttpService, Method, Payload, Request, Response, StatusCode, Version,
+    ConnectionType, HttpMessage as _, HttpService, Method, Payload, Request, Response, StatusCode,
+    Version,
     body::{BodySize, MessageBody as _},
     error::DispatchError,
 };
@@ -266,6 +267,14 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     let method = request.method().clone();
     proxy.metrics.request(&method);
     let payload = request.take_payload();
+    // The payload of a WebSocket request never ends, so it can be neither read nor discarded.
+    if gateway::websocket::is_wanted(request.head()) {
+        proxy.metrics.dropped(&method, "bad_request");
+        let text = "WebSocket is not supported; connect to a member or use `callboard gateway`";
+        let mut response = local::message(StatusCode::NOT_IMPLEMENTED, text);
+        response.head_mut().set_connection_type(ConnectionType::Close);
+        return response;
+    }
     let has_certificate = || request.conn_data::<HasCertificate>().is_some();
     let local_response = if let Err(error) = proxy.cors.check_http(request.head(), has_certificate)
     {

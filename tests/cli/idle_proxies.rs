@@ -85,6 +85,14 @@ fn the_documented_proxy_keeps_idle_watches_open() {
         (curl("/v2/keys/k?wait=true&waitIndex=2", &[]), "modifiedIndex"),
         (curl("/kv/k?since=1", &["-H", "Accept: text/event-stream"]), "/k"),
     ];
+    let handshake = [
+        "-D-",
+        "-HConnection: Upgrade",
+        "-HUpgrade: websocket",
+        "-HSec-WebSocket-Version: 13",
+        "-HSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
+    ];
+    curl("/v3/watch", &handshake).wait_for_line("HTTP/1.1 101");
     // Other requests still time out.
     for _ in 0..2 {
         curl("/kv/k?wait&timeout=100s", &[]).wait_for_line("504");

@@ -531,3 +531,21 @@ fn an_unlisted_origin_is_rejected_through_a_proxy() {
         assert_eq!(StreamingResponse::open(proxy.addr, &watch, TIMEOUT).unwrap().head.status, 403);
     }
 }
+
+#[test]
+fn websockets_are_rejected_and_other_upgrade_offers_are_ignored() {
+    let server = Server::start(&[]);
+    let proxy = Proxy::start(&[server.client_addr()], &[]);
+    let range = || Request::new("POST", "/v3/kv/range").body(r#"{"key": "aw=="}"#);
+    for (request, protocol, status) in [
+        (Request::new("GET", "/version"), "h2c", 200),
+        (Request::new("GET", "/version"), "websocket", 200),
+        (range(), "h2c", 200),
+        (range(), "websocket", 200),
+        (Request::new("GET", "/v3/watch"), "websocket", 501),
+    ] {
+        let response =
+            proxy.send(&request.header("Connection", "Upgrade").header("Upgrade", protocol));
+        assert_eq!(response.status(), status, "{protocol}: {}", response.text());
+    }
+}
