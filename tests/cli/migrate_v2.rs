@@ -387,3 +387,146 @@ fn expiry_and_in_order_keys_spare_the_keys_of_moved_clients() {
     let values = ["/ttl", job.trim_end()].map(|key| v2(&new, &format!("get {key}")).stdout);
     assert_eq!(values, ["1\n", "moved\n"]);
 }
+
+#[test]
+fn only_a_recursive_deletion_removes_the_keys_of_moved_clients() {
+    let (old, new, _migration) = start_with_matching_indexes();
+    for line in ["set /kept/old 1", "set /full/sub/old 1", "mkdir /empty", "set /b 2"] {
+        v2(&old, line);
+    }
+    expect(&new, "get /b", "2\n");
+    v2(&new, "set /kept/moved 1");
+    v2(&new, "set /full/moved 1");
+    for line in ["rm /kept/old", "rmdir /kept", "rmdir /empty", "rm --recursive /full", "rm /b"] {
+        v2(&old, line);
+    }
+    expect(&new, "ls --sort --recursive", "/a\n/kept\n/kept/moved\n");
+}
+
+#[test]
+fn directory_that_is_refreshed_in_etcd_keeps_its_keys() {
+    let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
+    let new = Server::start(&[]);
+    let refresh = |server: &Server, ttl: &str| {
+        let form = [("dir", "true"), ("prevExist", "true"), ("refresh", "true"), ("ttl", ttl)];
+        assert_eq!(Client::new(server.client_addr()).put("/d", &form).unwrap().status(), 200);
+    };
+    v2(&old, "mkdir --ttl 300 /d");
+    v2(&old, "set /d/key 1");
+    let mut migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /d/key", "1\n");
+    refresh(&old, "900");
+    eventually(|| {
+        let text = Client::new(new.client_addr()).get("/v2/keys/d").unwrap().text();
+        let json: serde_json::Value = serde_json::from_str(&text).unwrap();
+        if json["node"]["ttl"].as_i64() > Some(300) { Ok(()) } else { Err(text) }
+    });
+    migration.terminate();
+    refresh(&new, "1");
+    expect(&new, "ls", "");
+    v2(&old, "set /d/later 1");
+    let _migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "ls --sort /d", "/d/key\n/d/later\n");
+}
+
+#[test]
+fn replication_starts_after_copies_have_expired() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    for (server, ttl) in [(&old, 900), (&new, 1)] {
+        for line in ["set /same 1", "set /a 1", &format!("set --ttl {ttl} /ttl 1")] {
+            v2(server, line);
+        }
+    }
+    v2(&old, "set /a 2");
+    v2(&old, "set --ttl 900 /ttl 2");
+    expect(&new, "ls --sort", "/a\n/same\n");
+    let _migration = start(&old.endpoint(), &new, &[]);
+    expect(&new, "get /ttl", "2\n");
+    assert_eq!(v2(&new, "get /a").stdout, "2\n");
+}
+
+#[test]
+fn restart_does_not_recreate_a_deleted_hidden_key() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /_h/deleted 1");
+    v2(&old, "set /_other 1");
+    let mut migration = start(&old.endpoint(), &new, &["--hidden=/_h"]);
+    expect(&new, "get /_h/deleted", "1\n");
+    v2(&new, "rm /_h/deleted");
+    v2(&old, "set /a 1");
+    expect(&new, "get /a", "1\n");
+    migration.terminate();
+    v2(&old, "set /_h/later 1");
+    migration = start(&old.endpoint(), &new, &["--hidden=/_h"]);
+    expect(&new, "ls /_h", "/_h/later\n");
+    migration.terminate();
+    let _migration = start(&old.endpoint(), &new, &["--hidden=/_other"]);
+    expect(&new, "get /_other", "1\n");
+}
+
+/// Runs commands that must succeed.
+#[track_caller]
+fn v3(server: &Server, lines: &[&str]) {
+    for line in lines {
+        let output = run(server, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 0, "{line}: {output:?}");
+    }
+}
+
+/// Returns etcd and Callboard after a cutover with the v2 key `/v2/key` and two v3 keys.
+fn switch_both_stores() -> Option<(Server, Server)> {
+    let (old, new) = (etcd::start(&["--enable-v2=true"])?, Server::start(&["--bcrypt-cost=4"]));
+    v3(&old, &["put /v3/key 1", "put /v2/v3 1"]);
+    v2(&old, "set /v2/key 1");
+    v2(&new, "set /v2/key 1");
+    v3(&new, &[&format!("migrate --switch --from={}", old.endpoint())]);
+    Some((old, new))
+}
+
+#[test]
+fn reverse_copies_new_hidden_keys_but_no_v3_directories() {
+    let Some((old, new)) = switch_both_stores() else { return };
+    let _migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
+    expect(&old, "get /v2/v3", "1\n");
+    v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1", "put /_h/key 1"]);
+    expect(&old, "get /_h/key", "1\n");
+    assert_eq!(v2(&old, "ls --sort").stdout, "/new\n/v2\n");
+    v2(&new, "rm --recursive /_h");
+    expect(&old, "get /_h/key", "");
+}
+
+#[test]
+fn reverse_does_not_publish_keys_that_require_a_login() {
+    let Some((old, new)) = switch_both_stores() else { return };
+    v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
+    let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
+    assert_eq!(reverse().wait_exit().code(), Some(1));
+    v3(&new, &["--user=root:pw del /v2/v3"]);
+    let _migration = reverse();
+    for value in ["2", "3"] {
+        v3(
+            &new,
+            &["--user=root:pw put /secret/a 1", &format!("--user=root:pw put /v2/key {value}")],
+        );
+        expect(&old, "get /v2/key", &format!("{value}\n"));
+    }
+    assert_eq!(v2(&old, "ls --sort --recursive").stdout, "/v2\n/v2/key\n");
+}
+
+#[test]
+fn v3_keys_are_not_replaced_by_v2_keys() {
+    let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
+    let new = Server::start(&[]);
+    for server in [&old, &new] {
+        v3(server, &["put /both v3", "put /dir/key v3"]);
+    }
+    for line in ["set /both v2", "set /dir v2", "set /last 1"] {
+        v2(&old, line);
+    }
+    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
+    expect(&new, "get /last", "1\n");
+    v2(&old, "rm /both");
+    v2(&old, "set /last 2");
+    expect(&new, "get /last", "2\n");
+    assert_eq!(["get /both", "get /dir/key"].map(|line| v2(&new, line).stdout), ["v3\n"; 2]);
+}

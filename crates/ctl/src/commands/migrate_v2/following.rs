@@ -5,15 +5,22 @@
 //! writing a dedicated key, [`MARKER`]. TTL refreshes and the hidden nodes whose names are known
 //! are copied by periodically comparing the trees.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{Migration, STOP_TIMEOUT, is_hidden};
+use super::{
+    Migration, STOP_TIMEOUT,
+    directories::{SourcePaths, TtlDirectories},
+    is_deletion, is_hidden, lineage,
+};
 use crate::{
     commands::migrate::{
         v2_cluster::{
-            INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_FILE, V2Cluster, V2Error,
+            INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
             seconds_left,
         },
         v2_tree::{NodeDifference, Tree, TreeNode},
@@ -33,6 +40,8 @@ const RISE_MAX: u64 = 200_000;
 const LATE_TTL: i64 = 2;
 /// The number of changes that etcd keeps for watches.
 const HISTORY_LEN: u64 = 1000;
+/// How many of the target's last indexes are searched for a visible change. Each takes a second.
+const SILENT_INDEXES_MAX: u64 = 5;
 /// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
@@ -61,7 +70,10 @@ impl Migration<'_> {
             let step = match step {
                 Ok(Some(change)) => {
                     let copied = self.copy_change(&change).await;
-                    position = if copied.is_ok() { change.node.modified_index } else { position };
+                    if copied.is_ok() {
+                        position = change.node.modified_index;
+                        self.source_paths.borrow_mut().apply(&change);
+                    }
                     copied
                 }
                 Ok(None) => {
@@ -98,7 +110,8 @@ impl Migration<'_> {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => {
-                    _ = tokio::time::timeout(STOP_TIMEOUT, self.update_position(position)).await;
+                    _ = tokio::time::timeout(STOP_TIMEOUT, self.update_position(position, false))
+                        .await;
                     return Err(error);
                 }
             }
@@ -107,12 +120,37 @@ impl Migration<'_> {
 
     /// Makes sure that the next process starts at `position`.
     async fn prepare_exit(&self, position: u64, mut stored: u64) -> Result<(), V2Error> {
-        if !self.is_position_recorded(position).await? {
+        if !self.is_position_recorded(position, true).await? {
             // The source may be gone by now.
             let comparison = self.copy_unreported(position, &mut stored);
             _ = tokio::time::timeout(STOP_TIMEOUT / 2, comparison).await;
         }
-        self.update_position(position).await
+        self.update_position(position, false).await
+    }
+
+    /// Returns the target's index before the expiries that end its history, and their paths. Copies
+    /// expire while no process is running, and so take indexes that the source uses otherwise.
+    pub async fn latest_expiries(
+        &self,
+        target: &Tree,
+        marker: &Node,
+    ) -> Result<(u64, BTreeSet<String>), V2Error> {
+        let written =
+            target.nodes.values().map(|it| it.modified).fold(marker.modified_index, u64::max);
+        let (mut index, mut expired) = (target.index, BTreeSet::new());
+        while index > written {
+            match self.target.next_change(index, Duration::ZERO).await {
+                Ok(Some(change)) if change.action == "expire" => {
+                    _ = expired.insert(change.node.key)
+                }
+                // The expiry of a hidden node is not reported.
+                Ok(None) if target.index - index < SILENT_INDEXES_MAX => {}
+                Ok(_) | Err(V2Error::Rejected { .. }) => break,
+                Err(error) => return Err(error),
+            }
+            index -= 1;
+        }
+        Ok((index, expired))
     }
 
     /// Copies the deletions whose indexes were taken by clients of the target while no process was
@@ -149,7 +187,7 @@ impl Migration<'_> {
     async fn copy_change(&self, change: &Response) -> Result<(), V2Error> {
         // Otherwise, this process and one with `--reverse` would copy each other's copies.
         self.check_phase().await?;
-        let (node, target) = (&change.node, self.target);
+        let node = &change.node;
         self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
         self.reported.borrow_mut().insert(node.modified_index);
         if !self.applies_to_target(change).await? {
@@ -166,24 +204,42 @@ impl Migration<'_> {
             ttl: seconds_left(node),
         };
         let is_update = node.created_index != node.modified_index || change.action == "update";
-        write(target, &node.key, &new, is_update).await
+        self.write(&node.key, &new, is_update).await
     }
 
     /// Whether a change concerns the target's node. An expiry or an in-order key does not if a
-    /// client that has moved has written its own node at that path.
+    /// client that has moved has written its own node at that path, nor does the removal of an empty
+    /// directory in which such a client has keys.
     async fn applies_to_target(&self, change: &Response) -> Result<bool, V2Error> {
         let (node, is_expiry) = (&change.node, change.action == "expire");
-        if !is_expiry && !is_in_order(node) {
+        if self.exclusions.is_v3_history(&node.key, node.modified_index)
+            || self.is_excluded(&node.key)
+        {
+            return Ok(false);
+        }
+        let is_rmdir = self.source_paths.borrow().is_rmdir(change);
+        let is_v3_key = self.is_v3_key(&node.key).await;
+        if !(is_expiry || is_rmdir || is_v3_key || is_in_order(node)) {
             return Ok(true);
         }
-        let Some(Response { node: found, .. }) = self.target.get(&node.key).await? else {
-            return Ok(!is_expiry);
+        let found = match self.target.get(&node.key).await {
+            Ok(Some(found)) => found.node,
+            Err(error) if !error.is(&[NOT_DIR]) => return Err(error),
+            _ => return Ok(!is_expiry),
         };
+        if is_rmdir {
+            return Ok(found.dir && found.nodes.is_none_or(|nodes| nodes.is_empty()));
+        }
         let is_unchanged = change.prev_node.as_ref().is_some_and(|it| it.value == found.value);
         if is_expiry {
             return Ok(is_unchanged && seconds_left(&found).is_some_and(|left| left <= LATE_TTL));
         }
-        let is_taken = is_in_order(&found) && !is_unchanged && found.value != node.value;
+        let is_foreign = !is_unchanged && found.value != node.value;
+        if is_v3_key && is_foreign {
+            self.warn_about_v3_key(&node.key);
+            return Ok(false);
+        }
+        let is_taken = is_in_order(&found) && is_foreign;
         if is_taken {
             self.context.note(format_args!(
                 "warning: clients of both clusters have written {}, so it is not copied",
@@ -197,8 +253,8 @@ impl Migration<'_> {
     /// position up to which that was done.
     async fn copy_unreported(&self, position: u64, stored: &mut u64) -> Result<(), V2Error> {
         self.check_phase().await?;
-        let source = Tree::read(self.source, self.hidden).await?;
-        let is_first = self.compared.borrow().is_none();
+        let source = self.read_source().await?;
+        let is_first = self.compared.borrow().is_none() && !self.has_copied_hidden.get();
         let is_unreported = |path: &str, node: &TreeNode, difference| match difference {
             // The copy has expired before its refresh was noticed.
             NodeDifference::Missing if node.ttl.is_some() && node.modified > *stored => true,
@@ -211,7 +267,7 @@ impl Migration<'_> {
         };
         self.copy_differences(source, position, is_unreported).await?;
         self.raise_index(position, position).await?;
-        self.update_position(position).await?;
+        self.update_position(position, true).await?;
         self.reported.borrow_mut().clear();
         *stored = position;
         Ok(())
@@ -220,41 +276,64 @@ impl Migration<'_> {
     /// Returns the position in the target's [`MARKER`], unless the indexes matched when it was
     /// written. The target's index is then more recent.
     pub fn stored_position(&self, marker: &Node) -> Option<u64> {
-        let index = marker.value.strip_prefix(&self.source.id())?.trim().parse().ok()?;
+        let index = marker
+            .value
+            .strip_prefix(&self.source.id())?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()?;
         (index != marker.modified_index).then_some(index)
     }
 
     /// Whether the target's marker or, failing that, its index shows `position`.
-    async fn is_position_recorded(&self, position: u64) -> Result<bool, V2Error> {
-        let stored = self.target.get(MARKER).await?.and_then(|it| self.stored_position(&it.node));
-        Ok(stored.unwrap_or(self.target.index.get()) == position)
+    async fn is_position_recorded(
+        &self,
+        position: u64,
+        is_compared: bool,
+    ) -> Result<bool, V2Error> {
+        let marker = self.target.get(MARKER).await?.unwrap_or_default().node;
+        let index = self.target.index.get();
+        Ok(match self.stored_position(&marker) {
+            Some(_) if is_compared && index != position => {
+                marker.value == self.marker_value(position, true)
+            }
+            stored => stored.unwrap_or(index) == position,
+        })
     }
 
     /// Stores the position only if necessary, because that takes an index.
-    async fn update_position(&self, position: u64) -> Result<(), V2Error> {
-        if self.is_position_recorded(position).await? {
+    async fn update_position(&self, position: u64, is_compared: bool) -> Result<(), V2Error> {
+        if self.is_position_recorded(position, is_compared).await? {
             return Ok(());
         }
         self.check_phase().await?;
-        self.store_position(position).await
+        self.store_position(position, is_compared).await
     }
 
-    async fn store_position(&self, index: u64) -> Result<(), V2Error> {
+    /// Encodes a position. `is_compared` adds that the hidden nodes are copied up to there.
+    pub fn marker_value(&self, index: u64, is_compared: bool) -> String {
         let value = format!("{} {index}", self.source.id());
+        if is_compared { format!("{value} hidden={}", self.named.join(",")) } else { value }
+    }
+
+    async fn store_position(&self, index: u64, is_compared: bool) -> Result<(), V2Error> {
+        let value = self.marker_value(index, is_compared);
         self.target.put(MARKER, &[("value", value.as_bytes())]).await.map(drop)
     }
 
     /// Copies the nodes that have changed after `position`. They get indexes after the source's
     /// current one, so that clients resuming from it do not miss them. Returns that index.
     pub async fn copy_all(&self, position: u64) -> Result<u64, V2Error> {
-        let source = Tree::read(self.source, self.hidden).await?;
+        let source = self.read_source().await?;
+        self.source_paths.replace(SourcePaths::new(&source));
         let index = source.index;
         self.raise_index(index, position).await?;
         let is_changed = |_: &str, node: &TreeNode, difference| {
             difference == NodeDifference::Extra || node.modified > position
         };
         self.copy_differences(source, index, is_changed).await?;
-        self.store_position(index).await?;
+        self.store_position(index, false).await?;
         Ok(index)
     }
 
@@ -276,16 +355,31 @@ impl Migration<'_> {
                     && is_changed(path, node, NodeDifference::Extra)
             })
         };
+        let ttl_directories = TtlDirectories::new(&source, &target);
+        let has_lapsed = |path: &str| {
+            ttl_directories.has_lapsed(&self.ttl_directories.borrow(), path, || {
+                let compared = self.compared.borrow();
+                let earlier = compared.as_ref().and_then(|tree| tree.nodes.get(path));
+                earlier.is_none_or(|node| node.expires != source.nodes[path].expires)
+            })
+        };
+        let is_directory_refresh = |path: &str, node: &TreeNode, difference| match difference {
+            NodeDifference::Missing => lineage(path).any(has_lapsed),
+            NodeDifference::Expiration if node.value.is_none() => {
+                expires_before(&target.nodes[path], node) || has_lapsed(path)
+            }
+            _ => false,
+        };
+        // Later comparisons copy only what v2 clients have written.
+        let may_be_outdated = may_overwrite || self.compared.borrow().is_none();
         let (mut directories, mut files, mut kept_path) = (Vec::new(), Vec::new(), "");
         // In reverse order, a directory follows its contents.
         for (path, difference) in source.differences(&target).into_iter().rev() {
             let may_be_refreshed = |node: &TreeNode| {
-                let is_later =
-                    |copy: &TreeNode| copy.expires.is_some() && copy.expires < node.expires;
                 node.created <= position
                     && node.ttl.is_some()
                     && difference != NodeDifference::Content
-                    && target.nodes.get(path).is_none_or(is_later)
+                    && target.nodes.get(path).is_none_or(|copy| expires_before(copy, node))
             };
             match source.nodes.get(path) {
                 // The watch is about to report this change.
@@ -294,7 +388,18 @@ impl Migration<'_> {
                 None if may_overwrite || (was_copy(path) && !kept_path.starts_with(path)) => {
                     ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
                 }
-                Some(node) if may_overwrite || is_changed(path, node, difference) => {
+                Some(node)
+                    if may_overwrite
+                        || is_changed(path, node, difference)
+                        || is_directory_refresh(path, node, difference) =>
+                {
+                    if may_be_outdated
+                        && difference == NodeDifference::Content
+                        && self.is_v3_key(path).await
+                    {
+                        self.warn_about_v3_key(path);
+                        continue;
+                    }
                     let nodes = if node.value.is_some() { &mut files } else { &mut directories };
                     nodes.push((path, node, difference));
                 }
@@ -302,7 +407,7 @@ impl Migration<'_> {
             }
         }
         for (path, node, difference) in directories.into_iter().rev() {
-            write(self.target, path, node, difference == NodeDifference::Expiration).await?;
+            self.write(path, node, difference == NodeDifference::Expiration).await?;
         }
         // Queues and locks rely on the order in which their keys were created.
         files.sort_by_key(|(path, node, _)| (parent(path), node.created));
@@ -317,6 +422,7 @@ impl Migration<'_> {
             .try_collect::<()>()
             .await?;
         self.kept_nodes.set(kept);
+        self.ttl_directories.replace(ttl_directories);
         self.compared.replace(Some(source));
         Ok(())
     }
@@ -328,7 +434,7 @@ impl Migration<'_> {
         difference: NodeDifference,
     ) -> Result<(), V2Error> {
         let (NodeDifference::Expiration, Some(ttl)) = (difference, node.ttl) else {
-            return write(self.target, path, node, difference != NodeDifference::Missing).await;
+            return self.write(path, node, difference != NodeDifference::Missing).await;
         };
         let ttl = ttl.to_string();
         let form: [(&str, &[u8]); 3] =
@@ -354,50 +460,56 @@ impl Migration<'_> {
             return Ok(());
         }
         stream::iter(0..rise)
-            .map(|_| self.store_position(position))
+            .map(|_| self.store_position(position, false))
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect()
             .await
     }
-}
 
-/// Writes a node. `is_update` preserves its creation index.
-async fn write(
-    target: &V2Cluster,
-    path: &str,
-    node: &TreeNode,
-    is_update: bool,
-) -> Result<(), V2Error> {
-    let ttl = node.ttl.map(|ttl| ttl.to_string());
-    let form = |is_update: bool| {
-        let mut form: Vec<(&str, &[u8])> = Vec::new();
-        if node.value.is_none() {
-            form.push(("dir", b"true"));
+    /// Writes a node. `is_update` preserves its creation index.
+    async fn write(&self, path: &str, node: &TreeNode, is_update: bool) -> Result<(), V2Error> {
+        let (target, ttl) = (self.target, node.ttl.map(|ttl| ttl.to_string()));
+        let form = |is_update: bool| {
+            let mut form: Vec<(&str, &[u8])> = Vec::new();
+            if node.value.is_none() {
+                form.push(("dir", b"true"));
+            }
+            if is_update {
+                form.push(("prevExist", b"true"));
+            }
+            form.extend(ttl.as_ref().map(|ttl| ("ttl", ttl.as_bytes())));
+            form.extend(node.value.as_ref().map(|value| ("value", value.as_bytes())));
+            form
+        };
+        let result = match target.put(path, &form(is_update)).await {
+            // The node has already expired at the target.
+            Err(error) if is_update && error.is(&[KEY_NOT_FOUND]) => {
+                target.put(path, &form(false)).await
+            }
+            result => result,
+        };
+        let result = match result {
+            Err(error) if error.is(&[NOT_FILE, NODE_EXISTS]) && node.value.is_none() => {
+                // The directory was already created implicitly by a key below it.
+                target.put(path, &form(true)).await
+            }
+            Err(error) if error.is(&[NOT_FILE]) => {
+                self.delete(path).await?;
+                target.put(path, &form(false)).await
+            }
+            result => result,
+        };
+        match result {
+            // Unlike a v2 key, a v3 key can have other keys below it.
+            Err(error)
+                if error.is(&[NOT_DIR, NOT_FILE])
+                    && (self.is_reverse || self.keeps_extra_nodes) =>
+            {
+                self.context.note(format_args!("warning: {path} is not copied: {error}"));
+                Ok(())
+            }
+            result => result.map(drop),
         }
-        if is_update {
-            form.push(("prevExist", b"true"));
-        }
-        form.extend(ttl.as_ref().map(|ttl| ("ttl", ttl.as_bytes())));
-        form.extend(node.value.as_ref().map(|value| ("value", value.as_bytes())));
-        form
-    };
-    let result = match target.put(path, &form(is_update)).await {
-        // The node has already expired at the target.
-        Err(error) if is_update && error.is(&[KEY_NOT_FOUND]) => {
-            target.put(path, &form(false)).await
-        }
-        result => result,
-    };
-    match result {
-        Err(error) if error.is(&[NOT_FILE, NODE_EXISTS]) && node.value.is_none() => {
-            // The directory was already created implicitly by a key below it.
-            ignore(target.put(path, &form(true)).await, &[])
-        }
-        Err(error) if error.is(&[NOT_FILE]) => {
-            target.delete(path).await?;
-            ignore(target.put(path, &form(false)).await, &[])
-        }
-        result => ignore(result, &[]),
     }
 }
 
@@ -409,8 +521,8 @@ fn ignore(result: Result<Response, V2Error>, codes: &[i64]) -> Result<(), V2Erro
     }
 }
 
-fn is_deletion(change: &Response) -> bool {
-    matches!(&change.action[..], "delete" | "expire" | "compareAndDelete")
+fn expires_before(copy: &TreeNode, node: &TreeNode) -> bool {
+    copy.expires.is_some() && copy.expires < node.expires
 }
 
 /// Whether a node is named after the index at which it was created.

@@ -1,6 +1,8 @@
 //! `callboard migrate-v2`: copies a running cluster's keys through the etcd v2 API, then replicates
 //! each change.
 
+mod directories;
+mod exclusions;
 mod following;
 
 use std::{
@@ -12,13 +14,17 @@ use std::{
 use bytes::Bytes;
 use tokio::{sync::Notify, time::timeout};
 
+use self::{
+    directories::{SourcePaths, TtlDirectories},
+    exclusions::{Exclusions, top_name},
+};
 use super::migrate::{
     self,
     args::OldClusterArgs,
     connection::{self, for_old_cluster},
     engine::{
         phase::{State, unproven_copy},
-        position::Phase,
+        position::{Phase, Stored},
     },
     remote::Remote,
     v2_cluster::{KEY_NOT_FOUND, MARKER, NOT_DIR, V2Cluster, V2Error},
@@ -70,8 +76,23 @@ struct Migration<'a> {
     source: &'a V2Cluster,
     target: &'a V2Cluster,
     is_reverse: bool,
-    /// The hidden nodes that the user has named, or that the new cluster had at the start.
-    hidden: &'a [String],
+    /// The hidden nodes that the user has named.
+    named: &'a [String],
+    /// The hidden nodes that are named, or that were found in the new cluster.
+    hidden: RefCell<Vec<String>>,
+    /// The source's v3 API, if it lists the hidden nodes.
+    hidden_lister: Option<&'a migrate::cluster::V3Cluster<'a>>,
+    /// Whether the previous process has copied the hidden nodes. One that the target lacks
+    /// has then been deleted by a client.
+    has_copied_hidden: Cell<bool>,
+    source_paths: RefCell<SourcePaths>,
+    /// The directories with a TTL at the last comparison.
+    ttl_directories: RefCell<TtlDirectories>,
+    exclusions: Exclusions,
+    /// The excluded names that the user has been told about.
+    excluded_names: RefCell<BTreeSet<String>>,
+    /// The source's v3 revision when `migrate` last switched clients to it, or 0.
+    cutover: i64,
     /// Whether the target's index is advanced to match the source's.
     keeps_index: Cell<bool>,
     /// Whether `--overwrite` is given, until the target has caught up.
@@ -147,12 +168,30 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
             old.name, new.name
         ));
     }
+    let mut cutover = 0;
+    if state.is_new_active.is_some() {
+        let source = Remote::new(if args.reverse { &new_v3 } else { &old_v3 });
+        cutover = Stored::read(&source).await?.cutover_revision();
+    }
+    let mut exclusions = Exclusions::default();
+    if args.reverse && !old_v3.is_callboard {
+        let trees = (read_tree(&new, &hidden).await?, read_tree(&old, &hidden).await?);
+        exclusions = Exclusions::read((&new, &trees.0), (&old, &trees.1), cutover as u64).await?;
+    }
     let migration = Migration {
         context,
         source,
         target,
         is_reverse: args.reverse,
-        hidden: &hidden,
+        named: &args.hidden,
+        hidden: RefCell::new(hidden),
+        hidden_lister: (args.reverse && connected.is_ok()).then_some(&new_v3),
+        has_copied_hidden: Cell::new(false),
+        source_paths: RefCell::default(),
+        ttl_directories: RefCell::default(),
+        exclusions,
+        excluded_names: RefCell::default(),
+        cutover,
         keeps_index: Cell::new(true),
         may_overwrite: Cell::new(args.overwrite),
         compared: RefCell::default(),
@@ -163,6 +202,10 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         keeps_extra_nodes,
         source_v3: (has_v3 && !old_v3.is_callboard && !args.reverse).then_some(&old_v3),
     };
+    run_until_signal(&migration).await
+}
+
+async fn run_until_signal(migration: &Migration<'_>) -> Result<(), CommandError> {
     let mut signals = StopSignals::new()
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
     let mut running = Box::pin(migration.run());
@@ -192,17 +235,40 @@ async fn count_keys(
     cluster.call(request).await.ok().map(|response| response.count)
 }
 
+/// Reads a tree. A hidden path that is below a key in this cluster counts as absent.
+async fn read_tree(cluster: &V2Cluster, hidden: &[String]) -> Result<Tree, V2Error> {
+    let mut tree = Tree::read(cluster, &[]).await?;
+    for path in hidden {
+        match tree.add_path(cluster, path).await {
+            Err(error) if !error.is(&[NOT_DIR]) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(tree)
+}
+
 impl Migration<'_> {
     async fn run(&self) -> Result<(), CommandError> {
         self.check_phase().await?;
-        let source = Tree::read(self.source, self.hidden).await?;
-        let target = self.read_target(&source).await?;
+        let source = self.read_source().await?;
+        let mut target = self.read_target(&source).await?;
+        self.source_paths.replace(SourcePaths::new(&source));
+        self.ttl_directories.replace(TtlDirectories::new(&source, &target));
         let marker = self.target.get(MARKER).await?.map(|marker| marker.node);
         let (id, marker) = (self.source.id(), marker.unwrap_or_default());
-        let position = match self.stored_position(&marker) {
-            _ if source.differences(&target).is_empty() => Some(source.index),
-            Some(index) if index <= source.index => Some(index),
-            _ if is_earlier_state(&source, &target) => {
+        let is_equal = source.differences(&target).is_empty();
+        let stored = self.stored_position(&marker).filter(|&index| index <= source.index);
+        let mut expired = BTreeSet::new();
+        if !is_equal && stored.is_none() && !target.nodes.is_empty() {
+            (target.index, expired) = self.latest_expiries(&target, &marker).await?;
+        }
+        let position = match stored {
+            _ if is_equal => Some(source.index),
+            Some(index) => {
+                self.has_copied_hidden.set(marker.value == self.marker_value(index, true));
+                Some(index)
+            }
+            _ if is_earlier_state(&source, &target, &expired) => {
                 self.copy_missed_deletions(&source, &target).await?;
                 Some(target.index)
             }
@@ -247,9 +313,56 @@ impl Migration<'_> {
         Err(V2Error::Rejected { code: 0, message })
     }
 
+    /// Reads the part of the source's tree that this migration copies.
+    async fn read_source(&self) -> Result<Tree, V2Error> {
+        let mut hidden = self.hidden.borrow().clone();
+        if let Some(v3) = self.hidden_lister {
+            // A deleted node stays listed until a comparison has deleted its copy.
+            if let Some(compared) = &*self.compared.borrow() {
+                hidden
+                    .retain(|path| self.named.contains(path) || compared.nodes.contains_key(path));
+            }
+            hidden = hidden_paths(v3, &hidden).await;
+            self.hidden.borrow_mut().clone_from(&hidden);
+        }
+        let mut source = read_tree(self.source, &hidden).await?;
+        source.nodes.retain(|path, _| !self.is_excluded(path));
+        Ok(source)
+    }
+
+    /// Whether a path is kept out of etcd's v2 store. Warns once for each top-level name.
+    fn is_excluded(&self, path: &str) -> bool {
+        let name = top_name(path);
+        let Some(reason) = self.exclusions.reason(name) else { return false };
+        if self.excluded_names.borrow_mut().insert(name.to_owned()) {
+            self.context.note(format_args!(
+                "warning: {name} is not copied, because {reason}; if v2 clients need it, create it \
+                 in etcd's v2 store, and restart this command with --overwrite"
+            ));
+        }
+        true
+    }
+
+    /// Whether the source's v3 store has a key of its own at a path, which must not be replaced.
+    /// Keys from before a rollback do not count, because `migrate --reverse` also copies v2 keys.
+    async fn is_v3_key(&self, path: &str) -> bool {
+        let Some(v3) = self.source_v3.filter(|_| self.keeps_extra_nodes) else { return false };
+        let key = Bytes::from(path.to_owned());
+        let found = v3.call(RangeRequest { key, keys_only: true, ..RangeRequest::default() }).await;
+        found.is_ok_and(|found| found.kvs.iter().any(|key| key.mod_revision > self.cutover))
+    }
+
+    fn warn_about_v3_key(&self, path: &str) {
+        self.context.note(format_args!(
+            "warning: {path} differs between etcd's v2 and v3 stores, so the v3 key is kept"
+        ));
+    }
+
     /// Reads the part of the target's tree that this migration may change.
     async fn read_target(&self, source: &Tree) -> Result<Tree, V2Error> {
-        let mut target = Tree::read(self.target, self.hidden).await?;
+        let hidden = self.hidden.borrow().clone();
+        let mut target = read_tree(self.target, &hidden).await?;
+        target.nodes.retain(|path, _| !self.is_excluded(path));
         if self.keeps_extra_nodes {
             target.nodes.retain(|path, _| source.nodes.contains_key(path));
         }
@@ -304,19 +417,32 @@ impl Migration<'_> {
 /// Whether the target has every visible node that the source has not changed since the target's
 /// index, with the same creation index. Replication from there deletes only what the source's history
 /// says. Unless one such node shows that the trees are related, it must not replace any value either.
-fn is_earlier_state(source: &Tree, target: &Tree) -> bool {
+/// `expired` has the paths that have expired at the target since that index.
+fn is_earlier_state(source: &Tree, target: &Tree, expired: &BTreeSet<String>) -> bool {
     let visible = || source.nodes.iter().filter(|(path, _)| !is_hidden(path));
     let shared = || visible().filter_map(|(path, node)| Some((node, target.nodes.get(path)?)));
     let is_related = shared().any(|(node, copy)| node.created == copy.created);
     let is_explained = |(path, difference): (&str, NodeDifference)| {
         difference == NodeDifference::Expiration
             || is_hidden(path)
+            || lineage(path).any(|path| {
+                expired.contains(path) && source.nodes.get(path).is_some_and(|it| it.ttl.is_some())
+            })
             || (source.nodes.get(path).is_none_or(|node| node.modified > target.index)
                 && (is_related || difference != NodeDifference::Content))
     };
     !target.nodes.is_empty()
         && target.index <= source.index
         && source.differences(target).into_iter().all(is_explained)
+}
+
+/// Returns the directories above a path, from the top, and then the path itself.
+fn lineage(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').skip(1).map(|(at, _)| &path[..at]).chain([path])
+}
+
+fn is_deletion(change: &Response) -> bool {
+    matches!(&change.action[..], "delete" | "expire" | "compareAndDelete")
 }
 
 /// Whether watches omit the changes of a node.
