@@ -4,10 +4,10 @@
 //! Each line starts with etcd's fields `level`, `ts`, `caller` and `msg`, because alerts and log
 //! parsers rely on them. The event's own fields follow.
 
+mod outputs;
+
 use std::fmt::{self, Write as _};
-use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
@@ -21,6 +21,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, reload};
 
+use self::outputs::Outputs;
 use crate::config::{Config, LogFormat, LogOutput};
 
 /// Libraries that are limited to warnings and errors unless the level is `trace`. Even then,
@@ -332,63 +333,6 @@ impl Visit for LogFields {
     }
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
         self.push(field, value.to_string().into());
-    }
-}
-
-/// The log outputs. Each line is written to all of them.
-#[derive(Clone, Debug)]
-struct Outputs(Arc<Vec<Output>>);
-
-#[derive(Debug)]
-enum Output {
-    Stderr,
-    Stdout,
-    /// A file opened in append mode, so that lines from different threads do not interleave and
-    /// logrotate can truncate it.
-    File(File),
-}
-
-impl Outputs {
-    fn open(outputs: &[LogOutput]) -> Result<Outputs, TelemetryError> {
-        let open = |output: &LogOutput| match output {
-            LogOutput::Stderr => Ok(Output::Stderr),
-            LogOutput::Stdout => Ok(Output::Stdout),
-            LogOutput::File(path) => OpenOptions::new()
-                .create(true)
-                .append(true)
-                .mode(0o600)
-                .open(path)
-                .map(Output::File)
-                .map_err(|error| TelemetryError::Open { path: path.display().to_string(), error }),
-        };
-        Ok(Outputs(Arc::new(outputs.iter().map(open).collect::<Result<_, _>>()?)))
-    }
-}
-
-impl Write for Outputs {
-    /// Writes a line to all outputs. Ignores errors such as a closed pipe or a full disk, so that
-    /// the other outputs still receive the line and the server keeps running.
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        for output in self.0.iter() {
-            let _ = match output {
-                Output::Stderr => io::stderr().lock().write_all(line),
-                Output::Stdout => io::stdout().lock().write_all(line),
-                Output::File(file) => (&*file).write_all(line),
-            };
-        }
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        io::stdout().lock().flush()
-    }
-}
-
-impl<'a> MakeWriter<'a> for Outputs {
-    type Writer = Outputs;
-
-    fn make_writer(&'a self) -> Outputs {
-        self.clone()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Options whose effect is observable from outside a real process.
 
+use std::{fs::OpenOptions, io, process::Command, thread};
+
 use test_support::{
     http::{Client, Request},
     server::Server,
@@ -80,4 +82,21 @@ fn the_log_level_can_be_changed_until_the_process_exits() {
     server.restart();
     let after = server.log()[before.len()..].to_owned();
     assert!(after.contains("serving HTTP"), "the next startup uses the configured level: {after}");
+}
+
+#[test]
+fn a_stalled_log_output_blocks_no_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pipe");
+    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let pipe = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    let server = Server::start(&[&format!("--log-outputs=stderr,{}", path.display())]);
+    let mut client = Client::new(server.client_addr());
+    // Each request logs a line, and together they exceed the pipe and the queue.
+    let request = Request::new("PUT", "/config/local/log").body(r#"{"Level":"INFO"}"#);
+    for _ in 0..2000 {
+        assert_eq!(client.send(&request).unwrap().status(), 204);
+    }
+    thread::spawn(move || io::copy(&mut &pipe, &mut io::sink()));
+    server.wait_for_log("dropped log lines");
 }
