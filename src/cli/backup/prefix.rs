@@ -5,16 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use callboard_ctl::commands::backup_prefix::{PrefixContents, RestoredKey};
 
-use crate::storage::mvcc::{State, auth::KeySpan, record::LeaseHolder};
+use crate::storage::mvcc::{State, auth::KeySpan};
 
 /// Returns the keys and empty v2 directories under a prefix that ends with a slash. Those with a
 /// lease or a TTL are set apart, because they would become permanent.
 pub(super) fn contents(state: &State, prefix: &[u8]) -> PrefixContents {
-    let expiring_dirs = state.leases().filter_map(|lease| match &lease.holder {
-        LeaseHolder::Dir(path) => Some(&path[..]),
-        _ => None,
-    });
-    let expiring_dirs: BTreeSet<&[u8]> = expiring_dirs.collect();
+    let expiring_dirs = state.dirs.iter().filter(|dir| dir.lease.0 != 0);
+    let expiring_dirs: BTreeSet<&[u8]> = expiring_dirs.map(|dir| &dir.path[..]).collect();
     let is_in_expiring_dir = |path: &[u8]| {
         let mut slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
         slashes.any(|(at, _)| expiring_dirs.contains(&path[..at]))

@@ -71,7 +71,7 @@ impl<'a> V2WriteTxn<'a> {
     }
 
     /// Removes an expired lease and its key or directory in a separate revision. Returns `None` if
-    /// the lease no longer exists or is a v3 lease.
+    /// the lease no longer exists, is a v3 lease, or has no directory.
     pub fn expire(&mut self, id: LeaseId) -> Option<Arc<RevisionRecord>> {
         let lease = Arc::clone(self.state.leases.get(&id)?);
         match &lease.holder {
@@ -82,7 +82,11 @@ impl<'a> V2WriteTxn<'a> {
             }
             LeaseHolder::Dir(path) => {
                 let dir = self.state.dirs.get(path).filter(|dir| dir.lease == id).cloned();
-                assert!(dir.is_some(), "a v2 lease exists exactly as long as its directory");
+                // A directory that was set again while a v3 key hid it leaves its lease behind.
+                // `create` cannot revoke it, because all releases must reach the same state.
+                if dir.is_none() {
+                    self.revoke(id);
+                }
                 Some(self.remove_dir(Action::Expire, dir?))
             }
             LeaseHolder::Keys => None, // expired by v3's own command

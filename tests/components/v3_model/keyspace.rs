@@ -17,7 +17,7 @@ use callboard::types::{MemberId, Revision, Term, UnixNanos};
 use proptest::{prelude::*, test_runner::Config};
 
 use crate::v3_model::model::{Keys, Model, Outcome, Version};
-use crate::v3_model::operations::{Operation, operation, range};
+use crate::v3_model::operations::{Operation, operation, range, tree_operation};
 
 fn version(record: &KeyRecord) -> Version {
     Version {
@@ -97,19 +97,30 @@ impl Comparison {
             }
             Operation::Free(max) => self.state.free_compacted(*max),
             Operation::V2(path, op) => {
-                let command =
-                    V2Command { path: path.as_bytes().to_vec(), op: op.clone(), caller: None };
-                let before = self.state.revision;
-                let applied = self.apply(Command::V2(command));
-                assert!(matches!(applied, Applied::V2(_)), "{applied:?}");
-                if self.state.revision > before {
-                    assert_eq!(self.state.revision, before.next());
-                    // `v2_model` checks the result of v2 operations.
-                    self.model.set_keys(current_keys(&self.state));
+                let path = path.as_bytes().to_vec();
+                self.v2(Command::V2(V2Command { path, op: op.clone(), caller: None }));
+            }
+            Operation::Expire(index) => {
+                let leases: Vec<_> = self.state.leases().filter(|it| !it.is_v3()).collect();
+                if !leases.is_empty() {
+                    let id = index.get(&leases).id;
+                    self.v2(Command::Expire { leases: vec![id] });
+                    assert!(self.state.lease(id).is_none());
                 }
             }
         }
         self.check();
+    }
+
+    fn v2(&mut self, command: Command) {
+        let before = self.state.revision;
+        let applied = self.apply(command);
+        assert!(matches!(applied, Applied::V2(_) | Applied::Expired(_)), "{applied:?}");
+        if self.state.revision > before {
+            assert_eq!(self.state.revision, before.next());
+            // `v2_model` checks the result of v2 operations.
+            self.model.set_keys(current_keys(&self.state));
+        }
     }
 
     fn apply(&mut self, command: Command) -> Applied {
@@ -184,6 +195,16 @@ impl Comparison {
 
 proptest! {
     #![proptest_config(Config { cases: 500, failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn ttls_end_in_any_mix_of_v2_and_v3(operations in prop::collection::vec(tree_operation(), 150)) {
+        let mut comparison = Comparison::new();
+        for operation in &operations {
+            comparison.run(operation);
+        }
+        let state = &comparison.state;
+        prop_assert_eq!(codec::digest(&from_snapshot(state)), codec::digest(state));
+    }
 
     #[test]
     fn the_keyspace_matches_the_model(

@@ -19,6 +19,8 @@ pub enum Operation {
     V3(V3Op),
     /// A v2 operation on a path.
     V2(&'static str, V2Op),
+    /// Ends one of the v2 TTLs.
+    Expire(prop::sample::Index),
     /// Compacts this percentage of the history.
     Compact(u64),
     /// Frees up to this many compacted records.
@@ -123,11 +125,14 @@ fn of_ops(op: BoxedStrategy<V3RequestOp>) -> impl Strategy<Value = V3Txn> + Clon
 }
 
 fn v2() -> impl Strategy<Value = Operation> {
-    let write = (value(), option::weighted(0.4, 1..100_u64), prop::bool::weighted(0.2))
-        .prop_map(|(value, ttl, dir)| V2Write { dir, value, ttl, refresh: false })
+    let flags = (prop::bool::weighted(0.4), prop::bool::weighted(0.1));
+    let write = (value(), option::weighted(0.4, 1..100_u64), flags)
+        .prop_map(|(value, ttl, (dir, refresh))| V2Write { dir, value, ttl, refresh })
         .boxed();
     let op = prop_oneof![
         4 => write.clone().prop_map(V2Op::Set),
+        1 => write.clone().prop_map(V2Op::Create),
+        1 => write.clone().prop_map(V2Op::Update),
         1 => write.clone().prop_map(V2Op::CreateInOrder),
         2 => (value(), write).prop_map(|(value, write)| V2Op::CompareAndSwap {
             compare: V2Compare { prev_value: value.to_vec(), prev_index: 0 },
@@ -151,4 +156,9 @@ pub fn operation() -> impl Strategy<Value = Operation> {
         1 => (0..10_usize).prop_map(Operation::Free),
         4 => v2(),
     ]
+}
+
+/// Mostly v2 operations and expiries, on a tree in which v3 keys hide directories.
+pub fn tree_operation() -> impl Strategy<Value = Operation> {
+    prop_oneof![4 => operation(), 4 => v2(), 1 => any::<prop::sample::Index>().prop_map(Operation::Expire)]
 }
