@@ -244,3 +244,12 @@ fn every_api_reads_and_watches_what_any_other_api_writes() {
         }
     }
 }
+
+#[test]
+fn a_v3_key_does_not_hide_the_v2_root() {
+    let mut clients = Clients::open();
+    clients.write(Api::V2, "/listed", "1");
+    clients.write(Api::Grpc, "/", "2");
+    let root = clients.send(&Request::new("GET", "/v2/keys/"));
+    assert!(root.contains("/listed"), "{root}");
+}

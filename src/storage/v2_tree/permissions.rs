@@ -129,7 +129,7 @@ fn is_directory(state: &State, path: &[u8]) -> bool {
 /// Returns whether reading `path` returns keys below it.
 fn is_listing(state: &State, path: &[u8], below: &KeyRange) -> bool {
     let (from, to) = (Bound::Excluded(&below.key[..]), Bound::Excluded(&below.range_end[..]));
-    state.key(path).is_none()
+    (path == b"/" || state.key(path).is_none())
         && (state.keys.range(from, to).next().is_some()
             || state.dirs.range(from, to).next().is_some())
 }
@@ -145,7 +145,10 @@ mod tests {
         command::{
             AuthInfo, Command, Permission, Proposal, ProposalId, V2Command, V2Compare, V2Write,
         },
-        storage::apply::Applied,
+        storage::{
+            apply::Applied,
+            mvcc::record::{KeyHead, KeyRecord},
+        },
         types::{MemberId, Term, UnixNanos},
     };
 
@@ -224,6 +227,17 @@ mod tests {
             may_read_path(&state, permissions, at, false)
         });
         assert!(!is_allowed, "without the role, guests have no permissions");
+    }
+
+    #[test]
+    fn permission_for_a_v3_key_does_not_list_the_root() {
+        let mut state = state_with_guest();
+        state.put_key(KeyRecord::new(b"/", b"", KeyHead::default()));
+        let keys = KeyRange { key: "/".into(), range_end: Bytes::new() };
+        let permission = Permission { keys, read: true, write: false };
+        Arc::make_mut(&mut state.auth).grant_permission(GUEST, &permission).unwrap();
+        let guest = &state.auth().permissions_of_role(GUEST);
+        assert!(!may_read_path(&state, guest, RequestPath::from_log(b"/"), false));
     }
 
     #[test]

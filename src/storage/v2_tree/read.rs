@@ -25,9 +25,9 @@ pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2Stor
     Ok(node)
 }
 
-/// Returns the node at `path` if it is a file.
+/// Returns the node at `path` if it is a file. The root never is, even if v3 has a key `/`.
 pub fn file(state: &State, path: &[u8]) -> Option<V2Node> {
-    state.key(path).map(|file| V2Node::current(state, file))
+    state.key(path).filter(|_| path != b"/").map(|file| V2Node::current(state, file))
 }
 
 /// Returns whether `path` is a directory: the root, or one with a marker or with a key below it.
@@ -171,6 +171,7 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
     if !dirs.is_empty() {
         nodes.sort_by(|one, other| one.key.cmp(&other.key));
     }
+    nodes.shrink_to_fit(); // most directories of a deep tree have one child
     nodes
 }
 
