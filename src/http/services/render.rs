@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt::Write as _};
 
 use callboard_common::services::{DEFAULT_WEIGHT, Instance};
-use serde::Serialize;
+use serde::{Serialize, Serializer as _};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -111,7 +111,8 @@ pub fn render(catalog: &ServiceCatalog, readable: &[KeySpan], selection: &Select
         }
         Format::Prometheus => {
             let groups = selected.iter().map(|found| target_group(catalog, found));
-            serde_json::to_vec(&groups.collect::<Vec<_>>())
+            let mut serializer = serde_json::Serializer::new(Vec::new());
+            serializer.collect_seq(groups).map(|()| serializer.into_inner())
         }
         Format::Traefik => serde_json::to_vec(&traefik_configuration(catalog, selection, services)),
     };
