@@ -170,9 +170,18 @@ impl AuthState {
 
     /// Converts the users and roles of etcd's v3 API, to which `guest` is an ordinary name. Such a
     /// role is renamed, because it would give its permissions to v2 clients without credentials.
-    /// Permissions with an empty key are dropped. `notices` reports both. As in
-    /// [`AuthState::imported`], earlier tokens become invalid.
+    /// Permissions with an empty key are dropped. `notices` reports both, and the checks that older
+    /// etcd lacks. As in [`AuthState::imported`], earlier tokens become invalid.
     pub(crate) fn converted_from_v3(&self, notices: &mut Vec<String>) -> AuthState {
+        if self.enabled {
+            notices.push(
+                "authentication is enabled, and stricter than in older etcd: the member list, \
+                 status, endpoint health and lease requests need a valid user, and compaction \
+                 needs root. Patroni 4.0.6 and 4.1.0 need use_proxies, and clients that keep an \
+                 old token lose their leases; see \"Stricter authentication\" in migration.md"
+                    .to_owned(),
+            );
+        }
         let is_taken = |name: &String| {
             self.roles.contains_key(name) || self.users.values().any(|it| it.roles.contains(name))
         };

@@ -39,6 +39,7 @@ fn a_permission_with_an_empty_key_grants_nothing() {
     };
     assert_denied(member.addr());
     member.server.kill();
+    let (_, checked) = member.check(&[]);
     member.adopt();
     member.server.wait_ready();
     assert_denied(member.addr());
@@ -48,7 +49,8 @@ fn a_permission_with_an_empty_key_grants_nothing() {
     restored.spawn();
     restored.wait_ready();
     assert_denied(restored.client_addr());
-    for said in [said, member.server.log()] {
+    for said in [said, checked, member.server.log()] {
+        assert!(said.contains("stricter than in older etcd"), "{said}");
         assert_eq!(said.contains("permissions with an empty key"), is_stored, "{said}");
     }
 }
@@ -70,5 +72,6 @@ fn a_v2_pattern_that_names_only_a_directory_is_reported() {
     for (_, said) in [member.check(&[]), run(CALLBOARD, &["restore", &data, &format!("{data}2")])] {
         assert!(said.contains(r#""bare" has a permission on the directory "/dir";"#), "{said}");
         assert_eq!(said.matches("on the directory").count(), 1, "{said}");
+        assert!(!said.contains("stricter than"), "authentication is disabled: {said}");
     }
 }
