@@ -10,7 +10,8 @@ use crate::storage::{adoption, disk::RealDisk};
 #[command(after_help = "\
     etcd continues from the moment of the adoption, without any later writes. Stop all members \
     and revert each adopted directory before you start etcd on any, or there will be two \
-    clusters. Callboard's files are kept in subdirectories named `reverted`, `reverted-2` and so on.")]
+    clusters. Restart all clients too, because the revision and the Raft term go backward. \
+    Callboard's files are kept in subdirectories named `reverted`, `reverted-2` and so on.")]
 pub(super) struct RevertAdoptionArgs {
     /// Data directory of a stopped member
     #[arg(id = "DIR")]
@@ -28,7 +29,9 @@ pub(super) fn run(args: &RevertAdoptionArgs, streams: &mut StdStreams<'_>) -> To
          Under systemd, remove Callboard's drop-in for etcd.service and run `systemctl \
          daemon-reload`, or the next start adopts the directory again.\n\
          If backup-to is set, move this cluster's backup out of the destination before you adopt \
-         again.\n",
+         again.\n\
+         Restart all clients. The revision and the Raft term go backward, so a client that keeps \
+         running can miss changes or reject etcd.\n",
         args.dir.display(),
         reverted.snap.display(),
         reverted.wal.display(),

@@ -278,7 +278,8 @@ fn five_members_are_adopted_and_reverted_twice() {
         for member in &mut members {
             member.server.kill();
         }
-        let reverted: Vec<bool> = members.iter().map(|member| revert(member).0).collect();
+        let (reverted, said): (Vec<bool>, Vec<String>) = members.iter().map(revert).unzip();
+        assert!(said[0].contains("Restart all clients"), "{said:?}");
         assert_eq!(reverted, [true, true, true, false, false]);
         for member in &mut members {
             member.start_etcd(&[]);
