@@ -24,7 +24,9 @@ pub enum EtcdDirError {
     /// The directory has no WAL.
     #[error(
         "not an etcd data directory: {} has no .wal files; if etcd used a separate --wal-dir, \
-         set the same one, or for a restore copy its files there", .0.display()
+         set the same one, or for a restore copy its files there. If this is a new member on which \
+         etcd failed to join, it has no data: move its `member` directory away and start again",
+        .0.display()
     )]
     NoLog(PathBuf),
     /// A WAL segment is missing between two others.

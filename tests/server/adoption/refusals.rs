@@ -117,3 +117,12 @@ fn an_unusable_file_or_port_is_found_before_etcd_is_locked_out() {
     member.start_callboard(&["--adopt-etcd-data", &audit]);
     member.server.wait_ready();
 }
+
+#[test]
+fn a_database_without_a_log_is_kept_and_explained() {
+    let Some(mut member) = Member::single(&[]) else { return };
+    member.server.kill();
+    // After a failed join, etcd also leaves only its database.
+    fs::remove_dir_all(member.server.data_dir().join("member/wal")).unwrap();
+    member.assert_rejected(&[], "move its `member` directory away");
+}
