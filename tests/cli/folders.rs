@@ -87,3 +87,31 @@ fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
         assert!(notes.contains(&format!("--to {revision}\n")), "{command}: {notes}");
     }
 }
+
+#[test]
+fn a_split_change_that_fails_names_the_revision_that_undoes_it() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let run = |line: &str| run(&server, &line.split(' ').collect::<Vec<_>>());
+    fill(&server, "/a/", 0..129);
+    for line in [
+        "put /a/z 1",
+        "export /a/ a.yaml",
+        "role add app",
+        "role grant-permission --prefix app read /",
+        "role grant-permission app write /b/ /b/z",
+        "user add ann:ann",
+        "user grant-role ann app",
+        "user add root:root",
+        "auth enable",
+    ] {
+        assert_eq!(run(line).status, 0, "{line}");
+    }
+    for (line, revision) in [("import /b/ a.yaml", 4), ("apply a.yaml /b/", 6), ("cp /a/ /b/", 8)] {
+        let output = run(&format!("--user=ann:ann {line} --yes"));
+        let is_named = output.stderr.contains(&format!("--to {revision}\n"));
+        assert!(output.status != 0 && is_named, "{line}: {output:?}");
+        let output = run(&format!("--user=ann:ann revert /b/ --to={revision}"));
+        assert!(output.stdout.ends_with(" keys deleted)\n"), "{line}: {output:?}");
+        assert_eq!(run("--user=ann:ann get --prefix /b/").stdout, "", "{line}");
+    }
+}

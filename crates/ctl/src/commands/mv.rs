@@ -306,15 +306,21 @@ impl<'a> Transfer<'a> {
             revision,
             ..TransferSummary::default()
         };
+        let explain = |done: &TransferSummary, error| {
+            if done.keys > 0 {
+                note_undo_revision(self.context, revision);
+            }
+            done.explain(error)
+        };
         let mut pages = Pages::new(self.context, self.source(revision));
-        while let Some(page) = pages.next().await.map_err(|error| done.explain(error))? {
+        while let Some(page) = pages.next().await.map_err(|error| explain(&done, error))? {
             for chunk in page.kvs.chunks(self.transaction_keys()) {
                 let items = self.items(chunk).await;
                 let written = match items {
                     Ok(items) => self.write(items, &mut done).await,
                     Err(error) => Err(error),
                 };
-                written.map_err(|error| done.explain(error))?;
+                written.map_err(|error| explain(&done, error))?;
                 progress.add(chunk.len() as u64);
             }
         }

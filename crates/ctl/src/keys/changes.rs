@@ -141,6 +141,19 @@ pub fn note_undo_revision(context: &Context, revision: i64) {
     context.note(format_args!("to undo all transactions, use `revert` with --to {revision}"));
 }
 
+/// Returns the current revision if the changes need several transactions. After a failure, the
+/// responses do not reveal it, because a transaction without a response may have been the first.
+async fn revision_before_split(
+    context: &Context,
+    changes: &[PlannedChange],
+    is_guarded: bool,
+) -> Option<i64> {
+    split(changes, is_guarded).nth(1)?;
+    let key = changes[0].key.clone();
+    let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+    Some(context.call(request).await.ok()?.header?.revision)
+}
+
 /// Applies the changes in as few transactions as possible. If `is_guarded`, the transactions run
 /// sequentially, and each fails if one of its keys has changed since the comparison. Returns the
 /// revisions from the first transaction to the last.
@@ -149,6 +162,7 @@ pub async fn write(
     changes: &[PlannedChange],
     is_guarded: bool,
 ) -> Result<RangeInclusive<i64>, CommandError> {
+    let undo_revision = revision_before_split(context, changes, is_guarded).await;
     let progress = Progress::counting(context, changes.len() as u64, "Writing");
     let parallel = if is_guarded { 1 } else { PARALLEL_TRANSACTIONS };
     let mut outcomes = stream::iter(split(changes, is_guarded))
@@ -176,10 +190,13 @@ pub async fn write(
                 error.with_hint(format!("the failed transaction begins with {first}"))
             }
         };
-        return Err(match (written, changes.len()) {
-            (0, _) if is_guarded => error.with_hint("nothing was written"),
-            (_, total) => error.with_hint(format!("{written} of {total} keys were written")),
-        });
+        if written == 0 && is_guarded {
+            return Err(error.with_hint("nothing was written"));
+        }
+        if let Some(revision) = undo_revision {
+            note_undo_revision(context, revision);
+        }
+        return Err(error.with_hint(format!("{written} of {} keys were written", changes.len())));
     }
     if first < last {
         note_undo_revision(context, first - 1);
