@@ -2,10 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{
-    changes::RESPONSE_BYTES_MAX,
-    watcher::{EventFilter, Watch},
-};
+use super::watcher::{EventFilter, Watch};
 use crate::{
     command::{KeyRange, V3Range},
     http::v3::{error::RpcError, pb::Event},
@@ -36,9 +33,7 @@ impl HistoryChunk {
         let (mut events, mut offsets) = (BytesMut::new(), Vec::new());
         let mut next = state.revision.next();
         for (records_read, record) in state.history_from(from).enumerate() {
-            if records_read >= RECORDS_MAX
-                || events.len() >= RESPONSE_BYTES_MAX
-                || record.is_large()
+            if records_read >= RECORDS_MAX || events.len() >= watch.chunk_bytes || record.is_large()
             {
                 next = record.revision;
                 break;
@@ -51,7 +46,7 @@ impl HistoryChunk {
             if records_read == 0 {
                 // Subsequent records usually have the same size.
                 let remaining = (state.revision.0 - from.0).min(RECORDS_MAX as u64) as usize;
-                events.reserve((events.len() * remaining).min(RESPONSE_BYTES_MAX));
+                events.reserve((events.len() * remaining).min(watch.chunk_bytes));
             }
         }
         HistoryChunk { keys, filter, from, next, events: events.freeze(), offsets }

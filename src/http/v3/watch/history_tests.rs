@@ -1,6 +1,6 @@
 //! Tests that no event is missed or duplicated at the boundaries between history chunks.
 
-use super::*;
+use super::{super::changes::RESPONSE_BYTES_MAX, *};
 use crate::{
     command::{V3Command, V3Op, V3Put},
     http::v3::pb::etcdserverpb::WatchResponse,

@@ -4,7 +4,6 @@ use std::{ops::Bound, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
-use super::changes::RESPONSE_BYTES_MAX;
 use crate::{
     command::{KeyRange, V3Range},
     http::v3::{error::RpcError, pb::Event},
@@ -51,17 +50,17 @@ impl InitialKeys {
 
     /// Returns the next keys as events, encoded as fields of a `WatchResponse`, and whether they
     /// are the last.
-    pub fn take(&mut self, keys: &KeyRange) -> (Bytes, bool) {
+    pub fn take(&mut self, keys: &KeyRange, chunk_bytes: usize) -> (Bytes, bool) {
         match &mut self.source {
             Source::Keys(remaining) => {
-                let (events, _) = take_bounded(remaining);
+                let (events, _) = take_bounded(remaining, chunk_bytes);
                 (events, remaining.len() == 0)
             }
             Source::State(state, last) => {
                 let Some((from, to)) = keys.bounds() else { return (Bytes::new(), true) };
                 let from = last.as_deref().map_or(from, Bound::Excluded);
                 let mut remaining = state.keys_between(from, to).cloned().peekable();
-                let (events, last_taken) = take_bounded(&mut remaining);
+                let (events, last_taken) = take_bounded(&mut remaining, chunk_bytes);
                 let done = remaining.peek().is_none();
                 drop(remaining);
                 *last = last_taken.map(|record| Bytes::copy_from_slice(record.key()));
@@ -72,12 +71,15 @@ impl InitialKeys {
 }
 
 /// Encodes keys until a response is full. Returns the events and the last key encoded.
-fn take_bounded(keys: &mut impl Iterator<Item = KeyRecord>) -> (Bytes, Option<KeyRecord>) {
+fn take_bounded(
+    keys: &mut impl Iterator<Item = KeyRecord>,
+    chunk_bytes: usize,
+) -> (Bytes, Option<KeyRecord>) {
     let (mut events, mut last) = (BytesMut::new(), None);
     for record in keys.take(KEYS_MAX) {
         Event::of_key(record.clone()).put_field(&mut events);
         last = Some(record);
-        if events.len() >= RESPONSE_BYTES_MAX {
+        if events.len() >= chunk_bytes {
             break;
         }
     }

@@ -15,7 +15,11 @@ use std::{
 
 use futures_util::Stream;
 
-use super::{changes::Changes, response_buffer::ResponseBuffer, responses::cancel_reason};
+use super::{
+    changes::{Changes, RESPONSE_BYTES_MAX, TEXT_RESPONSE_BYTES_MAX},
+    response_buffer::ResponseBuffer,
+    responses::cancel_reason,
+};
 use crate::{
     http::v3::{
         codec::Piece, error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse,
@@ -38,10 +42,15 @@ impl ResponseSender {
         response: &WatchResponse,
         receipt: Option<Receipt>,
     ) -> Result<(), RpcError> {
-        self.0.borrow_mut().push(response, None)?;
+        self.push(response)?;
         self.push_receipt(receipt);
         self.wait_for_room().await;
         Ok(())
+    }
+
+    /// Pushes a response. The caller must then call [`Self::wait_for_room`].
+    pub fn push(&self, response: &WatchResponse) -> Result<(), RpcError> {
+        self.0.borrow_mut().push(response, None)
     }
 
     /// Pushes a receipt for the responses so far. It is passed on with the last of them, so the
@@ -75,21 +84,19 @@ impl ResponseSender {
         self.0.borrow_mut().push_shared(changes, ids)
     }
 
-    /// Returns whether the API allows [`Self::send_piece`].
+    /// Returns whether the API allows [`Self::push_piece`].
     pub fn can_send_pieces(&self) -> bool {
         self.0.borrow().has_codec()
     }
 
-    /// Like [`Self::send_with`], for a piece of a response.
-    pub async fn send_piece(
-        &self,
-        response: &WatchResponse,
-        piece: Piece,
-        receipt: Option<Receipt>,
-    ) {
+    /// Like [`Self::push`], for a piece of a response.
+    pub fn push_piece(&self, response: &WatchResponse, piece: Piece) {
         self.0.borrow_mut().push_piece(response, piece);
-        self.push_receipt(receipt);
-        self.wait_for_room().await;
+    }
+
+    /// Returns the size at which a response with past events or initial keys is full.
+    pub fn chunk_bytes(&self) -> usize {
+        if self.0.borrow().is_protobuf() { RESPONSE_BYTES_MAX } else { TEXT_RESPONSE_BYTES_MAX }
     }
 
     /// Waits until `--max-response-bytes` allows a response of `len` bytes.

@@ -108,6 +108,11 @@ impl ResponseBuffer {
         self.codec.is_some()
     }
 
+    /// Returns whether responses are sent as Protobuf rather than as text.
+    pub fn is_protobuf(&self) -> bool {
+        self.frame_head.is_some()
+    }
+
     pub fn push_piece(&mut self, response: &WatchResponse, piece: Piece) {
         let bytes = self.codec.expect("a buffer with a codec").encode_piece(response, piece);
         self.push_alone(bytes, piece.is_first.into());

@@ -90,8 +90,10 @@ pub struct WatchStream {
     catching_up: VecDeque<u64>,
     /// The most recently read history chunk, for reuse by watches with the same keys.
     chunk: Option<HistoryChunk>,
-    /// Whether the task has yielded since the last step of a watch in `catching_up`.
-    has_yielded: bool,
+    /// Whether a watch in `catching_up` may take a step before the task yields.
+    has_turn: bool,
+    /// The size of the events that such steps have sent in this turn.
+    turn_bytes: usize,
     /// Whether `poll_next` polls the external events before the channel. Alternates so that neither
     /// starves.
     external_first: bool,
@@ -146,7 +148,8 @@ impl WatchStream {
             auth_revision: 0,
             catching_up: VecDeque::new(),
             chunk: None,
-            has_yielded: false,
+            has_turn: false,
+            turn_bytes: 0,
             external_first: true,
             progress: ProgressNotifier::default(),
         }
@@ -206,10 +209,10 @@ impl WatchStream {
     /// Picks what to handle next. Catch-up, external events and Store messages each get a turn,
     /// however busy the others are.
     fn poll_next(&mut self, external: &mut ExternalEvents, cx: &Context<'_>) -> Poll<Next> {
-        if std::mem::take(&mut self.has_yielded) && !self.catching_up.is_empty() {
+        if std::mem::take(&mut self.has_turn) && !self.catching_up.is_empty() {
             return Poll::Ready(Next::CatchUp);
         }
-        self.has_yielded = true;
+        (self.has_turn, self.turn_bytes) = (true, 0);
         let (external_first, wants_ticks) = (self.external_first, self.progress.notify_count > 0);
         let mut poll_external = || external.poll(cx, wants_ticks).map(Next::External);
         if external_first && let Poll::Ready(next) = poll_external() {
@@ -309,6 +312,7 @@ impl WatchStream {
             filter,
             listing: self.api().monitoring.activity.watchers.register(interest, None, after),
             fragment: request.fragment,
+            chunk_bytes: self.sender.chunk_bytes(),
             progress_notify: request.progress_notify,
             is_idle: true,
             start,

@@ -32,6 +32,8 @@ pub struct Watch {
     pub filter: EventFilter,
     /// Whether large responses may be split into fragments.
     pub fragment: bool,
+    /// The size at which a response with past events or initial keys is full.
+    pub chunk_bytes: usize,
     /// Whether the watch receives progress responses while idle.
     pub progress_notify: bool,
     /// Whether nothing was sent since the last tick of the progress timer.
@@ -67,6 +69,7 @@ impl Watch {
             keys,
             filter: EventFilter::default(),
             fragment: false,
+            chunk_bytes: super::changes::RESPONSE_BYTES_MAX,
             progress_notify: false,
             is_idle: false,
             start: next,

@@ -1,5 +1,5 @@
 //! Watch catch-up: each watch reads the revisions it missed from the published state, one bounded
-//! chunk per turn, and then subscribes to Store.
+//! chunk per step, and then subscribes to Store.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use smallvec::smallvec;
 
 use super::{
     super::{
-        changes::header_field,
+        changes::{RESPONSE_BYTES_MAX, header_field},
         history::{self, HistoryChunk},
         responses,
     },
@@ -38,8 +38,11 @@ impl WatchStream {
         let (watch_id, mut revision, mut is_initial_done) = (watch.watch_id, state.revision, false);
         let events = if let Some(initial) = &mut watch.initial {
             revision = initial.revision;
-            let (events, is_last) =
-                if watch.filter.no_put { (Bytes::new(), true) } else { initial.take(&watch.keys) };
+            let (events, is_last) = if watch.filter.no_put {
+                (Bytes::new(), true)
+            } else {
+                initial.take(&watch.keys, watch.chunk_bytes)
+            };
             if is_last {
                 watch.initial = None;
             }
@@ -79,6 +82,9 @@ impl WatchStream {
                 Err(error) => return Err(error.into()),
             }
         };
+        // With only one small chunk per turn, a watch might never catch up with busy writers.
+        self.turn_bytes += events.len();
+        self.has_turn = events.len() >= watch.chunk_bytes && self.turn_bytes < RESPONSE_BYTES_MAX;
         let is_initial = is_initial_done || watch.initial.is_some();
         let up_to = (!is_initial).then(|| Revision(watch.next.0 - 1));
         drop(state); // a slow client must not keep old versions alive

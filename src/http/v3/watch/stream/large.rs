@@ -31,23 +31,27 @@ struct EventCursor<'a> {
 }
 
 impl EventCursor<'_> {
-    /// Returns the next events and their encoded length, which exceeds `bytes_max` only for a single
-    /// event. Afterward, `positions` is empty unless another event follows.
-    fn take(&mut self, bytes_max: usize) -> (Vec<Event>, usize) {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+    /// Returns the event of a change, if the watch receives it.
+    fn event(&self, at: usize) -> Option<Event> {
+        let is_selected = self.filter.selects(self.keys, &self.record.changes[at]);
+        is_selected.then(|| Event::of_change(self.record, at, self.filter.prev_kv))
+    }
+
+    /// Returns the positions of the next events and their encoded length, which exceeds `bytes_max`
+    /// only for a single event. Afterward, `positions` is empty unless another event follows.
+    fn take(&mut self, bytes_max: usize) -> (Range<usize>, usize) {
+        let (start, mut bytes) = (self.positions.start, 0);
         for at in self.positions.clone() {
-            if self.filter.selects(self.keys, &self.record.changes[at]) {
-                let event = Event::of_change(self.record, at, self.filter.prev_kv);
+            if let Some(event) = self.event(at) {
                 let len = responses::encoded_event_len(&event);
-                if bytes + len > bytes_max && !events.is_empty() {
+                if bytes + len > bytes_max && bytes > 0 {
                     break;
                 }
                 bytes += len;
-                events.push(event);
             }
             self.positions.start = at + 1;
         }
-        (events, bytes)
+        (start..self.positions.start, bytes)
     }
 }
 
@@ -74,26 +78,39 @@ impl WatchStream {
             yield_now().await;
         }
         let fragment_len = WatchResponse { fragment: true, ..response.clone() }.encoded_len();
-        let bytes_max =
-            if watch.fragment { fragment_max - fragment_len - 1 } else { RESPONSE_BYTES_MAX };
-        let mut is_first = true;
+        let bytes_max = if watch.fragment {
+            fragment_max - fragment_len - 1
+        } else if !is_fragmented && response_len - response.encoded_len() <= RESPONSE_BYTES_MAX {
+            RESPONSE_BYTES_MAX // some clients of the gateway parse each HTTP chunk as a response
+        } else {
+            watch.chunk_bytes
+        };
+        let (mut is_first, mut turn_bytes) = (true, 0);
         while !cursor.positions.is_empty() {
-            let (events, len) = cursor.take(bytes_max);
-            if events.is_empty() {
+            let (positions, len) = cursor.take(bytes_max);
+            if len == 0 {
                 break;
             }
             self.sender.wait_for_memory(len).await;
             let is_last = cursor.positions.is_empty();
-            (response.events, response.fragment) = (events, is_fragmented && !is_last);
-            let receipt = is_last.then(|| watch.listing.receipt(record.revision)).flatten();
+            response.events = positions.filter_map(|at| cursor.event(at)).collect();
+            response.fragment = is_fragmented && !is_last;
             if is_fragmented || (is_first && is_last) {
-                self.sender.send_with(&response, receipt).await?;
+                self.sender.push(&response)?;
             } else {
-                let piece = Piece { is_first, is_last, response_len };
-                self.sender.send_piece(&response, piece, receipt).await;
+                self.sender.push_piece(&response, Piece { is_first, is_last, response_len });
             }
+            response.events = Vec::new(); // no budget covers them, so they must not outlast a wait
+            if is_last {
+                self.sender.push_receipt(watch.listing.receipt(record.revision));
+            }
+            self.sender.wait_for_room().await;
             (is_first, watch.is_idle) = (false, false);
-            yield_now().await;
+            turn_bytes += len.max(bytes_max);
+            if is_last || turn_bytes >= RESPONSE_BYTES_MAX {
+                turn_bytes = 0;
+                yield_now().await;
+            }
         }
         Ok(())
     }
