@@ -71,6 +71,8 @@ pub struct StoreDriver {
     subscribing: BTreeMap<SubscriptionId, (SubscribeReply, RangeSubscriber)>,
     range_subscribers: RangeSubscribers,
     ids: SubscriptionIdAllocator,
+    /// The entries of the current batch that the engine has yet to apply.
+    unapplied: Option<Vec<Committed>>,
 }
 
 impl StoreDriver {
@@ -85,6 +87,7 @@ impl StoreDriver {
             subscribing: BTreeMap::new(),
             range_subscribers: RangeSubscribers::default(),
             ids: SubscriptionIdAllocator::default(),
+            unapplied: None,
         }
     }
 
@@ -102,7 +105,10 @@ impl StoreDriver {
     ) {
         self.proposing.extend(callers);
         let (started, count) = (ApplyTimer::start(), entries.len());
-        wake_batch::batch_wakes(|| self.handle(StoreInput::Apply(entries), output));
+        self.unapplied = Some(entries);
+        while let Some(entries) = self.unapplied.take() {
+            wake_batch::batch_wakes(|| self.handle(StoreInput::Apply(entries), output));
+        }
         self.timer.batch_applied(started, count);
     }
 
@@ -244,6 +250,7 @@ impl StoreDriver {
                 self.published.sessions.add(token, TokenSession { user, auth_revision }, time);
             }
             StoreEffect::Count(event) => self.count(event),
+            StoreEffect::Resume(entries) => self.unapplied = Some(entries),
             StoreEffect::Halt(error) => output.halt(&error),
         }
     }

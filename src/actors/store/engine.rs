@@ -103,6 +103,8 @@ pub enum StoreEffect {
         time: UnixNanos,
     },
     Count(StatEvent),
+    /// Pass the rest of a batch to [`StoreInput::Apply`], before any other input.
+    Resume(Vec<Committed>),
     /// Stop the process: a committed entry cannot be applied. No input may follow.
     Halt(UnsupportedCommand),
 }
@@ -147,6 +149,10 @@ pub struct StoreEngine {
 /// The number of compacted revisions freed per tick, in addition to those freed per batch. This
 /// takes about two milliseconds.
 const FREE_PER_TICK: usize = 2000;
+
+/// The growth of the history at which a batch is interrupted to free compacted revisions. The size
+/// of the entries does not limit it: a refresh of a few bytes copies a whole value.
+const BATCH_GROWTH_BYTES_MAX: u64 = 4 << 20;
 
 /// The maximum number of revisions replayed to a new subscription. A subscriber that is
 /// further behind must read history itself.
@@ -204,7 +210,7 @@ impl StoreEngine {
 
     pub fn handle(&mut self, input: StoreInput) -> Vec<StoreEffect> {
         match input {
-            StoreInput::Apply(entries) => self.apply(&entries),
+            StoreInput::Apply(entries) => self.apply(entries),
             StoreInput::Install(state) => self.install(*state),
             StoreInput::Subscribe { id, topic, after } => self.subscribe(id, topic, after),
             StoreInput::Cancel(id) => {
@@ -216,11 +222,18 @@ impl StoreEngine {
         }
     }
 
-    fn apply(&mut self, entries: &[Committed]) -> Vec<StoreEffect> {
+    fn apply(&mut self, mut entries: Vec<Committed>) -> Vec<StoreEffect> {
         let mut effects = Vec::with_capacity(entries.len() + 2);
         effects.push(StoreEffect::Publish);
         let mut records: SmallVec<[Arc<RevisionRecord>; 64]> = SmallVec::new();
-        for entry in entries {
+        let (history_bytes, mut count) = (self.state.history_bytes(), entries.len());
+        for (at, entry) in entries.iter().enumerate() {
+            if self.state.history_bytes() > history_bytes + BATCH_GROWTH_BYTES_MAX
+                && self.state.has_revisions_to_free()
+            {
+                count = at;
+                break;
+            }
             let proposal = match Proposal::decode_entry(entry.index, &entry.data) {
                 Ok(proposal) => proposal,
                 Err(error) => return vec![StoreEffect::Halt(error)],
@@ -271,7 +284,15 @@ impl StoreEngine {
             self.notify(record, &mut effects);
         }
         // An entry that expires leases creates a revision for each of them.
-        self.state.free_compacted(2 * entries.len().max(records.len()) + 16);
+        self.state.free_compacted(2 * count.max(records.len()) + 16);
+        if count < entries.len() {
+            // The oldest revisions may be far smaller than the new ones.
+            while self.state.history_bytes() > history_bytes && self.state.has_revisions_to_free() {
+                self.state.free_compacted(FREE_PER_TICK);
+            }
+            entries.drain(..count);
+            effects.push(StoreEffect::Resume(entries));
+        }
         effects
     }
 

@@ -226,6 +226,7 @@ impl StoreRunner {
             StoreEffect::Propose(Command::Compact { revision }) => {
                 format!("propose compact {revision}")
             }
+            StoreEffect::Resume(entries) => format!("resume {}", entries.len()),
             StoreEffect::Halt(error) => format!("halt: {error}"),
             StoreEffect::Propose(command) => format!("propose {command:?}"),
             StoreEffect::Count(StatEvent::Write(op, succeeded)) => {
