@@ -421,3 +421,20 @@ fn three_members_are_restored_with_one_command_each() {
         assert_eq!([get(server, "app/a"), get(server, "new")], ["3", "x"]);
     }
 }
+
+#[test]
+fn verifying_a_time_after_the_end_fails_if_the_login_is_rejected() {
+    let server = Server::start(&[]);
+    let (from, live) = (format!("--from={GOLDEN}/plain"), endpoint(&server));
+    for line in ["user add root:pw", "role add root", "user grant-role root root", "auth enable"] {
+        let args: Vec<_> = line.split(' ').chain([&*live]).collect();
+        assert!(callboard(&args, &[]).status.success());
+    }
+    let verify = ["verify", &from, "--time=2200-01-01T00:00:00Z"];
+    for options in [&[&*live][..], &[&live, "--user=root:wrong"]] {
+        let output = backup(&[&verify, options].concat(), &[]);
+        assert!(!output.status.success() && text(&output).contains("--user"), "{output:?}");
+    }
+    succeed(&["verify", &from, &live]);
+    assert!(succeed(&[&verify[..], &["--user=root:pw"]].concat()).contains("not compared"));
+}

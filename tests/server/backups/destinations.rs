@@ -112,6 +112,8 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
         );
         put(&server, "other", value);
     }
+    let output = backup(&["verify", "--from", &target, "--time=0s", &endpoint(&server)], &[]);
+    assert!(!output.status.success() && text(&output).contains("another history"), "{output:?}");
     let output = backup(&["now", &endpoint(&server)], &[]);
     assert!(text(&output).contains("another cluster with the same ID"), "{}", text(&output));
     assert!(metric(&server, "callboard_backup_lag_seconds") > Some(0));

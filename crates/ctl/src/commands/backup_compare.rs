@@ -10,7 +10,11 @@ use crate::{
     context::Context,
     error::CommandError,
     keys::revision_times::{RevisionOrTime, times},
-    rpc::api::etcdserverpb::{ResponseHeader, StatusRequest},
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{ResponseHeader, StatusRequest},
+        server_error::ServerErrorKind,
+    },
 };
 
 /// Report how far a backup is behind the cluster
@@ -29,23 +33,35 @@ pub struct BackupCompareArgs {
     until: Option<Timestamp>,
 }
 
+/// Why no endpoint has reported its status.
+enum StatusError {
+    /// A member is running, but the login is missing or wrong.
+    Login(CommandError),
+    Other(CommandError),
+}
+
 /// Runs the command. An unreachable cluster is not an error, because backups are often verified
-/// after their cluster is gone.
+/// after their cluster is gone. With `--until`, a rejected login is one.
 pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
-    if let Some(time) = args.until {
-        return match is_complete(context, args.cluster, args.revision, time).await {
-            Some(false) => Err(CommandError::failure("the backup lacks changes up to that time")),
-            _ => Ok(()),
-        };
-    }
     match latest_header(context).await {
         Ok(header) if header.cluster_id == args.cluster && has_diverged(context, &args).await => {
             let message = "the backup is not of the running cluster, which has the same ID but another history";
             Err(CommandError::failure(message)
                 .with_hint("`callboard doctor` shows whether it is being backed up"))
         }
-        Ok(header) => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
-        Err(error) => {
+        Ok(header) => match args.until {
+            Some(time) => match covers(context, &header, args.cluster, args.revision, time).await {
+                Some(false) => {
+                    Err(CommandError::failure("the backup lacks changes up to that time"))
+                }
+                _ => Ok(()),
+            },
+            None => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
+        },
+        Err(StatusError::Login(error)) if args.until.is_some() => {
+            Err(error.with_hint("only the cluster can tell whether the backup lacks changes"))
+        }
+        Err(StatusError::Login(error) | StatusError::Other(error)) => {
             let cause = error.explanation.as_ref().unwrap_or(&error.message);
             let cause = cause.lines().next().unwrap_or_default();
             context.note(format_args!("not compared with the cluster: {cause}"));
@@ -88,7 +104,20 @@ pub async fn is_complete(
     revision: i64,
     time: Timestamp,
 ) -> Option<bool> {
-    let header = latest_header(context).await.ok().filter(|header| header.cluster_id == cluster)?;
+    covers(context, &latest_header(context).await.ok()?, cluster, revision, time).await
+}
+
+/// Implements [`is_complete`] for a cluster that has responded with `header`.
+async fn covers(
+    context: &Context,
+    header: &ResponseHeader,
+    cluster: u64,
+    revision: i64,
+    time: Timestamp,
+) -> Option<bool> {
+    if header.cluster_id != cluster {
+        return None;
+    }
     let reached = match header.revision.cmp(&revision) {
         Ordering::Less => return None,
         Ordering::Equal => revision,
@@ -101,17 +130,25 @@ pub async fn is_complete(
 }
 
 /// Queries each endpoint once, and returns the header with the highest revision.
-async fn latest_header(context: &Context) -> Result<ResponseHeader, CommandError> {
-    let (client, timeout) = (context.client().await?, context.global.command_timeout());
+async fn latest_header(context: &Context) -> Result<ResponseHeader, StatusError> {
+    let client = context.client().await.map_err(StatusError::Other)?;
+    let timeout = context.global.command_timeout();
     let endpoints = client.endpoints().iter();
     let calls = endpoints.map(|endpoint| client.call_endpoint(endpoint, StatusRequest {}, timeout));
     let (mut headers, mut error) = (Vec::new(), CommandError::failure("no endpoint responded"));
+    let mut rejection = None;
+    let is_login = |error: &RpcError| {
+        error.is(ServerErrorKind::NoUser)
+            || (matches!(error, RpcError::Login { .. }) && !error.is_temporary())
+    };
     for status in join_all(calls).await {
         match status {
             Ok(status) => headers.extend(status.header),
+            Err(failure) if is_login(&failure) => rejection = Some(failure.into()),
             Err(failure) => error = failure.into(),
         }
     }
+    let error = rejection.map_or(StatusError::Other(error), StatusError::Login);
     headers.into_iter().max_by_key(|header| header.revision).ok_or(error)
 }
 
