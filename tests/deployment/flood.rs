@@ -25,6 +25,8 @@ pub fn run() {
     thread::scope(|scope| {
         for writer in 0..WRITERS {
             scope.spawn(move || {
+                // Real clients have their own machines. On Linux, this affects only this thread.
+                rustix::process::setpriority_process(None, 19).unwrap();
                 let mut client = members::client(writer % 3);
                 let request = Request::new("PUT", &format!("/kv/flood/{writer}")).body("x");
                 while deadline.left().is_some() {
