@@ -7,20 +7,12 @@ use futures_util::{StreamExt as _, stream};
 
 use super::{
     AccountSync, Engine, HEARTBEAT_TTL, Stage, TICK,
-    contract::{Cluster, Error, FOLLOWER_LEASE, Host, Lease},
-    leases::PARALLEL,
+    contract::{Cluster, Error, FOLLOWER_LEASE, Host},
+    leases::{LONG_TTL, PARALLEL, may_be_in_use},
 };
 
-/// A TTL of this many seconds gives a client time to move, and is too long to wait for.
-const LONG_TTL: i64 = 300;
 /// How long a replicating process that was started together with this one may take to show itself.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
-
-/// Whether a lease could expire before its client has moved. Clients renew a lease before half of its
-/// TTL has passed.
-pub(super) fn may_be_in_use(lease: &Lease) -> bool {
-    lease.granted_ttl < LONG_TTL && 2 * lease.ttl >= lease.granted_ttl - 1
-}
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Waits until a replicating process is known to run, or no short lease is in use. Fails if a

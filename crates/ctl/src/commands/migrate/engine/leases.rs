@@ -13,7 +13,7 @@ use std::{
 use futures_util::{StreamExt as _, future::join, stream};
 
 use super::{
-    contract::{Access, Cluster, Error, Host},
+    contract::{Access, Cluster, Error, Host, Lease},
     position::Stored,
 };
 
@@ -21,11 +21,21 @@ use super::{
 pub(super) const PARALLEL: usize = 32;
 /// The TTL for a lease that has ended at the source while changes that use it are being copied.
 const ENDED_LEASE_TTL: i64 = 60;
+/// A TTL of this many seconds gives a client time to move, and is too long to wait for.
+pub(super) const LONG_TTL: i64 = 300;
+/// How long leases are kept alive for a source that does not respond. It may have been shut down.
+const OUTAGE_MAX: Duration = Duration::from_mins(5);
 /// The precision with which servers report a TTL.
 const SECOND: Duration = Duration::from_secs(1);
 /// The indexes of the two clusters.
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
+
+/// Whether a lease could expire before its client has moved. Clients renew a lease before half of its
+/// TTL has passed.
+pub(super) fn may_be_in_use(lease: &Lease) -> bool {
+    lease.granted_ttl < LONG_TTL && 2 * lease.ttl >= lease.granted_ttl - 1
+}
 
 /// What may be done to the leases.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,12 +61,29 @@ pub struct LeaseMirror<'a, C, H> {
     renews_source: bool,
     /// Whether each of the source's leases has been examined since the cutover.
     has_relayed: Cell<bool>,
+    /// When the last successful [`LeaseMirror::sync`] began.
+    synced_at: Cell<Duration>,
+    /// Whether that call has found a lease on which a client may rely at the source.
+    has_source_clients: Cell<bool>,
+    missing: RefCell<BTreeMap<i64, MissingLease>>,
+}
+
+/// A lease that only the source has after the cutover. Usually its client has moved and revoked it.
+#[derive(Default)]
+struct MissingLease {
+    /// The source's Raft term, and the latest expiration time in it unless a client renews the lease.
+    explained_until: Option<(u64, Duration)>,
+    /// The last time at which the lease may have been in use.
+    used_at: Duration,
+    is_renewed: bool,
 }
 
 #[derive(Clone, Copy)]
 struct KeptLease {
     /// The earliest time at which the lease can expire at the target.
     expires: Duration,
+    /// The TTL that the target has granted, once it is known.
+    ttl: Duration,
     check_due: Duration,
     /// For each cluster, the latest time at which the lease can expire unless a client renews it.
     explained_until: [Duration; 2],
@@ -75,13 +102,77 @@ struct KeptLease {
 impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
     pub fn new(source: &'a C, target: &'a C, host: &'a H, renews_source: bool) -> Self {
         let (kept, mode, has_relayed) = (RefCell::default(), LeaseMode::Idle.into(), false.into());
-        LeaseMirror { source, target, host, kept, mode, renews_source, has_relayed }
+        LeaseMirror {
+            source,
+            target,
+            host,
+            kept,
+            mode,
+            renews_source,
+            has_relayed,
+            synced_at: host.now().into(),
+            has_source_clients: true.into(),
+            missing: RefCell::default(),
+        }
     }
 
     /// Whether a client may still rely on a lease at the source, after the cutover.
     pub fn is_source_used(&self) -> bool {
-        let is_used = |lease: &KeptLease| lease.used_until[SOURCE] > self.host.now();
-        !self.has_relayed.get() || self.kept.borrow().values().any(is_used)
+        !self.has_relayed.get() || self.has_source_clients.get()
+    }
+
+    /// Fails if a client has renewed a lease at the source after it had ended at the target.
+    pub fn check_none_lapsed(&self) -> Result<(), Error> {
+        let lapsed = self.missing.take().into_iter().find(|(_, lease)| lease.is_renewed);
+        lapsed.map_or(Ok(()), |(id, _)| Err(Error::Failed(self.describe_lapse(id))))
+    }
+
+    fn describe_lapse(&self, id: i64) -> String {
+        format!(
+            "lease {id:x} has ended in {}, but a client has renewed it in {} since, so a lock may \
+             have two holders; stop that client",
+            self.target.identity().name,
+            self.source.identity().name
+        )
+    }
+
+    /// Looks for a client's renewal of a lease that only the source has. That is no error yet,
+    /// because the other leases still depend on this process.
+    fn observe_missing(&self, id: i64, found: &Lease, sent_at: Duration) {
+        let mut missing = self.missing.borrow_mut();
+        let (lease, now) = (missing.entry(id).or_default(), self.host.now());
+        if lease.is_renewed {
+            return;
+        }
+        if may_be_in_use(found) {
+            lease.used_at = now;
+        }
+        let left = Duration::from_secs(found.ttl as u64);
+        match lease.explained_until {
+            // An election restarts the lease, and etcd reports an excessive TTL meanwhile.
+            _ if found.ttl > found.granted_ttl => lease.explained_until = None,
+            Some((term, until)) if term == found.term => lease.is_renewed = sent_at + left > until,
+            _ => lease.explained_until = Some((found.term, now + left + SECOND)),
+        }
+        if lease.is_renewed {
+            self.host.note(format!("warning: {}", self.describe_lapse(id)));
+        }
+    }
+
+    /// Renews the target's leases that were in use, while [`LeaseMirror::sync`] is stalled. Clients
+    /// may still reach a source that this process does not, and a cutover may go unnoticed.
+    pub async fn renew_during_outage(&self) -> Result<(), Error> {
+        let (now, synced_at) = (self.host.now(), self.synced_at.get());
+        if !(synced_at + SECOND..synced_at + OUTAGE_MAX).contains(&now) {
+            return Ok(());
+        }
+        let is_due = |lease: &KeptLease| {
+            (!self.has_relayed.get() || lease.used_until[SOURCE] > synced_at)
+                && lease.ended_at.is_none()
+                && (now..now + lease.ttl / 3).contains(&lease.expires)
+        };
+        let due = self.kept.borrow().iter().filter(|it| is_due(it.1)).map(|it| *it.0).collect();
+        self.renew_at(TARGET, due).await
     }
 
     /// Makes sure that the target has these leases. Those that have ended at the source are only
@@ -97,6 +188,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
 
     /// Starts to keep a lease. Returns its ID if it does not.
     async fn adopt(&self, id: i64, is_needed: bool) -> Result<Option<i64>, Error> {
+        let sent_at = self.host.now();
         let at_source = self.source.lease(id, false).await?.filter(|lease| lease.ttl >= 0);
         if at_source.is_none() && !is_needed {
             return Ok(Some(id));
@@ -104,7 +196,12 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         let now = self.host.now();
         let ttl = match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => lease.ttl.max(1),
-            _ if self.mode.get() != LeaseMode::Mirror => return Ok(Some(id)),
+            _ if self.mode.get() != LeaseMode::Mirror => {
+                if let (Some(found), LeaseMode::Relay) = (&at_source, self.mode.get()) {
+                    self.observe_missing(id, found, sent_at);
+                }
+                return Ok(Some(id));
+            }
             expired => {
                 // A blocked etcd keeps expired leases. They cannot be renewed, and their keys are
                 // deleted some seconds after it accepts writes again.
@@ -118,6 +215,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         };
         let lease = KeptLease {
             expires: now + Duration::from_secs(ttl as u64),
+            ttl: Duration::ZERO,
             check_due: now,
             // Only clients have renewed it at the source, but a migration may have at the target.
             explained_until: [Duration::ZERO, Duration::MAX],
@@ -147,7 +245,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
     /// Grants the source's leases, and renews those that are due or all of them. `copied` is the
     /// source revision that the target has reached. Returns the leases that should be alive.
     pub async fn sync(&self, copied: i64, renews_all: bool) -> Result<BTreeSet<i64>, Error> {
-        let mode = self.mode.get();
+        let (mode, started) = (self.mode.get(), self.host.now());
         if mode == LeaseMode::Idle {
             return Ok(BTreeSet::new());
         }
@@ -172,6 +270,11 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             ids.remove(&id);
         }
         self.has_relayed.set(mode == LeaseMode::Relay);
+        self.synced_at.set(started);
+        self.has_source_clients.set(
+            self.kept.borrow().values().any(|lease| lease.used_until[SOURCE] > started)
+                || self.missing.borrow().values().any(|lease| lease.used_at >= started),
+        );
         Ok(ids)
     }
 
@@ -253,7 +356,8 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             lease.check_due = lease.check_due.min(earliest);
         } else if lease.expires > now {
             lease.expires = lease.expires.max(earliest);
-            lease.check_due = sent_at + Duration::from_secs(found.granted_ttl as u64) / 6;
+            lease.ttl = Duration::from_secs(found.granted_ttl as u64);
+            lease.check_due = sent_at + lease.ttl / 6;
         }
         let is_behind = side == SOURCE && lease.is_source_behind;
         Ok((is_behind || found.ttl <= found.granted_ttl / 2).then_some(earliest))

@@ -26,7 +26,7 @@ mod writing;
 
 use std::{cell::Cell, convert::Infallible, pin::pin, time::Duration};
 
-use futures_util::future::{Either, select, try_join};
+use futures_util::future::{Either, select, try_join, try_join3};
 use serde::Serialize;
 
 use self::{
@@ -192,7 +192,8 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     /// Runs until this run's cutover is complete, or until clients have left after another one's.
     /// After an error, or if the future is dropped, the caller must call [`cancel`].
     pub async fn run(&self) -> Result<(), Error> {
-        let leases = try_join(self.mirror_leases(), self.send_heartbeats());
+        let leases =
+            try_join3(self.mirror_leases(), self.renew_during_outages(), self.send_heartbeats());
         let background = pin!(try_join(leases, self.watch_deadlines()));
         match select(Box::pin(self.run_rounds()), background).await {
             Either::Left((result, _)) => result,
@@ -279,6 +280,15 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
                 return Err(error);
             }
             self.host.sleep(2 * TICK).await;
+        }
+    }
+
+    async fn renew_during_outages(&self) -> Result<Infallible, Error> {
+        loop {
+            self.host.sleep(TICK).await;
+            if self.is_follower() {
+                _ = self.leases.renew_during_outage().await;
+            }
         }
     }
 

@@ -108,7 +108,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         loop {
             self.host.sleep(4 * TICK).await;
             if !self.leases.is_source_used() || !self.source.access().await?.is_cutover() {
-                return Ok(());
+                return self.leases.check_none_lapsed();
             }
             // Two processes would take each other's renewals for a client's, so the later one stays.
             let latest = self.target.get(MARK_KEY, 0).await?.0.map(|entry| entry.mod_revision);

@@ -169,3 +169,27 @@ fn revision_without_a_position_can_use_a_lease_that_has_ended() {
     world.may_renumber = true;
     assert_eq!(world.run(world.switch()), "");
 }
+
+#[test]
+fn lease_in_use_outlasts_an_unreachable_source_or_is_reported() {
+    for (begin, seconds) in [(0, 40), (5, 40), (6, 40), (7, 40), (5, 400)] {
+        let mut world = quiet(true);
+        world.model(0).grant(7, 12, Duration::ZERO).unwrap();
+        let process = world.start(world.replicate());
+        world.run_for(2000);
+        assert_eq!(world.run(world.switch()), "");
+        for second in 0..seconds + 30 {
+            let now = world.network.now.get();
+            if second == begin {
+                world.network.stalled_until.set(now + Duration::from_secs(seconds));
+            }
+            assert!(second % 4 != 0 || world.model(0).renew(7, now) > 0);
+            world.run_for(1000);
+        }
+        let is_kept = seconds < 300;
+        assert_eq!(world.model(1).leases.contains_key(&7), is_kept);
+        world.model(1).revoke(7); // the client moves and releases its lock
+        let message = world.finish(&process);
+        assert!(if is_kept { message.is_empty() } else { message.contains("two holders") });
+    }
+}

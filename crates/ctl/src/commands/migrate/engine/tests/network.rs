@@ -54,6 +54,8 @@ pub struct Network {
     pub planned_fault: Cell<Option<(u64, Fault)>>,
     /// The time until which no process reaches a cluster.
     pub partitioned_until: Cell<Duration>,
+    /// The time until which requests to the old cluster are held up.
+    pub stalled_until: Cell<Duration>,
     /// Transactions that have timed out, but may still arrive.
     pub late: RefCell<Vec<(usize, Entry, Vec<Operation>)>>,
     /// Whether the test keeps leases alive after a cutover, in place of a replicating process.
@@ -73,6 +75,7 @@ impl Network {
             writes: Cell::new(0),
             planned_fault: Cell::new(None),
             partitioned_until: Cell::default(),
+            stalled_until: Cell::default(),
             late: RefCell::default(),
             has_stand_in: Cell::new(true),
             log: RefCell::default(),
@@ -297,6 +300,9 @@ impl Connection<'_> {
             network.sleep(Duration::from_millis(millis))
         };
         latency().await;
+        if self.side == 0 {
+            network.sleep(network.stalled_until.get().saturating_sub(network.now.get())).await;
+        }
         let rarity = network.fault_rarity.get();
         let mut fault = network.one_in(10 * rarity).then_some(Fault::LostResponse);
         if write.is_some() {
