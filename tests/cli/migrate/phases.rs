@@ -187,6 +187,16 @@ fn finishing_fails_while_a_lease_is_renewed_in_the_blocked_cluster() {
 }
 
 #[test]
+fn finishing_fails_while_a_lease_is_renewed_after_the_reversal() {
+    let Some(clusters) = Clusters::start() else { return };
+    let old = clusters.old();
+    clusters.migrate("--switch").exits(0, &[]);
+    drop(clusters.migrate("--reverse").in_sync());
+    let _client = old.spawn(&format!("lease keep-alive {}", grant(&old, 15)));
+    clusters.migrate("--finish").exits(1, &["is still being renewed"]);
+}
+
+#[test]
 fn finishing_again_reports_later_writes() {
     let Some(clusters) = Clusters::start() else { return };
     clusters.old().ok("put a 1");

@@ -27,20 +27,17 @@ pub fn check_retired(state: State) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails if clients renew leases in the blocked cluster, or have written to the retired one since
-/// an earlier `--finish`.
+/// Fails if clients renew leases in the retired cluster, or have written to it since an earlier
+/// `--finish`.
 pub async fn check_unused(
     retired: &impl Cluster,
     host: &impl Host,
     state: State,
 ) -> Result<(), Error> {
-    if state.is_blocked {
-        check_no_renewals(retired, host).await
-    } else if state.phase == Phase::Finished {
-        check_no_later_writes(retired).await
-    } else {
-        Ok(())
+    if !state.is_blocked && state.phase == Phase::Finished {
+        check_no_later_writes(retired).await?;
     }
+    check_no_renewals(retired, host).await
 }
 
 /// Waits until no short lease may be in use. Fails if one is renewed.
@@ -55,7 +52,8 @@ async fn check_no_renewals(retired: &impl Cluster, host: &impl Host) -> Result<(
                 return Err(Error::Failed(format!(
                     "cannot finish: lease {id:x} is still being renewed in {name}\n\
                      a client or a running `migrate` renews it; move all clients, and run \
-                     `migrate` until it exits by itself; --force finishes anyway"
+                     `migrate` until it exits by itself, or stop it if it still replicates; \
+                     --force finishes anyway"
                 )));
             }
             if !is_waiting.replace(true) {
