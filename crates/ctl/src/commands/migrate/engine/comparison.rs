@@ -7,9 +7,10 @@ use serde::Serialize;
 
 use super::{
     contract::{Access, Cluster, Error, Host},
+    merging::HISTORY_WAIT,
     order::CreationOrder,
     pairs::{Pair, Pairs},
-    position::Stored,
+    position::{Phase, Stored},
 };
 use crate::keys::folders::shown;
 
@@ -83,6 +84,52 @@ impl Comparison {
         let skipped = self.not_compared.iter().map(|what| format!("not compared: {what}"));
         self.differences.iter().cloned().chain(more).chain(skipped).collect()
     }
+}
+
+/// Finds the keys that `--reverse` has copied, but that its source does not have at the position,
+/// because it was restored from older data. Finds none if that history has been compacted.
+pub(super) async fn find_lost_keys<C: Cluster>(
+    (source, at_source): (&C, &Stored),
+    (target, at_target): (&C, &Stored),
+) -> Result<Comparison, Error> {
+    let (position, mut comparison) = (&at_target.position, Comparison::default());
+    let is_replica = matches!(position.phase, Phase::Reversed | Phase::Switching);
+    if !is_replica || position.is_at_active() || position.revision == 0 {
+        return Ok(comparison);
+    }
+    let (mut revision, mut lost) = (position.revision.min(at_source.revision), BTreeSet::new());
+    let search = async {
+        let mut pairs = Pairs::new((source, revision), (target, at_target.revision));
+        while let Some(pair) = pairs.next().await? {
+            let copy =
+                pair.target.as_ref().filter(|it| it.mod_revision <= at_target.merged_until());
+            if !pair.is_equal() && copy.is_some_and(|it| it.lease == 0) {
+                lost.insert(pair.key.to_vec());
+            }
+        }
+        // Merged writes and the parts of a split revision are at the source after the position.
+        while !lost.is_empty() && revision < at_source.revision {
+            for next in source.changes(revision, true, HISTORY_WAIT).await? {
+                revision = next.number;
+                for change in next.changes {
+                    lost.remove(&change.key[..]);
+                }
+            }
+        }
+        Ok(())
+    };
+    match search.await {
+        Err(Error::Compacted) => return Ok(comparison),
+        result => result?,
+    }
+    for key in lost {
+        comparison.add_loss(format!(
+            "{}: only {} has this write",
+            shown(&key),
+            target.identity().name
+        ));
+    }
+    Ok(comparison)
 }
 
 /// The two clusters in the direction of replication.
@@ -178,6 +225,14 @@ impl<'a, C: Cluster> Clusters<'a, C> {
         let is_reversed = Self::of_latest_run(self.source, self.target).await?.is_reverse
             && !self.source.access().await?.is_cutover();
         let (source_base, target_base) = if is_reversed {
+            let mut lost = find_lost_keys((self.target, &target), (self.source, &source)).await?;
+            if lost.losses > 0 {
+                lost.hint = Some(
+                    "the active cluster has lost changes, as after a restore; write these keys \
+                     there again, or discard them with --force",
+                );
+                return Ok(lost);
+            }
             (source.merged_until(), source.position.revision)
         } else if target.position.from == self.source.identity().id {
             (target.position.revision, target.merged_until())

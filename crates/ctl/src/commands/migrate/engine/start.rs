@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 
 use super::{
     AccountSync, Engine, Stage, TICK,
+    comparison::find_lost_keys,
     contract::{
         Access, CUTOVER_LEASE, Change, Cluster, Entry, Error, FOLLOWER_LEASE, Host, Operation,
         REJECTION_LEASE,
@@ -191,6 +192,19 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let (source, target) = (self.source.identity(), self.target.identity());
         let (own, other) = (&stored.position, &opposite.position);
         let is_reversal = other.run > own.run && other.from == target.id;
+        let copy =
+            Cursor { merged_until: stored.revision, is_renumbered: true, ..Cursor::default() };
+        let may_be_restored =
+            self.stage.get() == Stage::Starting || own.revision > opposite.revision;
+        if self.options.is_reverse && !is_reversal && may_be_restored {
+            self.waiting_for.set("the comparison of all keys");
+            let mut lost = find_lost_keys((self.source, opposite), (self.target, stored)).await?;
+            if lost.losses > 0 && self.may_overwrite.get() {
+                return Ok(copy);
+            }
+            lost.hint = Some("write these keys there again, or discard them with --overwrite");
+            lost.check(&format!("{} has lost changes, as after a restore", source.name))?;
+        }
         // A position beyond a cluster's revision predates a restore of that cluster.
         if !is_reversal
             && own.from == source.id
@@ -216,8 +230,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 ..Cursor::default()
             });
         }
-        let copy =
-            Cursor { merged_until: stored.revision, is_renumbered: true, ..Cursor::default() };
         if !self.has_v3_keys().await? {
             self.host.note(
                 "the destination has no v3 keys, so the copies will get new revisions; to \

@@ -169,6 +169,7 @@ fn switch_over(world: &mut World) {
 
 /// Accepts that `--overwrite` is needed, and forgets the writes that it may discard.
 fn discard_target_writes(world: &mut World, message: &str) {
+    assert!(!message.contains("has lost changes"), "{message}");
     let log = world.network.log.borrow().join("\n");
     let is_snapshot_spoiled = message.contains("keys that differ") && log.contains("leases expire");
     assert!(

@@ -8,7 +8,9 @@ use super::{
     situations::{position, put, quiet, replicate_once, set, switch_with},
     world::World,
 };
-use crate::commands::migrate::engine::{comparison::Clusters, contract::Access, position::Stored};
+use crate::commands::migrate::engine::{
+    Options, comparison::Clusters, contract::Access, position::Stored,
+};
 
 /// Returns the differences that prevent `--finish`, or `None` if it fails for lack of a position.
 fn uncopied(world: &mut World) -> Option<Vec<String>> {
@@ -172,4 +174,25 @@ fn the_old_cluster_is_compacted_after_the_new_one() {
     }
     world.run_for(3000);
     assert!(world.model(0).compacted() > before);
+}
+
+#[test]
+fn writes_that_a_restored_source_has_lost_are_only_discarded_on_request() {
+    for (is_restored, later_writes) in [(true, 0), (true, 9), (false, 0), (false, 9)] {
+        let mut world = quiet(is_restored);
+        assert_eq!(world.run(world.switch()), "");
+        let older = world.model(1).clone();
+        world.model(1).apply(&[set("a", "lost", 0), set("e", "lost", 0)]);
+        replicate_once(&mut world);
+        *world.model(1) = older;
+        (0..later_writes).for_each(|_| put(&mut world, 1, "later"));
+        assert_eq!(uncopied(&mut world).unwrap().len(), 2);
+        for options in [world.replicate(), world.switch()] {
+            assert!(world.run(options).contains("has lost changes"));
+        }
+        assert!(world.model(0).content(b"e").is_some());
+        world.may_renumber = true;
+        assert_eq!(world.run(Options { may_overwrite: true, ..world.switch() }), "");
+        assert_eq!(world.model(0).content(b"e"), None);
+    }
 }
