@@ -44,6 +44,8 @@ pub struct Context {
     pub local_data: &'static dyn LocalData,
     /// Suppresses notes and progress while the command runs full-screen.
     pub is_quiet: Cell<bool>,
+    /// The number of operations in the smallest transaction that has exceeded `--max-txn-ops`.
+    pub rejected_operations: Cell<Option<usize>>,
     client: OnceCell<Client>,
 }
 
@@ -65,6 +67,7 @@ impl Context {
             environment,
             local_data,
             is_quiet: Cell::new(false),
+            rejected_operations: Cell::new(None),
             client: OnceCell::new(),
         }
     }

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use test_support::server::Server;
 
-use super::{GOLDEN, callboard, endpoint, put, succeed, text};
+use super::{GOLDEN, callboard, endpoint, get, put, succeed, text};
 
 #[test]
 fn the_printed_position_restores_the_same_state_after_the_backup_has_grown() {
@@ -49,4 +49,25 @@ fn an_unreadable_full_backup_hides_no_other_restore_point() {
     assert!(listed.contains("revisions 1 to 5") && listed.contains("unreadable: "), "{listed}");
     let data = format!("--data-dir={}/data", dir.path().display());
     assert!(run(&["restore", &data]).starts_with("revision 5 "));
+}
+
+#[test]
+fn a_prefix_is_restored_with_a_low_limit_on_operations() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let server = Server::start(&[&format!("--backup-to={target}"), "--max-txn-ops=3"]);
+    let live = endpoint(&server);
+    // Two puts and two deletes exceed the limit only together.
+    for count in [2, 5] {
+        (0..count).for_each(|number| put(&server, &format!("app/{number}"), "right"));
+        succeed(&["now", &live]);
+        let time = format!("--time={}", jiff::Timestamp::now());
+        (0..2 * count).for_each(|number| put(&server, &format!("app/{number}"), "wrong"));
+        let said = succeed(&["restore", "--from", &target, &time, "--only=/app/", &live]);
+        assert!(said.contains("do not fit in one transaction"), "{said}");
+        for number in 0..2 * count {
+            let expected = if number < count { "right" } else { "no such key" };
+            assert!(get(&server, &format!("app/{number}")).contains(expected));
+        }
+    }
 }

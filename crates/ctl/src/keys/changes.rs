@@ -11,7 +11,10 @@ use crate::{
     keys::{
         folders::{range_of, shown},
         range::Pages,
-        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, read_keys},
+        transactions::{
+            OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, lower_operations_max,
+            operations_max, read_keys,
+        },
     },
     output::diff::{DiffSummary, KeyDiff},
     progress::Progress,
@@ -114,11 +117,15 @@ pub async fn to_delete(
 fn split(
     changes: &[PlannedChange],
     is_guarded: bool,
+    limit: usize,
 ) -> impl Iterator<Item = (&[PlannedChange], Transaction)> {
     let mut rest = changes;
     std::iter::from_fn(move || {
         let mut transaction = Transaction::default();
-        let count = rest.iter().take_while(|change| transaction.add(&[change.write(is_guarded)]));
+        let count = rest
+            .iter()
+            .take(limit)
+            .take_while(|change| transaction.add(&[change.write(is_guarded)]));
         let (changes, after) = rest.split_at(count.count());
         rest = after;
         (!changes.is_empty()).then_some((changes, transaction))
@@ -127,7 +134,7 @@ fn split(
 
 /// Warns if [`write()`] needs several transactions. Commands call this before they prompt.
 pub fn warn_if_split(context: &Context, changes: &[PlannedChange], is_guarded: bool) {
-    if split(changes, is_guarded).nth(1).is_some() {
+    if split(changes, is_guarded, operations_max(context)).nth(1).is_some() {
         context.note(format_args!(
             "{} keys do not fit in one transaction, so other clients may see a partial update",
             changes.len()
@@ -148,7 +155,7 @@ async fn revision_before_split(
     changes: &[PlannedChange],
     is_guarded: bool,
 ) -> Option<i64> {
-    split(changes, is_guarded).nth(1)?;
+    split(changes, is_guarded, operations_max(context)).nth(1)?;
     let key = changes[0].key.clone();
     let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
     Some(context.call(request).await.ok()?.header?.revision)
@@ -165,7 +172,7 @@ pub async fn write(
     let undo_revision = revision_before_split(context, changes, is_guarded).await;
     let progress = Progress::counting(context, changes.len() as u64, "Writing");
     let parallel = if is_guarded { 1 } else { PARALLEL_TRANSACTIONS };
-    let mut outcomes = stream::iter(split(changes, is_guarded))
+    let mut outcomes = stream::iter(split(changes, is_guarded, operations_max(context)))
         .map(|(changes, transaction)| async move { (changes, transaction.commit(context).await) })
         .buffered(parallel);
     let (mut written, mut first, mut last) = (0, i64::MAX, 0);
@@ -184,6 +191,16 @@ pub async fn write(
                     count => format!("{first} and {} more were modified concurrently", count - 1),
                 };
                 CommandError::failure(message).with_hint("run the command again")
+            }
+            // The puts and the deletes were read separately, and may only exceed the limit together.
+            Err(error)
+                if written == 0
+                    && is_guarded
+                    && lower_operations_max(context, &error, changed.len()) =>
+            {
+                drop(progress);
+                warn_if_split(context, changes, is_guarded);
+                return Box::pin(write(context, changes, is_guarded)).await;
             }
             Err(error) => {
                 let first = shown(&changed[0].key);

@@ -6,14 +6,17 @@ use prost::Message as _;
 use crate::{
     context::Context,
     error::CommandError,
-    rpc::api::{
-        etcdserverpb::{
-            Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-            compare::{CompareResult, CompareTarget, TargetUnion},
-            request_op::Request,
-            response_op::Response,
+    rpc::{
+        api::{
+            etcdserverpb::{
+                Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                request_op::Request,
+                response_op::Response,
+            },
+            mvccpb::KeyValue,
         },
-        mvccpb::KeyValue,
+        server_error::ServerErrorKind,
     },
 };
 
@@ -21,6 +24,21 @@ use crate::{
 pub const OPERATIONS_MAX: usize = 128;
 /// The maximum transaction size. Servers accept 1.5 MiB by default, including some fields they add.
 pub const BYTES_MAX: usize = (3 << 19) - (4 << 10);
+
+/// Returns how many operations to send per transaction. Servers do not report their limit.
+pub fn operations_max(context: &Context) -> usize {
+    context.rejected_operations.get().map_or(OPERATIONS_MAX, |count| count.next_power_of_two() / 2)
+}
+
+/// Lowers [`operations_max`] if `error` says that `count` operations are too many. Returns whether
+/// it did.
+pub fn lower_operations_max(context: &Context, error: &CommandError, count: usize) -> bool {
+    let is_lowered = count > 1 && error.server_error == Some(ServerErrorKind::TooManyOperations);
+    if is_lowered {
+        context.rejected_operations.set(Some(count));
+    }
+    is_lowered
+}
 
 /// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are
 /// `None`.
@@ -30,17 +48,22 @@ pub async fn read_keys(
     revision: i64,
 ) -> Result<Vec<Option<KeyValue>>, CommandError> {
     let read = |key| RangeRequest { key, revision, ..RangeRequest::default() };
-    let success: Vec<RequestOp> =
+    let reads: Vec<RequestOp> =
         keys.into_iter().map(|key| operation(Request::RequestRange(read(key)))).collect();
-    if success.is_empty() {
-        return Ok(Vec::new());
+    let (mut rest, mut values) = (&reads[..], Vec::new());
+    while let Some(batch) = rest.chunks(operations_max(context)).next() {
+        let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
+        let response = match context.call(request).await {
+            Err(error) if lower_operations_max(context, &error, batch.len()) => continue,
+            response => response?,
+        };
+        values.extend(response.responses.into_iter().map(|response| match response.response {
+            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+            _ => None,
+        }));
+        rest = &rest[batch.len()..];
     }
-    let response = context.call(TxnRequest { success, ..TxnRequest::default() }).await?;
-    let values = response.responses.into_iter().map(|response| match response.response {
-        Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-        _ => None,
-    });
-    Ok(values.collect())
+    Ok(values)
 }
 
 /// A change of one key.
