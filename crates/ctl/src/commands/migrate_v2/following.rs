@@ -141,7 +141,7 @@ impl Migration<'_> {
         while index > written {
             match self.target.next_change(index, Duration::ZERO).await {
                 Ok(Some(change)) if change.action == "expire" => {
-                    _ = expired.insert(change.node.key)
+                    _ = expired.insert(change.node.key);
                 }
                 // The expiry of a hidden node is not reported.
                 Ok(None) if target.index - index < SILENT_INDEXES_MAX => {}
