@@ -80,6 +80,7 @@ fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError> {
 
 /// Like [`verify_new_member`], but waits for the member's DNS record, which often appears only
 /// after its container has started.
+#[allow(clippy::disallowed_methods, reason = "runs before any actor or runtime exists")]
 pub(super) fn verify_new_member_with_retries(
     loaded: &LoadedConfig,
     streams: &mut StdStreams<'_>,
