@@ -147,8 +147,11 @@ impl RaftEngine {
         let pending = self.node.last_index().min(self.node.persisted() + 1);
         let latency_end = (self.disk.stalled_ticks / 2).max(silence_max);
         let matched: BTreeMap<MemberId, u64> = self.matched().map(|(id, at)| (id, at.0)).collect();
+        let is_ahead = |id: &MemberId| matched.get(id).is_some_and(|&matched| matched >= pending);
+        // A voter that waits for a snapshot may never get one from this disk, but it can vote.
+        let is_lasting = self.disk_fault(self.config.proposal_ticks).is_some();
         let better = self.membership.voters().filter(|id| {
-            matched.get(id).is_some_and(|&matched| matched >= pending)
+            (is_ahead(id) || (is_lasting && self.is_sending_snapshot_to(*id)))
                 && self.silent_ticks(*id).is_some_and(|ticks| ticks <= silence_max)
                 && self.disk.latency_of(*id) < latency_end
         });
@@ -158,7 +161,7 @@ impl RaftEngine {
         let ticks_min = (self.disk.stalled_ticks / 2).min(timeout).max(silence_max + 1);
         let healthy = self.disk.better_ticks.iter().filter(|&(_, &ticks)| ticks >= ticks_min);
         let is_quorum = healthy.clone().count() > self.membership.voters().count() / 2;
-        healthy.map(|(&id, _)| id).max_by_key(|id| matched[id]).filter(|_| is_quorum)
+        healthy.map(|(&id, _)| id).filter(is_ahead).max_by_key(|id| matched[id]).filter(|_| is_quorum)
     }
 
     /// Adds the latencies to the queued heartbeats, and sends the messages that need not wait for a

@@ -34,6 +34,27 @@ fn a_leader_with_a_bad_disk_steps_aside() {
 }
 
 #[test]
+fn a_leader_that_cannot_write_the_snapshot_for_a_follower_steps_aside() {
+    for (fault, ticks) in [(Some(DiskFault::Full), 5), (None, 90)] {
+        let mut cluster = Cluster::of(3, false, 5);
+        let leader = cluster.leaders()[0];
+        let (behind, current) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.stop(behind);
+        cluster.put(20);
+        cluster.unfinished_snapshots = Some(Vec::new());
+        cluster.start(behind);
+        cluster.run(30);
+        cluster.stall(leader);
+        cluster.put_without_tick(1);
+        cluster.run(9);
+        assert_eq!(cluster.leaders(), [leader], "a short stall does not restart the snapshot");
+        cluster.engine(leader).set_disk_fault(fault);
+        cluster.run(ticks);
+        assert_eq!(cluster.leaders(), [current], "{fault:?}");
+    }
+}
+
+#[test]
 fn a_leader_stays_without_a_quorum_of_better_voters() {
     for (size, others_stalled) in [(1, 0), (2, 0), (3, 1), (3, 2), (5, 2)] {
         let (mut cluster, leader) = with_stalled_leader(size, 64);
