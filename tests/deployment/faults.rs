@@ -263,7 +263,8 @@ fn fill_disks(affected: &[usize]) {
         for &member in affected {
             sh(&format!("fallocate -l 4G volumes/{}/filler 2> /dev/null || :", HOSTS[member]));
         }
-        if send(&mut clients[0], &request, &[]).is_err() {
+        // Several writes, because the probe of a member that is behind takes seconds.
+        if (0..8).any(|_| send(&mut clients[0], &request, &[]).is_err()) {
             clients.rotate_left(1);
         }
         // Once a quorum is full, the last member gets nothing more to write.

@@ -170,6 +170,11 @@ pub fn send(client: &mut Client, request: &Request, accepted: &[u16]) -> Result<
     Err(format!("{status} {}", response.text().lines().next().unwrap_or_default()))
 }
 
+/// Whether an error of [`send`] tells the client not to repeat its request.
+pub fn is_permanent(error: &str) -> bool {
+    error.starts_with('4') && !error.starts_with("429")
+}
+
 pub fn json(response: &Response) -> Result<Value, String> {
     serde_json::from_slice(&response.body).map_err(|error| error.to_string())
 }

@@ -20,7 +20,7 @@ use test_support::{
 };
 
 use crate::{
-    members::{APP_AUTHORIZATION, AS_APP, json, send},
+    members::{APP_AUTHORIZATION, AS_APP, is_permanent, json, send},
     sandbox::{Daemon, read, sh},
     timeline::{ensure, expect, fail, observe, repeat, sleep},
 };
@@ -148,7 +148,7 @@ fn consume(
         let result = request();
         observe(name, sent, &result);
         if let Err(error) = &result
-            && error.starts_with('4')
+            && is_permanent(error)
         {
             fail("a poll loop can continue", format!("{name}: {error}"));
         }

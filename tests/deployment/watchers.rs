@@ -18,7 +18,7 @@ use test_support::{
 
 use crate::{
     history::{Change, MARKER},
-    members::{APP_AUTHORIZATION, AS_APP, json, send},
+    members::{APP_AUTHORIZATION, AS_APP, is_permanent, json, send},
     sandbox::{Daemon, read},
     services::proxy_client,
     timeline::{ensure, expect, fail, note, observe, repeat, sleep},
@@ -89,7 +89,7 @@ fn start_poll(
         match result {
             Ok(revision) => since = revision,
             Err(error) => {
-                if error.starts_with('4') {
+                if is_permanent(&error) {
                     fail("a poll loop can continue", format!("{name} since {since}: {error}"));
                 }
                 sleep(Duration::from_secs(1));
