@@ -72,7 +72,7 @@ define_metrics! {
         pub wal_fsync_seconds: Histogram = add.histogram("etcd_disk_wal_fsync_duration_seconds",
             "The latency distributions of fsync called by WAL.", disk_buckets()),
         pub disk_full: IntGauge = add.gauge("callboard_disk_full",
-            "1 while a full disk blocks writes or a new member."),
+            "1 while a full disk blocks writes, a snapshot or a new member."),
         pub wal_write_bytes: IntCounter = add.counter("etcd_disk_wal_write_bytes_total",
             "Total number of bytes written in WAL."),
         pub wal_batch_entries: Histogram = add.histogram("callboard_wal_batch_entries",

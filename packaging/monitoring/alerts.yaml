@@ -179,7 +179,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} is full"
-          description: "The disk is full. The member rejects writes until space is freed."
+          description: "The disk is full. Writes or snapshots fail until space is freed."
           command: "df -h /var/lib/callboard"
       - alert: CallboardMailboxFull
         expr: |

@@ -60,8 +60,7 @@ pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]
 pub(super) fn write(page: &mut Page, api: &ApiContext) {
     for family in api.monitoring.metrics.families() {
         // The WAL is preallocated, so it may not have noticed yet.
-        if family.name() == "callboard_disk_full" && api.published.obstacles.lacks_space_for_peer()
-        {
+        if family.name() == "callboard_disk_full" && api.published.obstacles.lacks_space() {
             page.gauge(family.name(), family.help(), 1);
         } else {
             page.registered(&family);

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::PublishedState;
 use crate::{command::AlarmKind, identity::replaces_voter, storage::catalog::has_data};
 
-/// How long a rejected call counts. The peer retries sooner.
-const REJECTED_CALL_LIFETIME: Duration = Duration::from_secs(15);
+/// How long a rejected call or a failed snapshot counts. Both are retried sooner.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(15);
 
 /// The facts about availability that no other part of the published state has.
 #[derive(Debug, Default)]
@@ -29,8 +29,8 @@ pub struct Obstacles {
     raft: Mutex<Option<Unavailable>>,
     /// When a peer last took this member for another.
     wrong_call: Mutex<Option<Instant>>,
-    /// When a new peer was last rejected because the disk had no space for its record.
-    unrecorded_call: Mutex<Option<Instant>>,
+    /// When the disk last had no space for a snapshot or a new peer's record.
+    no_space: Mutex<Option<Instant>>,
 }
 
 impl Obstacles {
@@ -44,15 +44,15 @@ impl Obstacles {
         *self.wrong_call.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Records that a new peer was rejected because the disk is full.
-    pub fn record_no_space_for_peer(&self) {
-        *self.unrecorded_call.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// Records that the disk had no space for a snapshot or a new peer's record.
+    pub fn record_no_space(&self) {
+        *self.no_space.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Returns whether a new peer was recently rejected because the disk is full.
-    pub fn lacks_space_for_peer(&self) -> bool {
-        let call = *self.unrecorded_call.lock().unwrap_or_else(PoisonError::into_inner);
-        call.is_some_and(|at| at.elapsed() < REJECTED_CALL_LIFETIME)
+    /// Returns whether [`Self::record_no_space`] was called recently.
+    pub fn lacks_space(&self) -> bool {
+        let failed = *self.no_space.lock().unwrap_or_else(PoisonError::into_inner);
+        failed.is_some_and(|at| at.elapsed() < FAILURE_LIFETIME)
     }
 }
 
@@ -98,7 +98,7 @@ impl Availability<'_> {
             Unavailable::WrongPeerUrl => {
                 let call = *obstacles.wrong_call.lock().unwrap_or_else(PoisonError::into_inner);
                 self.is(Unavailable::NoLeader)
-                    && call.is_some_and(|at| at.elapsed() < REJECTED_CALL_LIFETIME)
+                    && call.is_some_and(|at| at.elapsed() < FAILURE_LIFETIME)
             }
             Unavailable::NoData => !has_data(&published.state.load()),
             Unavailable::CatchingUp => obstacles.is_starting.load(Ordering::Acquire),

@@ -13,7 +13,7 @@ use test_support::{
     cluster::{Cluster, SETTLE, value_of},
     http::{Request, StreamingResponse, TIMEOUT},
     process::Process,
-    programs::skip,
+    programs::{callboard, skip},
     server::Server,
 };
 
@@ -28,6 +28,12 @@ fn on_small_disk(dir: &Path, program: &str) -> [String; 7] {
     let script = format!(r#"mkdir -p "$0" && {mount} "$0" && exec "$@""#);
     let args = ["--map-root-user", "--mount", "sh", "-c", &script, dir.to_str().unwrap(), program];
     args.map(str::to_owned)
+}
+
+/// Makes a member start on a small disk.
+fn shrink_disk(member: &mut Server) {
+    let args = on_small_disk(&member.data_dir(), callboard().to_str().unwrap());
+    member.set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
 }
 
 /// Returns whether this system allows the mount. If not, the test fails in CI and is skipped
@@ -56,9 +62,7 @@ fn post(path: &str, body: &str) -> Request {
 /// Starts three members. The first is the leader, and member `small` has a small disk.
 fn start(small: usize) -> Cluster {
     let mut members = fixed_leader::prepare(None);
-    let args = on_small_disk(&members[small].data_dir(), env!("CARGO_BIN_EXE_callboard"));
-    members[small]
-        .set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
+    shrink_disk(&mut members[small]);
     fixed_leader::start(members)
 }
 
@@ -194,10 +198,7 @@ fn a_full_disk_that_keeps_a_new_member_out_is_reported() {
         return;
     }
     let mut members = Cluster::stopped(1, &["--wal-segment-bytes=1048576"]);
-    let program = test_support::programs::callboard();
-    let args = on_small_disk(&members[0].data_dir(), program.to_str().unwrap());
-    members[0]
-        .set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
+    shrink_disk(&mut members[0]);
     let mut members = members.started();
     let filler = fill_disk(&members[0]);
     let learner = members.join(0, r#","isLearner":true"#);
@@ -206,4 +207,23 @@ fn a_full_disk_that_keeps_a_new_member_out_is_reported() {
     assert!(!members[learner].log().contains("firewall"));
     fs::remove_file(filler).unwrap();
     members[learner].wait_for_log("ready to serve client requests");
+}
+
+#[test]
+fn a_full_disk_that_blocks_only_snapshots_is_reported() {
+    if !can_mount() {
+        return;
+    }
+    let mut member = Server::prepare(&[
+        "--wal-segment-bytes=1048576",
+        "--snapshot-count=20",
+        "--snapshot-wal-bytes-min=1",
+    ]);
+    shrink_disk(&mut member);
+    let member = member.started();
+    fill_disk(&member);
+    for _ in 0..50 {
+        assert!(member.client().put("/k", &[("value", "v")]).unwrap().status() < 300);
+    }
+    wait_for_metric(&member, "callboard_disk_full 1");
 }

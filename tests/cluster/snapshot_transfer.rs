@@ -13,6 +13,7 @@ use callboard::actors::snapshotter::driver::metadata_of;
 use callboard::actors::snapshotter::{SnapshotArrived, receiver, upload::SnapshotUpload};
 use callboard::command::{Command, Proposal, ProposalId, V2Command, V2Op, V2Write};
 use callboard::http::peer::snapshot::handle;
+use callboard::published::Obstacles;
 use callboard::published::{MemberIdentity, PublishedState};
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::{Member, State, codec};
@@ -130,7 +131,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
                 let serve = service_fn(async |request: hyper::Request<_>| {
                     let hello = Hello::parse(|name| request.headers().get(name)?.to_str().ok());
                     Ok::<_, std::convert::Infallible>(
-                        handle(&receiver, hello.unwrap(), request).await,
+                        handle(&receiver, &Obstacles::default(), hello.unwrap(), request).await,
                     )
                 });
                 _ = http1::Builder::new().serve_connection(TokioIo::new(stream), serve).await;

@@ -213,6 +213,9 @@ impl SnapshotterDriver {
         self.failed_at = result.is_err().then(&self.clock);
         if let Err(error) = &result {
             tracing::error!(%error, "snapshot failed; the log is kept until one succeeds");
+            if matches!(error, SnapshotError::Disk(error) if error.is_no_space()) {
+                self.deps.published.obstacles.record_no_space();
+            }
         }
         result.is_ok()
     }

@@ -189,7 +189,7 @@ fn check_recorded(
     match recorded {
         Err(error) if !published.state.load().membership().has_published(peer) => {
             if error.is_no_space() {
-                published.obstacles.record_no_space_for_peer();
+                published.obstacles.record_no_space();
             }
             Err(HelloError::NotRecorded(error.to_string()))
         }

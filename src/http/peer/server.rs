@@ -248,7 +248,9 @@ async fn route(
             Err(error) => rejection(api, address, &error),
         },
         path if snapshot::is_here(path) => match accepted(api, request.headers()).await {
-            Ok(hello) => snapshot::handle(&api.snapshot, hello, request).await,
+            Ok(hello) => {
+                snapshot::handle(&api.snapshot, &api.published.obstacles, hello, request).await
+            }
             Err(error) => rejection(api, address, &error),
         },
         _ => pages::handle(api, &request),

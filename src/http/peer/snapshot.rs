@@ -19,6 +19,7 @@ use crate::{
         receiver::SnapshotReceiverHandle,
         upload::{SnapshotFileId, UploadError, UploadId, UploadProgress},
     },
+    published::Obstacles,
     storage::snapshot::SnapshotName,
     wire::{
         Hello, check,
@@ -38,6 +39,7 @@ pub fn is_here(path: &str) -> bool {
 /// Handles a request whose path [`is_here`], and whose handshake `hello` has been accepted.
 pub async fn handle<B>(
     receiver: &SnapshotReceiverHandle,
+    obstacles: &Obstacles,
     hello: Hello,
     request: Request<B>,
 ) -> PeerResponse
@@ -57,6 +59,9 @@ where
     } else {
         receive(receiver, &upload, request.into_body()).await
     };
+    if matches!(&result, Err(UploadError::Disk(error)) if error.is_no_space()) {
+        obstacles.record_no_space();
+    }
     result.unwrap_or_else(|error| error_response(&error))
 }
 

@@ -199,7 +199,7 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     }
     let message = format!("the disk on {} is full", names(&members));
     let problem = Problem::new(Severity::Error, "disk-full", message).because(
-        "It rejects writes or new members until space is freed, then recovers automatically",
+        "Writes, snapshots or joins fail until space is freed. It then recovers automatically",
     );
     let command = format!("df -h /var/lib/{}", service(&members));
     vec![problem.on(members, command)]
