@@ -71,7 +71,7 @@ enum Outcome {
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Merges the client writes up to at least the cursor's target revision, and restores the keys
     /// that the target has lost. Returns the last revision that it has examined, and the keys that
-    /// must wait because the source rejects writes.
+    /// a copy must skip because they can be merged once the source accepts writes.
     pub(super) async fn merge(&self, cursor: &mut Cursor) -> Result<(i64, BTreeSet<Bytes>), Error> {
         self.skip_unmarked(cursor).await?;
         let mut until = cursor.target_revision;
@@ -109,16 +109,26 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.open_merge_rounds.update(|rounds| rounds + 1);
         let outcomes: Vec<_> = merges.chain(creations).try_collect().await?;
         self.open_merge_rounds.update(|rounds| rounds - 1);
+        let has = |outcome| outcomes.iter().any(|it| it.0 == outcome);
+        let is_complete = !has(Outcome::Postponed);
+        // The copy that restores lapsed keys would skip the source's changes to postponed ones.
+        if !is_complete && has(Outcome::Lapsed) && (1..source_revision).contains(&cursor.revision) {
+            self.follow(cursor).await?;
+            return Err(Error::Outdated);
+        }
         let (mut postponed, mut local, mut repairs) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for (key, (outcome, entry)) in writes.into_iter().map(|it| it.change.key).zip(outcomes) {
+        for (write, (outcome, entry)) in writes.into_iter().zip(outcomes) {
+            let key = write.change.key;
             match outcome {
                 Outcome::Merged if !self.has_merged.replace(true) => self.host.note(format!(
                     "clients are writing to {}; their changes are also copied to {}",
                     self.target.identity().name,
                     self.source.identity().name
                 )),
-                Outcome::Merged | Outcome::Unnecessary => {}
-                Outcome::Postponed => _ = postponed.insert(key),
+                Outcome::Postponed if write.earlier.contains(&content_of(entry.as_ref())) => {
+                    postponed.insert(key);
+                }
+                Outcome::Merged | Outcome::Unnecessary | Outcome::Postponed => {}
                 Outcome::Local => local.push(key),
                 Outcome::V2Key => cursor.is_partial = true,
                 // Only a copy puts the key back in its place among the others.
@@ -136,7 +146,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if cursor.revision != 0 {
             self.write_keys(cursor, repairs).await?;
         }
-        if postponed.is_empty() {
+        if is_complete {
             cursor.merged_until = until;
             self.store(cursor, cursor.revision).await?;
             self.report(&conflicts, "changed in both clusters; the source's value is kept");

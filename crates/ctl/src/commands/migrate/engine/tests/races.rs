@@ -254,3 +254,28 @@ fn process_that_has_missed_a_cutover_exits() {
         assert_eq!(world.finish(&earlier), "");
     }
 }
+
+#[test]
+fn copy_from_a_blocked_source_skips_none_of_its_changes() {
+    for (is_deleted, is_compacted) in [(false, false), (true, false), (false, true)] {
+        let mut world = quiet(true);
+        let lease = world.grant(1);
+        put(&mut world, 0, "e");
+        let process = world.start(world.replicate());
+        world.run_until(2000, |world| world.model(1).content(b"e").is_some());
+        process.fault.set(Some(Fault::Crash));
+        put(&mut world, 1, "only/target");
+        // A copy that had no room for a position looks like this write.
+        put(&mut world, 1, "x");
+        put(&mut world, 0, "x");
+        if is_deleted {
+            world.delete(0, "x");
+        }
+        if is_compacted {
+            world.model(0).compact(i64::MAX);
+        }
+        world.model(0).set_alarm(Access::Switching, true);
+        world.model(1).revoke(lease);
+        assert_eq!(world.run(world.switch()), "");
+    }
+}
