@@ -34,8 +34,8 @@ const EXPECTED_FAILURES: [&str; 8] = [
     "was blocked by a cutover in the other direction",
 ];
 
-/// Seeds that have found a lost write.
-const REGRESSION_SEEDS: [u64; 3] = [477, 959, 3794];
+/// Seeds that have found a lost write, or an unexpected failure.
+const REGRESSION_SEEDS: [u64; 5] = [296, 331, 477, 959, 3794];
 
 fn seeds(count: u64) -> Range<u64> {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));

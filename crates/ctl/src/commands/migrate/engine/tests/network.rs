@@ -436,7 +436,10 @@ impl Cluster for Connection<'_> {
     async fn raise_revision(&self, revision: i64) -> Result<Option<i64>, Error> {
         let raise = |model: &mut Model, _| {
             let previous = model.is_callboard.then(|| model.revision());
-            model.raise_revision(if model.is_callboard { revision } else { 0 });
+            if previous.is_some_and(|previous| previous < revision) {
+                model.raise_revision(revision);
+                self.process.network.record(format!("compaction at {} to {revision}", self.side));
+            }
             Ok(previous)
         };
         self.request(Some(format!("raise to {revision}")), raise).await
