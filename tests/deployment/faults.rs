@@ -270,7 +270,10 @@ fn fill_disks(affected: &[usize]) {
         // Once a quorum is full, the last member gets nothing more to write.
         let unready =
             affected.iter().filter(|&&member| members::readiness(member).is_err()).count();
-        ensure(unready >= affected.len().min(2), "the member is still ready")
+        ensure(unready >= affected.len().min(2), "the member is still ready")?;
+        // A second fault can make a member unready too.
+        let mut metrics = affected.iter().flat_map(|&member| members::probe(member, "/metrics"));
+        ensure(metrics.any(|it| it.contains("\ncallboard_disk_full 1")), "no disk is full yet")
     });
 }
 
