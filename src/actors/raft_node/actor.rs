@@ -134,7 +134,7 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn request_snapshot(&mut self, index: Index) {
-        self.deps.snapshotter.try_send(SnapshotterCommand::TakeForPeer(index));
+        self.deps.snapshotter.request_for_peer(index);
     }
 
     fn verify_snapshot(&mut self, index: Index) {

@@ -6,7 +6,10 @@ use crossbeam_channel::Receiver;
 
 use super::*;
 use crate::{
-    actors::mailbox::thread_waker,
+    actors::{
+        mailbox::{MailboxLimiter, thread_waker},
+        snapshotter::SnapshotterHandle,
+    },
     published::MemberIdentity,
     storage::{
         mvcc::State,
@@ -123,4 +126,11 @@ fn idle_member_rewrites_a_snapshot_that_cannot_be_opened() {
         assert_eq!(fixture.handle(SnapshotterCommand::TakeForPeer(Index(3))), [3]);
         assert!(fixture.driver.deps.dir.newest_valid().unwrap().snapshot.is_some());
     }
+}
+
+#[test]
+fn repeated_requests_for_a_peer_do_not_fill_the_mailbox() {
+    let (handle, _inbox) = SnapshotterHandle::channel(MailboxLimiter::new("snapshotter", 8));
+    (0..20).for_each(|_| handle.request_for_peer(Index(1)));
+    assert!(!handle.is_idle() && handle.try_send(SnapshotterCommand::Stop));
 }

@@ -72,6 +72,14 @@ impl SnapshotterHandle {
         true
     }
 
+    /// Sends [`SnapshotterCommand::TakeForPeer`], unless more than the periodic check is queued.
+    /// RaftNode repeats it on every tick, which would fill the mailbox during a long snapshot.
+    pub fn request_for_peer(&self, index: Index) {
+        if self.limiter.depth() <= 1 {
+            self.try_send(SnapshotterCommand::TakeForPeer(index));
+        }
+    }
+
     /// Returns whether no command is queued.
     pub fn is_idle(&self) -> bool {
         self.limiter.depth() == 0
