@@ -163,6 +163,8 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
             let mut tracers: Vec<Daemon> = affected.iter().map(delay_syncs).collect();
             match step.fault {
                 Fault::StalledDisk => hold(length, affected, Down),
+                // A member that falls behind needs a snapshot, which takes minutes on such a disk.
+                _ if step.overlap.is_some() => hold(length, &ALL, Degraded),
                 Fault::SlowDisk => hold(length, affected, Degraded),
                 _ => hold(length, &[], Degraded),
             }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use crate::{
     members::{MEMORY_BYTES_MAX, SEGMENT_BYTES},
-    sandbox::{Daemon, HOSTS, read},
+    sandbox::{Daemon, HOSTS, ip, read, sh},
     timeline::{self, fail, note},
 };
 
@@ -30,12 +30,14 @@ impl Resources {
         };
         let (Some(peak), Some(memory)) = (bytes("VmHWM:"), bytes("RssAnon:")) else { return };
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
+        let host = HOSTS.iter().position(|host| host == name);
+        let descriptors = descriptors.saturating_sub(host.map_or(0, dns_connections_to));
         let mut add = |resource, noise, value| {
             self.0.entry((resource, noise)).or_default().push((timeline::elapsed(), value));
         };
         add(format!("memory of {name} ({pid})"), 8 << 20, memory);
         add(format!("descriptors of {name} ({pid})"), 5, descriptors as u64);
-        if HOSTS.contains(&&**name) {
+        if host.is_some() {
             let volume = rustix::fs::statvfs(format!("volumes/{name}")).unwrap();
             let used = (volume.f_blocks - volume.f_bfree) * volume.f_frsize;
             add(format!("disk of {name}"), 4 * SEGMENT_BYTES, used);
@@ -64,4 +66,11 @@ impl Resources {
             }
         }
     }
+}
+
+/// Counts the DNS connections that HAProxy keeps open to a member.
+fn dns_connections_to(host: usize) -> usize {
+    sh(&format!("ss --no-header --tcp --numeric state established dst {}:8600", ip(host)))
+        .lines()
+        .count()
 }
