@@ -396,6 +396,7 @@ fn only_a_recursive_deletion_removes_the_keys_of_moved_clients() {
     }
     expect(&new, "get /b", "2\n");
     v2(&new, "set /kept/moved 1");
+    v2(&new, "set /empty/sub/_hidden 1");
     v2(&new, "set /full/moved 1");
     for line in ["rm /kept/old", "rmdir /kept", "rmdir /empty", "rm --recursive /full", "rm /b"] {
         v2(&old, line);
@@ -404,7 +405,7 @@ fn only_a_recursive_deletion_removes_the_keys_of_moved_clients() {
 }
 
 #[test]
-fn directory_that_is_refreshed_in_etcd_keeps_its_keys() {
+fn directory_refresh_is_copied_but_a_deleted_directory_does_not_return() {
     let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
     let new = Server::start(&[]);
     let refresh = |server: &Server, ttl: &str| {
@@ -422,11 +423,11 @@ fn directory_that_is_refreshed_in_etcd_keeps_its_keys() {
         if json["node"]["ttl"].as_i64() > Some(300) { Ok(()) } else { Err(text) }
     });
     migration.terminate();
-    refresh(&new, "1");
-    expect(&new, "ls", "");
-    v2(&old, "set /d/later 1");
-    let _migration = start(&old.endpoint(), &new, &[]);
-    expect(&new, "ls --sort /d", "/d/key\n/d/later\n");
+    v2(&new, "rm --recursive /d");
+    v2(&old, "set /_h 1");
+    let _migration = start(&old.endpoint(), &new, &["--hidden=/_h"]);
+    expect(&new, "get /_h", "1\n");
+    assert_eq!(v2(&new, "ls").stdout, "");
 }
 
 #[test]
@@ -484,13 +485,13 @@ fn switch_both_stores() -> Option<(Server, Server)> {
 }
 
 #[test]
-fn reverse_copies_new_hidden_keys_but_no_v3_directories() {
+fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
     let Some((old, new)) = switch_both_stores() else { return };
     let _migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
     expect(&old, "get /v2/v3", "1\n");
     v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1", "put /_h/key 1"]);
     expect(&old, "get /_h/key", "1\n");
-    assert_eq!(v2(&old, "ls --sort").stdout, "/new\n/v2\n");
+    assert_eq!(v2(&old, "ls --sort").stdout, "/new\n/v2\n/v3\n");
     v2(&new, "rm --recursive /_h");
     expect(&old, "get /_h/key", "");
 }
@@ -511,12 +512,24 @@ fn reverse_does_not_publish_keys_that_require_a_login() {
         expect(&old, "get /v2/key", &format!("{value}\n"));
     }
     assert_eq!(v2(&old, "ls --sort --recursive").stdout, "/v2\n/v2/key\n");
+    let from = format!("--from={}", old.endpoint());
+    let output = run(&new, &["--user=root:pw", "migrate", &from, "--reverse", "--switch"]);
+    assert!(output.stderr.contains("public in etcd's v2 store: /secret, /v3"), "{output:?}");
+    assert!(!output.stderr.contains("possibly by a v2 client"), "{output:?}");
 }
 
 #[test]
-fn v3_keys_are_not_replaced_by_v2_keys() {
-    let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
-    let new = Server::start(&[]);
+fn late_v2_write_replaces_a_key_that_is_in_both_stores() {
+    let Some((old, new)) = switch_both_stores() else { return };
+    v2(&old, "set /v2/v3 late");
+    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
+    expect(&new, "get /v2/v3", "late\n");
+}
+
+#[test]
+fn v3_writes_since_a_rollback_are_not_replaced_by_v2_keys() {
+    let Some((old, new)) = switch_both_stores() else { return };
+    v3(&new, &[&format!("migrate --reverse --switch --from={}", old.endpoint()), "alarm disarm"]);
     for server in [&old, &new] {
         v3(server, &["put /both v3", "put /dir/key v3"]);
     }

@@ -15,13 +15,15 @@ use super::{
         position::Stored,
     },
     remote::Remote,
-    v2_cluster::{self, MARKER, NO_API, V2Error},
+    v2_cluster::{MARKER, NO_API, V2Cluster, V2Error},
     v2_tree::{NodeDifference, Tree},
 };
 use crate::{error::CommandError, rpc::api::etcdserverpb::RangeRequest};
 
 /// The number of key names that are listed per request.
 const PAGE_KEYS: i64 = 10_000;
+/// The number of top-level names that a message lists.
+const LISTED_NAMES_MAX: usize = 20;
 
 /// Selects which differences between the v2 trees count.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +53,7 @@ pub struct V2Store<'a> {
 
 /// The nodes of a readable v2 store.
 struct Contents {
-    client: v2_cluster::V2Cluster,
+    client: V2Cluster,
     /// The paths of the hidden nodes that were looked for.
     hidden: Vec<String>,
     tree: Tree,
@@ -75,7 +77,7 @@ impl<'a> V2Store<'a> {
             // Its v2 keys are v3 keys.
             return Ok(Err(V2Error::Rejected { code: NO_API, message: String::new() }));
         }
-        let client = v2_cluster::V2Cluster::new(self.old)?;
+        let client = V2Cluster::new(self.old)?;
         match client.check_health().await {
             Err(error) if self.named.is_some() => return Err(error.into()),
             Err(error) => return Ok(Err(error)),
@@ -151,7 +153,8 @@ impl<'a> V2Store<'a> {
         if is_copied || (old.nodes.is_empty() && scope != Scope::WholeTree) {
             return Ok(());
         }
-        let new = Tree::read(&v2_cluster::V2Cluster::new(self.new)?, hidden).await?;
+        let new_client = V2Cluster::new(self.new)?;
+        let mut new = Tree::read(&new_client, hidden).await?;
         if scope == Scope::WholeTree {
             (comparison.old_revision, comparison.new_revision) =
                 (old.index as i64, new.index as i64);
@@ -163,6 +166,10 @@ impl<'a> V2Store<'a> {
             }
             Scope::WholeTree | Scope::OldNodes => 0,
         };
+        if scope == Scope::Rollback && !self.old.is_callboard {
+            let guests = GuestAccess::read(client, &new_client).await;
+            remove_protected(&old, &mut new, &guests, comparison);
+        }
         let v3_names = v3_top_names(&old, &new, cutover);
         let losses = comparison.losses;
         for (path, difference) in old.differences(&new) {
@@ -197,8 +204,11 @@ impl<'a> V2Store<'a> {
             );
         }
         if scope == Scope::Rollback && !v3_names.is_empty() {
-            let what = "new v2 keys in top-level directories that had only v3 keys at the cutover";
-            comparison.not_compared.push(what.to_owned());
+            comparison.not_compared.push(format!(
+                "new v2 keys in top-level directories that etcd's v2 store lacks: {}; \
+                 `callboard migrate-v2 --reverse` copies them",
+                list_names(&v3_names)
+            ));
         }
         Ok(())
     }
@@ -232,14 +242,63 @@ impl<'a> V2Store<'a> {
     }
 }
 
-/// Returns the top-level names that only v3 clients had used by the revision `cutover`.
+/// The patterns that anonymous v2 clients may read in each cluster.
+#[derive(Default)]
+pub struct GuestAccess {
+    old: Vec<String>,
+    new: Vec<String>,
+}
+
+impl GuestAccess {
+    pub async fn read(old: &V2Cluster, new: &V2Cluster) -> GuestAccess {
+        GuestAccess { old: guest_patterns(old).await, new: guest_patterns(new).await }
+    }
+
+    /// Whether anonymous clients may read a path in the old cluster, but not in the new one.
+    pub fn exposes(&self, path: &str) -> bool {
+        let covers = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('/') == Some(path),
+            None => pattern == path,
+        };
+        self.old.iter().any(covers) && !self.new.iter().any(covers)
+    }
+}
+
+async fn guest_patterns(cluster: &V2Cluster) -> Vec<String> {
+    if !cluster.is_auth_enabled().await {
+        return vec!["*".to_owned()];
+    }
+    let grants = cluster.grants("role", "guest").await.into_iter().flatten();
+    grants.filter(|(list, _)| list.ends_with("/read")).map(|(_, pattern)| pattern).collect()
+}
+
+/// Removes and reports the nodes that `migrate-v2 --reverse` skips because they require a login.
+fn remove_protected(old: &Tree, new: &mut Tree, guests: &GuestAccess, comparison: &mut Comparison) {
+    let is_protected = |name: &str| !old.nodes.contains_key(name) && guests.exposes(name);
+    let names: BTreeSet<&str> =
+        new.nodes.keys().map(|path| top_name(path)).filter(|name| is_protected(name)).collect();
+    if !names.is_empty() {
+        comparison.not_compared.push(format!(
+            "v2 keys that require a login, and would be public in etcd's v2 store: {}",
+            list_names(&names)
+        ));
+    }
+    new.nodes.retain(|path, _| !is_protected(top_name(path)));
+}
+
+fn list_names(names: &BTreeSet<&str>) -> String {
+    let more = (names.len() > LISTED_NAMES_MAX).then_some("and more");
+    names.iter().copied().take(LISTED_NAMES_MAX).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the top-level names that had keys at the revision `cutover`, but are not in the v2 store.
 fn v3_top_names<'a>(old: &Tree, new: &'a Tree, cutover: u64) -> BTreeSet<&'a str> {
     let keys = new.nodes.iter().filter(|(_, node)| node.value.is_some() && node.created <= cutover);
     keys.map(|(path, _)| top_name(path)).filter(|name| !old.nodes.contains_key(*name)).collect()
 }
 
 /// Returns the first segment of a path, with its leading slash.
-fn top_name(path: &str) -> &str {
+pub fn top_name(path: &str) -> &str {
     path.match_indices('/').nth(1).map_or(path, |(at, _)| &path[..at])
 }
 

@@ -12,11 +12,7 @@ use std::{
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{
-    Migration, STOP_TIMEOUT,
-    directories::{SourcePaths, TtlDirectories},
-    is_deletion, is_hidden, lineage,
-};
+use super::{Migration, STOP_TIMEOUT, directories::SourcePaths, is_deletion, is_hidden};
 use crate::{
     commands::migrate::{
         v2_cluster::{
@@ -42,6 +38,8 @@ const LATE_TTL: i64 = 2;
 const HISTORY_LEN: u64 = 1000;
 /// How many of the target's last indexes are searched for a visible change. Each takes a second.
 const SILENT_INDEXES_MAX: u64 = 5;
+/// How often the update of a directory is sent to a healthy cluster.
+const DIRECTORY_ATTEMPTS: usize = 3;
 /// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
@@ -212,9 +210,7 @@ impl Migration<'_> {
     /// directory in which such a client has keys.
     async fn applies_to_target(&self, change: &Response) -> Result<bool, V2Error> {
         let (node, is_expiry) = (&change.node, change.action == "expire");
-        if self.exclusions.is_v3_history(&node.key, node.modified_index)
-            || self.is_excluded(&node.key)
-        {
+        if self.is_excluded(&node.key) {
             return Ok(false);
         }
         let is_rmdir = self.source_paths.borrow().is_rmdir(change);
@@ -228,7 +224,7 @@ impl Migration<'_> {
             _ => return Ok(!is_expiry),
         };
         if is_rmdir {
-            return Ok(found.dir && found.nodes.is_none_or(|nodes| nodes.is_empty()));
+            return Ok(!has_keys(&found));
         }
         let is_unchanged = change.prev_node.as_ref().is_some_and(|it| it.value == found.value);
         if is_expiry {
@@ -355,20 +351,11 @@ impl Migration<'_> {
                     && is_changed(path, node, NodeDifference::Extra)
             })
         };
-        let ttl_directories = TtlDirectories::new(&source, &target);
-        let has_lapsed = |path: &str| {
-            ttl_directories.has_lapsed(&self.ttl_directories.borrow(), path, || {
-                let compared = self.compared.borrow();
-                let earlier = compared.as_ref().and_then(|tree| tree.nodes.get(path));
-                earlier.is_none_or(|node| node.expires != source.nodes[path].expires)
-            })
-        };
-        let is_directory_refresh = |path: &str, node: &TreeNode, difference| match difference {
-            NodeDifference::Missing => lineage(path).any(has_lapsed),
-            NodeDifference::Expiration if node.value.is_none() => {
-                expires_before(&target.nodes[path], node) || has_lapsed(path)
-            }
-            _ => false,
+        // etcd keeps a directory's index when its TTL is refreshed.
+        let is_directory_refresh = |path: &str, node: &TreeNode, difference| {
+            difference == NodeDifference::Expiration
+                && node.value.is_none()
+                && expires_before(&target.nodes[path], node)
         };
         // Later comparisons copy only what v2 clients have written.
         let may_be_outdated = may_overwrite || self.compared.borrow().is_none();
@@ -422,7 +409,6 @@ impl Migration<'_> {
             .try_collect::<()>()
             .await?;
         self.kept_nodes.set(kept);
-        self.ttl_directories.replace(ttl_directories);
         self.compared.replace(Some(source));
         Ok(())
     }
@@ -481,21 +467,26 @@ impl Migration<'_> {
             form.extend(node.value.as_ref().map(|value| ("value", value.as_bytes())));
             form
         };
-        let result = match target.put(path, &form(is_update)).await {
-            // The node has already expired at the target.
-            Err(error) if is_update && error.is(&[KEY_NOT_FOUND]) => {
-                target.put(path, &form(false)).await
+        let put = async |is_update: bool| {
+            if is_update && node.value.is_none() && self.is_reverse {
+                self.update_etcd_directory(path, &form(true)).await
+            } else {
+                target.put(path, &form(is_update)).await.map(drop)
             }
+        };
+        let result = match put(is_update).await {
+            // The node has already expired at the target.
+            Err(error) if is_update && error.is(&[KEY_NOT_FOUND]) => put(false).await,
             result => result,
         };
         let result = match result {
             Err(error) if error.is(&[NOT_FILE, NODE_EXISTS]) && node.value.is_none() => {
                 // The directory was already created implicitly by a key below it.
-                target.put(path, &form(true)).await
+                put(true).await
             }
             Err(error) if error.is(&[NOT_FILE]) => {
                 self.delete(path).await?;
-                target.put(path, &form(false)).await
+                put(false).await
             }
             result => result,
         };
@@ -508,8 +499,30 @@ impl Migration<'_> {
                 self.context.note(format_args!("warning: {path} is not copied: {error}"));
                 Ok(())
             }
-            result => result.map(drop),
+            result => result,
         }
+    }
+
+    /// Updates a directory's TTL, or warns if a healthy cluster fails to do so repeatedly. etcd 3.5
+    /// responds with an internal error, which has the same status as the lack of a leader.
+    async fn update_etcd_directory(
+        &self,
+        path: &str,
+        form: &[(&str, &[u8])],
+    ) -> Result<(), V2Error> {
+        for _ in 0..DIRECTORY_ATTEMPTS {
+            match self.target.put(path, form).await {
+                Err(V2Error::NoResponse(_)) => self.target.check_health().await?,
+                result => return result.map(drop),
+            }
+        }
+        if self.warned_paths.borrow_mut().insert(path.to_owned()) {
+            self.context.note(format_args!(
+                "warning: {} cannot update the directory {path}, so it keeps its previous TTL there",
+                self.target.name
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -519,6 +532,11 @@ fn ignore(result: Result<Response, V2Error>, codes: &[i64]) -> Result<(), V2Erro
         Err(error) if !error.is(codes) => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Whether a node is a key, or has a visible key below it.
+fn has_keys(node: &Node) -> bool {
+    !node.dir || node.nodes.iter().flatten().any(has_keys)
 }
 
 fn expires_before(copy: &TreeNode, node: &TreeNode) -> bool {

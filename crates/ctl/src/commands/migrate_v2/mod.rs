@@ -14,10 +14,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{sync::Notify, time::timeout};
 
-use self::{
-    directories::{SourcePaths, TtlDirectories},
-    exclusions::{Exclusions, top_name},
-};
+use self::{directories::SourcePaths, exclusions::Exclusions};
 use super::migrate::{
     self,
     args::OldClusterArgs,
@@ -28,7 +25,7 @@ use super::migrate::{
     },
     remote::Remote,
     v2_cluster::{KEY_NOT_FOUND, MARKER, NOT_DIR, V2Cluster, V2Error},
-    v2_store::{V2Store, hidden_paths},
+    v2_store::{V2Store, hidden_paths, top_name},
     v2_tree::{NodeDifference, Tree},
     verification::Verification,
 };
@@ -86,12 +83,10 @@ struct Migration<'a> {
     /// has then been deleted by a client.
     has_copied_hidden: Cell<bool>,
     source_paths: RefCell<SourcePaths>,
-    /// The directories with a TTL at the last comparison.
-    ttl_directories: RefCell<TtlDirectories>,
     exclusions: Exclusions,
-    /// The excluded names that the user has been told about.
-    excluded_names: RefCell<BTreeSet<String>>,
-    /// The source's v3 revision when `migrate` last switched clients to it, or 0.
+    /// The paths that the user has been warned about.
+    warned_paths: RefCell<BTreeSet<String>>,
+    /// The source's v3 revision when `migrate` switched clients to it, if they still use it, or 0.
     cutover: i64,
     /// Whether the target's index is advanced to match the source's.
     keeps_index: Cell<bool>,
@@ -169,7 +164,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         ));
     }
     let mut cutover = 0;
-    if state.is_new_active.is_some() {
+    if state.is_new_active == Some(args.reverse) {
         let source = Remote::new(if args.reverse { &new_v3 } else { &old_v3 });
         cutover = Stored::read(&source).await?.cutover_revision();
     }
@@ -188,9 +183,8 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         hidden_lister: (args.reverse && connected.is_ok()).then_some(&new_v3),
         has_copied_hidden: Cell::new(false),
         source_paths: RefCell::default(),
-        ttl_directories: RefCell::default(),
         exclusions,
-        excluded_names: RefCell::default(),
+        warned_paths: RefCell::default(),
         cutover,
         keeps_index: Cell::new(true),
         may_overwrite: Cell::new(args.overwrite),
@@ -253,7 +247,6 @@ impl Migration<'_> {
         let source = self.read_source().await?;
         let mut target = self.read_target(&source).await?;
         self.source_paths.replace(SourcePaths::new(&source));
-        self.ttl_directories.replace(TtlDirectories::new(&source, &target));
         let marker = self.target.get(MARKER).await?.map(|marker| marker.node);
         let (id, marker) = (self.source.id(), marker.unwrap_or_default());
         let is_equal = source.differences(&target).is_empty();
@@ -333,20 +326,23 @@ impl Migration<'_> {
     /// Whether a path is kept out of etcd's v2 store. Warns once for each top-level name.
     fn is_excluded(&self, path: &str) -> bool {
         let name = top_name(path);
-        let Some(reason) = self.exclusions.reason(name) else { return false };
-        if self.excluded_names.borrow_mut().insert(name.to_owned()) {
+        if !self.exclusions.contains(name) {
+            return false;
+        }
+        if self.warned_paths.borrow_mut().insert(name.to_owned()) {
             self.context.note(format_args!(
-                "warning: {name} is not copied, because {reason}; if v2 clients need it, create it \
-                 in etcd's v2 store, and restart this command with --overwrite"
+                "warning: {name} is not copied, because it requires a login, but anyone could read \
+                 it in etcd's v2 store; if v2 clients need it, enable etcd's v2 authentication, \
+                 revoke its role guest's access, and restart this command with --overwrite"
             ));
         }
         true
     }
 
-    /// Whether the source's v3 store has a key of its own at a path, which must not be replaced.
-    /// Keys from before a rollback do not count, because `migrate --reverse` also copies v2 keys.
+    /// Whether a v3 client has written a key since a rollback. The v2 store may then have an outdated
+    /// copy from `--reverse`. Any other v3 key at the path of a v2 key may be a copy by `migrate`.
     async fn is_v3_key(&self, path: &str) -> bool {
-        let Some(v3) = self.source_v3.filter(|_| self.keeps_extra_nodes) else { return false };
+        let Some(v3) = self.source_v3.filter(|_| self.cutover > 0) else { return false };
         let key = Bytes::from(path.to_owned());
         let found = v3.call(RangeRequest { key, keys_only: true, ..RangeRequest::default() }).await;
         found.is_ok_and(|found| found.kvs.iter().any(|key| key.mod_revision > self.cutover))
