@@ -35,6 +35,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let lag = self.status.source_revision.get() - cursor.revision;
         match self.stage.get() {
             Stage::Blocked if lag <= 0 => return self.finish(cursor, merged_at).await,
+            // A repair would skip the remaining changes to keys whose merge is postponed.
+            Stage::Replicating if lag > 0 && cursor.merged_until < merged_at => {}
             Stage::Replicating if lag <= LAG_MAX => self.compare(cursor).await?,
             Stage::Compared if lag <= LAG_MAX => self.block(cursor).await?,
             _ => {}

@@ -35,7 +35,7 @@ const EXPECTED_FAILURES: [&str; 8] = [
 ];
 
 /// Seeds that have found a lost write, or an unexpected failure.
-const REGRESSION_SEEDS: [u64; 5] = [296, 331, 477, 959, 3794];
+const REGRESSION_SEEDS: [u64; 6] = [296, 331, 477, 959, 1446, 3794];
 
 fn seeds(count: u64) -> Range<u64> {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
