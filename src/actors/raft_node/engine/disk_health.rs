@@ -161,7 +161,11 @@ impl RaftEngine {
         let ticks_min = (self.disk.stalled_ticks / 2).min(timeout).max(silence_max + 1);
         let healthy = self.disk.better_ticks.iter().filter(|&(_, &ticks)| ticks >= ticks_min);
         let is_quorum = healthy.clone().count() > self.membership.voters().count() / 2;
-        healthy.map(|(&id, _)| id).filter(is_ahead).max_by_key(|id| matched[id]).filter(|_| is_quorum)
+        healthy
+            .map(|(&id, _)| id)
+            .filter(is_ahead)
+            .max_by_key(|id| matched[id])
+            .filter(|_| is_quorum)
     }
 
     /// Adds the latencies to the queued heartbeats, and sends the messages that need not wait for a

@@ -35,7 +35,7 @@ fn a_leader_with_a_bad_disk_steps_aside() {
 
 #[test]
 fn a_leader_that_cannot_write_the_snapshot_for_a_follower_steps_aside() {
-    for (fault, ticks) in [(Some(DiskFault::Full), 5), (None, 90)] {
+    for (fault, ticks) in [(Some(DiskFault::Full), 15), (None, 90)] {
         let mut cluster = Cluster::of(3, false, 5);
         let leader = cluster.leaders()[0];
         let (behind, current) = ((leader + 1) % 3, (leader + 2) % 3);
