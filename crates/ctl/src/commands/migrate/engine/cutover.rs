@@ -35,8 +35,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let lag = self.status.source_revision.get() - cursor.revision;
         match self.stage.get() {
             Stage::Blocked if lag <= 0 => return self.finish(cursor, merged_at).await,
-            // A repair would skip the remaining changes to keys whose merge is postponed.
-            Stage::Replicating if lag > 0 && cursor.merged_until < merged_at => {}
+            // A blocked source postpones merges, and a repair would skip its changes to those keys.
+            Stage::Replicating
+                if (1..=LAG_MAX).contains(&lag)
+                    && self.source.access().await? != Access::Accepted => {}
             Stage::Replicating if lag <= LAG_MAX => self.compare(cursor).await?,
             Stage::Compared if lag <= LAG_MAX => self.block(cursor).await?,
             _ => {}
