@@ -251,7 +251,10 @@ pub struct GuestAccess {
 
 impl GuestAccess {
     pub async fn read(old: &V2Cluster, new: &V2Cluster) -> GuestAccess {
-        GuestAccess { old: guest_patterns(old).await, new: guest_patterns(new).await }
+        // etcd's role `guest` may read everything by default, and only root can tell otherwise.
+        let is_known = old.account_names().await.is_some();
+        let old = if is_known { guest_patterns(old).await } else { vec!["*".to_owned()] };
+        GuestAccess { old, new: guest_patterns(new).await }
     }
 
     /// Whether anonymous clients may read a path in the old cluster, but not in the new one.
