@@ -201,3 +201,18 @@ fn members_with_swapped_directories_say_so() {
     assert!(doctor.contains("runs at the peer URL of another member"), "{doctor}");
     assert!(!doctor.contains("curl"), "{doctor}");
 }
+
+#[test]
+fn a_command_waits_for_a_leader_although_its_last_endpoint_is_a_learner() {
+    let mut cluster = Cluster::start(2, &FAST);
+    let learner = cluster.join(0, r#","isLearner":true"#);
+    cluster[learner].wait_for_log("ready to serve client requests");
+    cluster.member(1).kill();
+    cluster.eventually(0, |client| {
+        client.get("/health").ok().filter(|response| response.text().contains("RAFT NO LEADER"))
+    });
+    let output = cluster.command(&[0, learner], &["--debug", "put", "k", "v"]);
+    let (log, voter) = (String::from_utf8_lossy(&output.stderr), cluster.client(0).addr());
+    let last_attempt = log.lines().rfind(|line| line.contains("KV/Put ")).expect(&log);
+    assert!(last_attempt.contains(&format!("{voter} ")), "{log}");
+}

@@ -294,12 +294,15 @@ impl Client {
                     message
                 }
                 // The request had no effect, so it is safe to try each of the other endpoints.
+                // If the last one cannot serve, one of those without a leader gets to wait for it.
                 Err(error)
-                    if has_alternative
-                        && matches!(
-                            error.server_error(),
-                            Some(Learner | NoData | NoLeader | Unwritable)
-                        ) =>
+                    if match error.server_error() {
+                        Some(NoLeader) => has_alternative,
+                        Some(Learner | NoData | Unwritable) => {
+                            failures < 2 * (self.endpoints().len() - 1)
+                        }
+                        _ => false,
+                    } =>
                 {
                     error.to_string()
                 }
