@@ -522,6 +522,8 @@ fn no_probe_fails_when_the_member_begins_to_serve() {
     let member = format!(r#"{{"peerURLs":["http://{absent}"]}}"#);
     let add = Request::new("POST", "/v3/cluster/member/add").body(member);
     assert_eq!(Client::new(server.client_addr()).send(&add).unwrap().status(), 200);
+    // After a kill, the log might lack the commit of the change, and the member would elect itself.
+    assert!(server.terminate().success());
     let probe = || Client::new(probes).get("/livez").map(|response| response.status());
     for starts in 1..=12 {
         server.kill();
