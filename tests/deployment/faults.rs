@@ -20,7 +20,7 @@ use crate::{
     },
     history, locks,
     members::{self, ALL, ROOT_TLS, get_json, send},
-    sandbox::{Daemon, HOSTS, drop_packets, restore_packets, sh, try_sh},
+    sandbox::{Daemon, HOSTS, drop_packets, freeze_host, restore_packets, sh, try_sh},
     schedule::{Fault, Step},
     timeline::{ensure, expect, fail, note, sleep},
     watchers,
@@ -114,9 +114,7 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
         }
         Fault::Freeze => {
             locks::pass_to(member);
-            daemons[member].process.signal(Signal::STOP);
-            hold(length, affected, Down);
-            daemons[member].process.signal(Signal::CONT);
+            freeze_host(member, || hold(length, affected, Down));
         }
         Fault::Isolate
         | Fault::Partition

@@ -6,7 +6,7 @@ use test_support::random::Random;
 
 use crate::{
     members::ALL,
-    sandbox::{HOSTS, drop_packets, restore_packets, signal_host},
+    sandbox::{HOSTS, drop_packets, freeze_host, restore_packets},
     timeline::{note, sleep},
 };
 
@@ -43,11 +43,7 @@ impl Overlap {
         sleep(delay);
         note(format!("ALSO {kind:?} of {}", HOSTS[member]));
         match kind {
-            Kind::Freeze => {
-                signal_host(member, "STOP");
-                sleep(length);
-                signal_host(member, "CONT");
-            }
+            Kind::Freeze => freeze_host(member, || sleep(length)),
             Kind::Partition => {
                 for &(from, to) in &links {
                     drop_packets(Some(from), Some(to));

@@ -132,8 +132,18 @@ pub fn on_host(host: usize, command: &str) -> String {
     format!("echo 0 > {cgroup}/{name}/cgroup.procs; exec nsenter --net=/run/netns/{name} {command}")
 }
 
-/// Sends a signal to whatever runs on a host at the moment.
-pub fn signal_host(host: usize, signal: &str) {
+/// Stops whatever runs on a host, and calls `wait`. Another fault may keep the host frozen after that.
+pub fn freeze_host(host: usize, wait: impl FnOnce()) {
+    change_freezes(host, 1);
+    wait();
+    change_freezes(host, -1);
+}
+
+fn change_freezes(host: usize, more: i32) {
+    static FREEZES: Mutex<[i32; HOSTS.len()]> = Mutex::new([0; HOSTS.len()]);
+    let mut freezes = FREEZES.lock().unwrap();
+    freezes[host] += more;
+    let signal = if freezes[host] == 0 { "CONT" } else { "STOP" };
     let (cgroup, name) = (env::var(CGROUP_VARIABLE).unwrap(), HOSTS[host]);
     sh(&format!("xargs -r kill -{signal} < {cgroup}/{name}/cgroup.procs || :"));
 }
