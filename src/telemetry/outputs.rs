@@ -1,7 +1,7 @@
 //! Writes log lines, without letting a stalled output stall the member.
 //!
-//! Each output has a thread. Whoever logs a line waits until it is written, so that the last line
-//! before an exit is not lost. Once a line is overdue, nobody waits until the output has caught up.
+//! Each output has a thread. The caller waits until its line is written, so that the last line
+//! before an exit is not lost. Once a line is overdue, no caller waits until the output has caught up.
 
 use std::{
     fs::OpenOptions,
