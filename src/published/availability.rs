@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -12,7 +12,9 @@ pub use callboard_common::cluster::Unavailable;
 use tokio::time::Instant;
 
 use super::PublishedState;
-use crate::{command::AlarmKind, identity::replaces_voter, storage::catalog::has_data};
+use crate::{
+    command::AlarmKind, identity::replaces_voter, storage::catalog::has_data, types::Index,
+};
 
 /// How long a rejected call or a failed snapshot counts. Both are retried sooner.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(15);
@@ -31,6 +33,8 @@ pub struct Obstacles {
     wrong_call: Mutex<Option<Instant>>,
     /// When the disk last had no space for a snapshot or a new peer's record.
     no_space: Mutex<Option<Instant>>,
+    /// The index of the last snapshot from a leader that did not fit.
+    rejected_snapshot: AtomicU64,
 }
 
 impl Obstacles {
@@ -47,6 +51,17 @@ impl Obstacles {
     /// Records that the disk had no space for a snapshot or a new peer's record.
     pub fn record_no_space(&self) {
         *self.no_space.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Records that the disk had no space for a leader's snapshot at this index.
+    pub fn record_no_space_for(&self, snapshot: Index) {
+        self.rejected_snapshot.store(snapshot.0, Ordering::Relaxed);
+        self.record_no_space();
+    }
+
+    /// Returns whether a member with this commit index needs a snapshot that does not fit.
+    pub fn lacks_space_to_catch_up(&self, commit: Index) -> bool {
+        self.rejected_snapshot.load(Ordering::Relaxed) > commit.0 && self.lacks_space()
     }
 
     /// Returns whether [`Self::record_no_space`] was called recently.

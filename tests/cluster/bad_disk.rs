@@ -8,6 +8,7 @@ use std::{
     process::Command,
 };
 
+use rustix::process::Signal;
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE, value_of},
@@ -157,6 +158,39 @@ fn a_leader_whose_only_follower_has_a_full_disk_fails_the_replication_check() {
 
     fs::remove_file(filler).unwrap();
     members[0].wait_for_ok("/readyz/replication", SETTLE);
+}
+
+#[test]
+fn a_follower_without_space_for_a_snapshot_sends_its_clients_elsewhere() {
+    if !can_mount() {
+        return;
+    }
+    let flags =
+        ["--snapshot-catchup-entries=2", "--wal-segment-bytes=1048576", "--election-timeout=2000"];
+    let mut members = Cluster::stopped(3, &flags);
+    shrink_disk(&mut members[2]);
+    let mut members = members.started();
+    members[2].signal(Signal::STOP);
+    let filler = fill_disk(&members[2]);
+    // A new leader has sent nothing that the follower could still find in its socket.
+    let former = members.leader_among(&[0, 1]);
+    members[former].restart();
+    for n in 0..100 {
+        members.put(0, "/k", &n.to_string());
+    }
+    members[2].signal(Signal::CONT);
+
+    members[2].wait_for_log("rejected a snapshot from a peer");
+    wait_for_metric(&members[2], "callboard_disk_unwritable 1");
+    for path in ["/v3/kv/put", "/v3/kv/range"] {
+        let response = members[2].client().send(&post(path, r#"{"key":"L2s="}"#)).unwrap();
+        assert!(response.status() == 503 && response.text().contains(UNWRITABLE), "{response:?}");
+    }
+
+    fs::remove_file(filler).unwrap();
+    members[2].wait_ready();
+    let read = members[2].client().get("/v2/keys/k?quorum=true").unwrap();
+    assert_eq!(value_of(&read).as_deref(), Some("99"));
 }
 
 #[test]

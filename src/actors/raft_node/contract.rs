@@ -217,7 +217,7 @@ pub enum Notice {
 /// Why a member cannot write to its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskFault {
-    /// WalWriter is waiting for space.
+    /// WalWriter is waiting for space, or the snapshot that the member needs does not fit.
     #[error("the disk is full")]
     Full,
     /// A write or sync has not returned.

@@ -323,8 +323,11 @@ impl RaftDriver {
 
     /// Tells the engine about the state of the disk. Returns whether it is full.
     fn update_disk_fault(&mut self) -> bool {
-        let is_full = self.config.wal_status.no_space.load(Ordering::Acquire);
-        let detached = self.config.published.disk.is_detached().then_some(DiskFault::Detached);
+        let published = &self.config.published;
+        // A follower that needs a snapshot appends nothing, so its WAL does not notice.
+        let is_full = self.config.wal_status.no_space.load(Ordering::Acquire)
+            || published.obstacles.lacks_space_to_catch_up(self.engine.commit());
+        let detached = published.disk.is_detached().then_some(DiskFault::Detached);
         self.engine.set_disk_fault(detached.or(is_full.then_some(DiskFault::Full)));
         is_full
     }

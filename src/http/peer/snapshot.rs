@@ -60,7 +60,7 @@ where
         receive(receiver, &upload, request.into_body()).await
     };
     if matches!(&result, Err(UploadError::Disk(error)) if error.is_no_space()) {
-        obstacles.record_no_space();
+        obstacles.record_no_space_for(upload.file_id.name.index);
     }
     result.unwrap_or_else(|error| error_response(&error))
 }
