@@ -543,3 +543,20 @@ fn v3_writes_since_a_rollback_are_not_replaced_by_v2_keys() {
     expect(&new, "get /last", "2\n");
     assert_eq!(["get /both", "get /dir/key"].map(|line| v2(&new, line).stdout), ["v3\n"; 2]);
 }
+
+/// Starts a proxy to a server that never forwards the requests that contain `text`.
+fn without_responses_to(text: &'static str, server: &Server) -> String {
+    gate::start(server.client_addr().to_string(), move |request| {
+        String::from_utf8_lossy(request).contains(text)
+    })
+}
+
+#[test]
+fn reverse_copies_nothing_if_it_cannot_tell_whether_keys_require_a_login() {
+    let Some((old, new)) = switch_both_stores() else { return };
+    let args = ["migrate-v2", "--from", &old.endpoint(), "--reverse", "--overwrite"];
+    let mut command = command(&new, &args);
+    command.env("ETCDCTL_ENDPOINTS", without_responses_to("/v2/auth/enable", &new));
+    assert_eq!(Process::spawn(&mut command).wait_exit().code(), Some(2));
+    assert_eq!(v2(&old, "ls").stdout, "/v2\n");
+}

@@ -1,12 +1,14 @@
 //! The comparison that `--verify`, `--switch` and `migrate-v2 --verify` share.
 
 use test_support::{
-    etcd,
+    clock::poll,
+    cluster::SETTLE,
+    etcd, gate,
     http::{Client, Request},
     server::Server,
 };
 
-use super::clusters::{Clusters, Side};
+use super::clusters::{Clusters, Migration, Side};
 
 /// Checks the exit status and the output of both commands that verify.
 #[track_caller]
@@ -118,6 +120,33 @@ fn permissions_of_v2_roles_are_compared() {
     check(&clusters, 0, &[]);
     send(clusters.server.endpoint(), "grant", "/other/*");
     check(&clusters, 1, &["v2 role app: different permissions"]);
+}
+
+/// Returns the option that reaches etcd through a proxy, which never forwards requests for `path`.
+fn from_etcd_without(path: &'static str, clusters: &Clusters) -> String {
+    let is_held = move |request: &[u8]| String::from_utf8_lossy(request).contains(path);
+    format!("--from={}", gate::start(clusters.etcd.endpoint(), is_held))
+}
+
+#[test]
+fn clusters_are_not_equal_if_v2_authentication_cannot_be_read() {
+    let Some(clusters) = start_with_v2() else { return };
+    let from = from_etcd_without("/v2/auth/enable", &clusters);
+    let output = clusters.new_side().run(&format!("migrate --verify {from}"), "");
+    assert!(output.status == 1 && output.stdout.contains("v2 authentication"), "{output:?}");
+}
+
+#[test]
+fn no_user_is_deleted_if_the_v2_users_cannot_be_read() {
+    let Some(mut clusters) = start_with_v2() else { return };
+    clusters.old().ok("put /k 1");
+    clusters.old().ok("user add app:pw");
+    clusters.restore_snapshot("");
+    clusters.old().ok("user delete app");
+    let migration = Migration::start(&clusters.server, &from_etcd_without("/v2/auth/", &clusters));
+    let is_in_sync = || migration.log().contains("--switch").then_some(());
+    assert!(poll(4 * SETTLE, is_in_sync).is_some(), "{}", migration.log());
+    assert_eq!(clusters.new_side().ok("user list"), "app\n");
 }
 
 /// Migrates the v3 key `/v3/key` and the v2 key `/v2/key`, and returns v2 clients of both clusters.

@@ -421,7 +421,7 @@ async fn extra_users(
         let client = v2_cluster::V2Cluster::new(source)?;
         match client.account_names().await {
             Some(v2_names) => names.retain(|name| !v2_names.contains(&("user", name.clone()))),
-            None if client.is_auth_enabled().await => names.clear(),
+            None if client.auth_status().await != Some(false) => names.clear(),
             None => {}
         }
     }

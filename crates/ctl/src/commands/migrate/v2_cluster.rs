@@ -184,9 +184,12 @@ impl V2Cluster {
         Ok(response)
     }
 
-    /// Whether v2 authentication is known to be enabled.
-    pub async fn is_auth_enabled(&self) -> bool {
-        self.get_json("/v2/auth/enable").await.is_some_and(|json| json["enabled"] == true)
+    /// Returns whether v2 authentication is enabled, or `None` if that cannot be read.
+    pub async fn auth_status(&self) -> Option<bool> {
+        match self.get_json("/v2/auth/enable").await {
+            Some(json) => json["enabled"].as_bool(),
+            None => self.check_health().await.is_err_and(|it| it.is(&[NO_API])).then_some(false),
+        }
     }
 
     /// Returns the kind and the name of each v2 user and role, or `None` if they cannot be read.

@@ -167,7 +167,7 @@ impl<'a> V2Store<'a> {
             Scope::WholeTree | Scope::OldNodes => 0,
         };
         if scope == Scope::Rollback && !self.old.is_callboard {
-            let guests = GuestAccess::read(client, &new_client).await;
+            let guests = GuestAccess::read(client, &new_client).await?;
             remove_protected(&old, &mut new, &guests, comparison);
         }
         let v3_names = v3_top_names(&old, &new, cutover);
@@ -250,11 +250,19 @@ pub struct GuestAccess {
 }
 
 impl GuestAccess {
-    pub async fn read(old: &V2Cluster, new: &V2Cluster) -> GuestAccess {
+    pub async fn read(old: &V2Cluster, new: &V2Cluster) -> Result<GuestAccess, V2Error> {
+        let Some(is_new_protected) = new.auth_status().await else {
+            let message =
+                format!("cannot tell whether {} requires a login; run the command again", new.name);
+            return Err(V2Error::NoResponse(message));
+        };
         // etcd's role `guest` may read everything by default, and only root can tell otherwise.
-        let is_known = old.account_names().await.is_some();
-        let old = if is_known { guest_patterns(old).await } else { vec!["*".to_owned()] };
-        GuestAccess { old, new: guest_patterns(new).await }
+        let is_old_protected =
+            old.auth_status().await == Some(true) && old.account_names().await.is_some();
+        Ok(GuestAccess {
+            old: guest_patterns(old, is_old_protected).await,
+            new: guest_patterns(new, is_new_protected).await,
+        })
     }
 
     /// Whether anonymous clients may read a path in the old cluster, but not in the new one.
@@ -267,8 +275,8 @@ impl GuestAccess {
     }
 }
 
-async fn guest_patterns(cluster: &V2Cluster) -> Vec<String> {
-    if !cluster.is_auth_enabled().await {
+async fn guest_patterns(cluster: &V2Cluster, is_protected: bool) -> Vec<String> {
+    if !is_protected {
         return vec!["*".to_owned()];
     }
     let grants = cluster.grants("role", "guest").await.into_iter().flatten();

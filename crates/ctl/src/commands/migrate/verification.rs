@@ -197,10 +197,15 @@ impl Verification<'_> {
         let mut v2_names = BTreeSet::new();
         if !self.old.is_callboard {
             let client = v2_cluster::V2Cluster::new(self.old)?;
-            is_enabled |= client.is_auth_enabled().await;
+            let v2_status = client.auth_status().await;
+            is_enabled |= v2_status == Some(true);
+            // The comparison of the keys reports a v2 API that does not respond at all.
+            if v2_status.is_none() && !self.leaves_v2_keys && client.check_health().await.is_ok() {
+                comparison.add_uncompared("v2 authentication, because /v2/auth/enable failed");
+            }
             match client.account_names().await {
                 Some(names) => v2_names = names,
-                None if !self.leaves_v2_keys && client.is_auth_enabled().await => {
+                None if !self.leaves_v2_keys && v2_status == Some(true) => {
                     comparison.add_uncompared("v2 users and roles; pass --from-user=root");
                 }
                 None => {}

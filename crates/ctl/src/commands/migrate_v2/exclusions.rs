@@ -28,15 +28,13 @@ impl Exclusions {
         cutover: u64,
     ) -> Result<Exclusions, CommandError> {
         let (nodes, copies) = (&source_tree.nodes, &target_tree.nodes);
-        // An empty store may belong to a new etcd cluster, which needs all keys.
-        let cutover = if copies.is_empty() { 0 } else { cutover };
         // etcd lacks a v2 node with a TTL once its clients refresh it in the new cluster.
         let has_ttl = |path: &str| nodes.get(path).is_some_and(|node| node.ttl.is_some());
         let keys = nodes.iter().filter(|(_, node)| node.value.is_some() && node.created <= cutover);
         let mut keys = keys.map(|(path, _)| &path[..]);
         let exclusions = Exclusions {
             v2_names: copies.keys().map(|path| top_name(path).to_owned()).collect(),
-            guests: GuestAccess::read(target, source).await,
+            guests: GuestAccess::read(target, source).await?,
         };
         let exposed = keys.find(|&path| {
             !exclusions.contains(top_name(path))
