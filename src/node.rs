@@ -236,11 +236,11 @@ async fn serve(
     tokio::pin!(publishing);
     let election_timeout = config.election_timeout;
     actix::spawn(publish::log_availability(Arc::clone(&runtime.published), election_timeout));
-    // Without a quorum, the member still serves requests that do not need one, but does not report
-    // readiness.
+    // A member that cannot catch up still serves the requests that need no quorum, and tells other
+    // clients why it cannot serve them. It does not report readiness.
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
-        () = publish::no_leader_for(10 * election_timeout, &runtime.published) => false,
+        () = publish::stuck_for(10 * election_timeout, &runtime.published) => false,
         reason = runtime.wait_for_stop(&mut signals) => {
             reason.log();
             runtime.stop().await;
@@ -271,7 +271,9 @@ async fn serve(
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     let ready = async {
         if !is_published {
-            tracing::warn!("no quorum; serving only requests that do not need one");
+            if api.published.raft.leader().is_none() {
+                tracing::warn!("no quorum; serving only requests that do not need one");
+            }
             publishing.await?;
         }
         publish::vote_regained(&api.published).await;

@@ -60,14 +60,15 @@ pub(super) fn publish(
     }
 }
 
-/// Waits until there has been no leader for `duration`. While there is a leader, this member is
-/// still catching up and should not serve data older than what its clients have already seen.
-pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
+/// Waits until the member has had no leader, or could not write to its disk, for `duration`. Otherwise
+/// it is still catching up, and should not serve data older than what its clients have already seen.
+pub(super) async fn stuck_for(duration: Duration, published: &PublishedState) {
     let mut elapsed = Duration::ZERO;
     while elapsed < duration {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let has_leader = published.raft.leader().is_some();
-        elapsed = if has_leader { Duration::ZERO } else { elapsed + POLL_INTERVAL };
+        let reasons = [Unavailable::NoLeader, Unavailable::DiskUnwritable];
+        let can_catch_up = published.availability().first_of(&reasons).is_none();
+        elapsed = if can_catch_up { Duration::ZERO } else { elapsed + POLL_INTERVAL };
     }
 }
 

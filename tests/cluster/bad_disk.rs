@@ -194,6 +194,28 @@ fn a_follower_without_space_for_a_snapshot_sends_its_clients_elsewhere() {
 }
 
 #[test]
+fn a_member_that_starts_without_space_for_a_snapshot_reports_its_disk() {
+    if !can_mount() {
+        return;
+    }
+    let mut members =
+        Cluster::stopped(3, &["--snapshot-catchup-entries=2", "--wal-segment-bytes=1048576"]);
+    shrink_disk(&mut members[2]);
+    for n in [0, 1] {
+        members[n].spawn();
+    }
+    let (leader, value) = (members.leader_among(&[0, 1]), "x".repeat(1 << 20));
+    for n in 0..DISK_BYTES / value.len() + 4 {
+        members.put(leader, &format!("/k{n}"), &value);
+    }
+    members[2].spawn();
+    members[2].wait_for_log("rejected a snapshot from a peer");
+    wait_for_metric(&members[2], "callboard_disk_full 1");
+    let response = members[2].client().get("/readyz/disk").unwrap();
+    assert!(response.status() == 503 && response.text().contains(UNWRITABLE), "{response:?}");
+}
+
+#[test]
 fn a_lock_is_renewed_although_its_user_cannot_log_in() {
     if !can_mount() {
         return;
