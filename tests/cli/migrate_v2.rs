@@ -1,5 +1,7 @@
 //! `migrate-v2`, from a second Callboard cluster and from etcd.
 
+mod both_stores;
+
 use std::{
     process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering},
@@ -463,100 +465,4 @@ fn restart_does_not_recreate_a_deleted_hidden_key() {
     migration.terminate();
     let _migration = start(&old.endpoint(), &new, &["--hidden=/_other"]);
     expect(&new, "get /_other", "1\n");
-}
-
-/// Runs commands that must succeed.
-#[track_caller]
-fn v3(server: &Server, lines: &[&str]) {
-    for line in lines {
-        let output = run(server, &line.split(' ').collect::<Vec<_>>());
-        assert_eq!(output.status, 0, "{line}: {output:?}");
-    }
-}
-
-/// Returns etcd and Callboard after a cutover with the v2 key `/v2/key` and two v3 keys.
-fn switch_both_stores() -> Option<(Server, Server)> {
-    let (old, new) = (etcd::start(&["--enable-v2=true"])?, Server::start(&["--bcrypt-cost=4"]));
-    v3(&old, &["put /v3/key 1", "put /v2/v3 1"]);
-    v2(&old, "set /v2/key 1");
-    v2(&new, "set /v2/key 1");
-    v3(&new, &[&format!("migrate --switch --from={}", old.endpoint())]);
-    Some((old, new))
-}
-
-#[test]
-fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
-    let Some((old, new)) = switch_both_stores() else { return };
-    let _migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
-    expect(&old, "get /v2/v3", "1\n");
-    v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1", "put /_h/key 1"]);
-    expect(&old, "get /_h/key", "1\n");
-    assert_eq!(v2(&old, "ls --sort").stdout, "/new\n/v2\n/v3\n");
-    v2(&new, "rm --recursive /_h");
-    expect(&old, "get /_h/key", "");
-}
-
-#[test]
-fn reverse_does_not_publish_keys_that_require_a_login() {
-    let Some((old, new)) = switch_both_stores() else { return };
-    v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
-    let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
-    assert_eq!(reverse().wait_exit().code(), Some(1));
-    v3(&new, &["--user=root:pw del /v2/v3"]);
-    let _migration = reverse();
-    for value in ["2", "3"] {
-        v3(
-            &new,
-            &["--user=root:pw put /secret/a 1", &format!("--user=root:pw put /v2/key {value}")],
-        );
-        expect(&old, "get /v2/key", &format!("{value}\n"));
-    }
-    assert_eq!(v2(&old, "ls --sort --recursive").stdout, "/v2\n/v2/key\n");
-    let from = format!("--from={}", old.endpoint());
-    let output = run(&new, &["--user=root:pw", "migrate", &from, "--reverse", "--switch"]);
-    assert!(output.stderr.contains("public in etcd's v2 store: /secret, /v3"), "{output:?}");
-    assert!(!output.stderr.contains("possibly by a v2 client"), "{output:?}");
-}
-
-#[test]
-fn late_v2_write_replaces_a_key_that_is_in_both_stores() {
-    let Some((old, new)) = switch_both_stores() else { return };
-    v2(&old, "set /v2/v3 late");
-    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
-    expect(&new, "get /v2/v3", "late\n");
-}
-
-#[test]
-fn v3_writes_since_a_rollback_are_not_replaced_by_v2_keys() {
-    let Some((old, new)) = switch_both_stores() else { return };
-    v3(&new, &[&format!("migrate --reverse --switch --from={}", old.endpoint()), "alarm disarm"]);
-    for server in [&old, &new] {
-        v3(server, &["put /both v3", "put /dir/key v3"]);
-    }
-    for line in ["set /both v2", "set /dir v2", "set /last 1"] {
-        v2(&old, line);
-    }
-    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
-    expect(&new, "get /last", "1\n");
-    v2(&old, "rm /both");
-    v2(&old, "set /last 2");
-    expect(&new, "get /last", "2\n");
-    assert_eq!(["get /both", "get /dir/key"].map(|line| v2(&new, line).stdout), ["v3\n"; 2]);
-}
-
-/// Starts a proxy to a server that never forwards the requests that contain `text`.
-fn without_responses_to(text: &'static str, server: &Server) -> String {
-    gate::start(server.client_addr().to_string(), move |request| {
-        String::from_utf8_lossy(request).contains(text)
-    })
-}
-
-#[test]
-fn reverse_copies_nothing_if_it_cannot_tell_whether_keys_require_a_login() {
-    let Some((old, new)) = switch_both_stores() else { return };
-    let args = ["migrate-v2", "--from", &old.endpoint(), "--reverse", "--overwrite"];
-    let mut command = command(&new, &args);
-    command.env("ETCDCTL_ENDPOINTS", without_responses_to("/v2/auth/enable", &new));
-    assert_eq!(Process::spawn(&mut command).wait_exit().code(), Some(2));
-    assert_eq!(v2(&old, "ls").stdout, "/v2\n");
 }

@@ -13,6 +13,7 @@ pub(super) mod remote;
 mod status;
 mod users;
 pub(super) mod v2_cluster;
+pub(super) mod v2_guests;
 pub(super) mod v2_store;
 pub(super) mod v2_tree;
 pub(super) mod verification;

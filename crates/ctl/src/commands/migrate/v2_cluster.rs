@@ -51,6 +51,8 @@ const ABSENT_KEY: &str = "/_callboard_migration_absent";
 /// A v2 client for one of the two clusters, which tracks that cluster's index and ID.
 pub struct V2Cluster {
     client: Client,
+    /// A client without a login. There is none with a client certificate, which may count as one.
+    anonymous: Option<Client>,
     /// The endpoints, for messages.
     pub name: String,
     /// The highest index seen in a response.
@@ -117,9 +119,18 @@ impl V2Cluster {
             ))
         })?;
         let user = credentials.map(|credentials| (credentials.name, credentials.password));
-        let http = http_client::from_settings(settings)?;
-        let client = Client::new(http, endpoints, user, None, settings.debug);
-        Ok(V2Cluster { client, name, index: Cell::new(0), id: RefCell::default() })
+        let connect = |user| {
+            let http = http_client::from_settings(settings);
+            http.map(|http| Client::new(http, endpoints.clone(), user, None, settings.debug))
+        };
+        let anonymous = settings.cert.is_none().then(|| connect(None)).transpose()?;
+        Ok(V2Cluster {
+            client: connect(user)?,
+            anonymous,
+            name,
+            index: Cell::new(0),
+            id: RefCell::default(),
+        })
     }
 
     /// Returns the cluster ID, which is empty before the first response.
@@ -190,6 +201,28 @@ impl V2Cluster {
             Some(json) => json["enabled"].as_bool(),
             None => self.check_health().await.is_err_and(|it| it.is(&[NO_API])).then_some(false),
         }
+    }
+
+    /// Returns whether a path, or everything below it, can be read without a login. `None` if that
+    /// cannot be tried.
+    pub async fn is_public(&self, path: &str) -> Result<Option<bool>, V2Error> {
+        let Some(client) = &self.anonymous else { return Ok(None) };
+        for path in [&format!("{path}{ABSENT_KEY}"), path] {
+            let action = Action::new(Method::GET, keys_path(path));
+            let response = client.send(&action, Some(Instant::now() + HEALTH_TIMEOUT)).await;
+            let response = response.map_err(|error| {
+                client.leave_endpoint();
+                V2Error::NoResponse(format!("{}: {error}", self.name))
+            })?;
+            let body: ErrorBody = serde_json::from_slice(response.body()).unwrap_or_default();
+            let status = response.status();
+            if status.is_success() || matches!(body.error_code, KEY_NOT_FOUND | NOT_DIR) {
+                return Ok(Some(true));
+            } else if status != StatusCode::UNAUTHORIZED {
+                return Ok(None);
+            }
+        }
+        Ok(Some(false))
     }
 
     /// Returns the kind and the name of each v2 user and role, or `None` if they cannot be read.

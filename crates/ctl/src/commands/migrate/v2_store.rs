@@ -16,6 +16,7 @@ use super::{
     },
     remote::Remote,
     v2_cluster::{MARKER, NO_API, V2Cluster, V2Error},
+    v2_guests::GuestAccess,
     v2_tree::{NodeDifference, Tree},
 };
 use crate::{error::CommandError, rpc::api::etcdserverpb::RangeRequest};
@@ -168,7 +169,7 @@ impl<'a> V2Store<'a> {
         };
         if scope == Scope::Rollback && !self.old.is_callboard {
             let guests = GuestAccess::read(client, &new_client).await?;
-            remove_protected(&old, &mut new, &guests, comparison);
+            remove_protected(&old, &mut new, &guests, comparison).await?;
         }
         let v3_names = v3_top_names(&old, &new, cutover);
         let losses = comparison.losses;
@@ -242,59 +243,27 @@ impl<'a> V2Store<'a> {
     }
 }
 
-/// The patterns that anonymous v2 clients may read in each cluster.
-#[derive(Default)]
-pub struct GuestAccess {
-    old: Vec<String>,
-    new: Vec<String>,
-}
-
-impl GuestAccess {
-    pub async fn read(old: &V2Cluster, new: &V2Cluster) -> Result<GuestAccess, V2Error> {
-        let Some(is_new_protected) = new.auth_status().await else {
-            let message =
-                format!("cannot tell whether {} requires a login; run the command again", new.name);
-            return Err(V2Error::NoResponse(message));
-        };
-        // etcd's role `guest` may read everything by default, and only root can tell otherwise.
-        let is_old_protected =
-            old.auth_status().await == Some(true) && old.account_names().await.is_some();
-        Ok(GuestAccess {
-            old: guest_patterns(old, is_old_protected).await,
-            new: guest_patterns(new, is_new_protected).await,
-        })
-    }
-
-    /// Whether anonymous clients may read a path in the old cluster, but not in the new one.
-    pub fn exposes(&self, path: &str) -> bool {
-        let covers = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => path.starts_with(prefix) || prefix.strip_suffix('/') == Some(path),
-            None => pattern == path,
-        };
-        self.old.iter().any(covers) && !self.new.iter().any(covers)
-    }
-}
-
-async fn guest_patterns(cluster: &V2Cluster, is_protected: bool) -> Vec<String> {
-    if !is_protected {
-        return vec!["*".to_owned()];
-    }
-    let grants = cluster.grants("role", "guest").await.into_iter().flatten();
-    grants.filter(|(list, _)| list.ends_with("/read")).map(|(_, pattern)| pattern).collect()
-}
-
 /// Removes and reports the nodes that `migrate-v2 --reverse` skips because they require a login.
-fn remove_protected(old: &Tree, new: &mut Tree, guests: &GuestAccess, comparison: &mut Comparison) {
-    let is_protected = |name: &str| !old.nodes.contains_key(name) && guests.exposes(name);
-    let names: BTreeSet<&str> =
-        new.nodes.keys().map(|path| top_name(path)).filter(|name| is_protected(name)).collect();
+async fn remove_protected(
+    old: &Tree,
+    new: &mut Tree,
+    guests: &GuestAccess<'_>,
+    comparison: &mut Comparison,
+) -> Result<(), V2Error> {
+    let mut names = BTreeSet::new();
+    for name in top_names(new) {
+        if !old.nodes.contains_key(&name) && guests.exposes(&name).await? {
+            names.insert(name);
+        }
+    }
     if !names.is_empty() {
         comparison.not_compared.push(format!(
             "v2 keys that require a login, and would be public in etcd's v2 store: {}",
-            list_names(&names)
+            list_names(&names.iter().map(String::as_str).collect())
         ));
     }
-    new.nodes.retain(|path, _| !is_protected(top_name(path)));
+    new.nodes.retain(|path, _| !names.contains(top_name(path)));
+    Ok(())
 }
 
 fn list_names(names: &BTreeSet<&str>) -> String {
@@ -306,6 +275,11 @@ fn list_names(names: &BTreeSet<&str>) -> String {
 fn v3_top_names<'a>(old: &Tree, new: &'a Tree, cutover: u64) -> BTreeSet<&'a str> {
     let keys = new.nodes.iter().filter(|(_, node)| node.value.is_some() && node.created <= cutover);
     keys.map(|(path, _)| top_name(path)).filter(|name| !old.nodes.contains_key(*name)).collect()
+}
+
+/// Returns the first segments of all paths in a tree.
+pub fn top_names(tree: &Tree) -> BTreeSet<String> {
+    tree.nodes.keys().map(|path| top_name(path).to_owned()).collect()
 }
 
 /// Returns the first segment of a path, with its leading slash.

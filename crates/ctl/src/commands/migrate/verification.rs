@@ -173,9 +173,11 @@ impl Verification<'_> {
         }
         let mut left = Comparison::default();
         self.v2_store.compare(scope, &mut left).await?;
-        comparison
-            .not_compared
-            .extend(left.differences.iter().map(|it| format!("as requested, {it}")));
+        comparison.not_compared.extend(
+            left.differences
+                .iter()
+                .map(|it| format!("as requested, {}", it.trim_start_matches("not compared: "))),
+        );
         Ok(())
     }
 
@@ -206,7 +208,9 @@ impl Verification<'_> {
             match client.account_names().await {
                 Some(names) => v2_names = names,
                 None if !self.leaves_v2_keys && v2_status == Some(true) => {
-                    comparison.add_uncompared("v2 users and roles; pass --from-user=root");
+                    comparison.add_uncompared(
+                        "v2 users and roles; pass --from-user=root with its v2 password",
+                    );
                 }
                 None => {}
             }

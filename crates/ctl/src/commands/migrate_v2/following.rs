@@ -210,7 +210,7 @@ impl Migration<'_> {
     /// directory in which such a client has keys.
     async fn applies_to_target(&self, change: &Response) -> Result<bool, V2Error> {
         let (node, is_expiry) = (&change.node, change.action == "expire");
-        if self.is_excluded(&node.key) {
+        if self.is_excluded(&node.key).await? {
             return Ok(false);
         }
         let is_rmdir = self.source_paths.borrow().is_rmdir(change);

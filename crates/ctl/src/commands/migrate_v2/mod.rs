@@ -25,7 +25,7 @@ use super::migrate::{
     },
     remote::Remote,
     v2_cluster::{KEY_NOT_FOUND, MARKER, NOT_DIR, V2Cluster, V2Error},
-    v2_store::{V2Store, hidden_paths, top_name},
+    v2_store::{V2Store, hidden_paths, top_name, top_names},
     v2_tree::{NodeDifference, Tree},
     verification::Verification,
 };
@@ -83,7 +83,7 @@ struct Migration<'a> {
     /// has then been deleted by a client.
     has_copied_hidden: Cell<bool>,
     source_paths: RefCell<SourcePaths>,
-    exclusions: Exclusions,
+    exclusions: Exclusions<'a>,
     /// The paths that the user has been warned about.
     warned_paths: RefCell<BTreeSet<String>>,
     /// The source's v3 revision when `migrate` switched clients to it, if they still use it, or 0.
@@ -319,24 +319,35 @@ impl Migration<'_> {
             self.hidden.borrow_mut().clone_from(&hidden);
         }
         let mut source = read_tree(self.source, &hidden).await?;
-        source.nodes.retain(|path, _| !self.is_excluded(path));
+        self.remove_excluded(&mut source).await?;
         Ok(source)
     }
 
+    async fn remove_excluded(&self, tree: &mut Tree) -> Result<(), V2Error> {
+        let mut excluded = BTreeSet::new();
+        for name in top_names(tree) {
+            if self.is_excluded(&name).await? {
+                excluded.insert(name);
+            }
+        }
+        tree.nodes.retain(|path, _| !excluded.contains(top_name(path)));
+        Ok(())
+    }
+
     /// Whether a path is kept out of etcd's v2 store. Warns once for each top-level name.
-    fn is_excluded(&self, path: &str) -> bool {
+    async fn is_excluded(&self, path: &str) -> Result<bool, V2Error> {
         let name = top_name(path);
-        if !self.exclusions.contains(name) {
-            return false;
+        if !self.exclusions.contains(name).await? {
+            return Ok(false);
         }
         if self.warned_paths.borrow_mut().insert(name.to_owned()) {
             self.context.note(format_args!(
                 "warning: {name} is not copied, because it requires a login, but anyone could read \
                  it in etcd's v2 store; if v2 clients need it, enable etcd's v2 authentication, \
-                 revoke its role guest's access, and restart this command with --overwrite"
+                 revoke its role guest's access, and restart this command as root with --overwrite"
             ));
         }
-        true
+        Ok(true)
     }
 
     /// Whether a v3 client has written a key since a rollback. The v2 store may then have an outdated
@@ -358,7 +369,7 @@ impl Migration<'_> {
     async fn read_target(&self, source: &Tree) -> Result<Tree, V2Error> {
         let hidden = self.hidden.borrow().clone();
         let mut target = read_tree(self.target, &hidden).await?;
-        target.nodes.retain(|path, _| !self.is_excluded(path));
+        self.remove_excluded(&mut target).await?;
         if self.keeps_extra_nodes {
             target.nodes.retain(|path, _| source.nodes.contains_key(path));
         }
