@@ -28,6 +28,8 @@ pub struct Obstacles {
     pub is_removed: AtomicBool,
     /// Set until the member has applied the entry that it proposes at startup.
     pub is_starting: AtomicBool,
+    /// Set while this member is the leader, but has been unable to commit for an election timeout.
+    pub lacks_write_quorum: AtomicBool,
     raft: Mutex<Option<Unavailable>>,
     /// When a peer last took this member for another.
     wrong_call: Mutex<Option<Instant>>,

@@ -160,6 +160,33 @@ fn a_leader_whose_only_follower_has_a_full_disk_fails_the_replication_check() {
     members[0].wait_for_ok("/readyz/replication", SETTLE);
 }
 
+/// The clients of the other two members cannot renew, and no election restarts their TTLs.
+#[test]
+fn leases_do_not_run_out_while_the_leader_cannot_commit() {
+    if !can_mount() {
+        return;
+    }
+    let mut members = start(1);
+    members[2].kill();
+    let put = |path: &str, bytes| {
+        let request = Request::new("PUT", path).body(vec![1; bytes]);
+        members[0].client().send(&request).ok().map(|response| response.status())
+    };
+    let heartbeat = || put("/kv/instance?ttl=7", 1);
+    assert_eq!(heartbeat(), Some(201));
+    let filler = fill_disk(&members[1]);
+    let is_written = |_| heartbeat().and(put("/kv/large", 256 << 10)).is_some_and(|it| it < 300);
+    assert!(!(0..12).all(is_written), "the follower's WAL does not fill up");
+    let wait_for = |path, status| {
+        members.eventually(0, |client| client.get(path).ok().filter(|it| it.status() == status))
+    };
+    wait_for("/readyz/replication", 503); // after the request timeout, which exceeds the TTL
+    assert_eq!(heartbeat(), Some(200));
+
+    fs::remove_file(filler).unwrap();
+    wait_for("/kv/instance", 404);
+}
+
 #[test]
 fn a_follower_without_space_for_a_snapshot_sends_its_clients_elsewhere() {
     if !can_mount() {

@@ -431,7 +431,9 @@ impl RaftDriver {
         self.track_catch_up();
         self.update_disk_fault();
         self.handle(RaftInput::Tick, output);
-        self.config.published.obstacles.set_raft(self.engine.obstacle());
+        let obstacles = &self.config.published.obstacles;
+        obstacles.set_raft(self.engine.obstacle());
+        obstacles.lacks_write_quorum.store(self.engine.lacks_write_quorum(), Ordering::Relaxed);
     }
 
     /// Scales the WAL that is retained for followers with the state, because a larger snapshot

@@ -174,7 +174,8 @@ impl StoreDriver {
 
     /// Handles a 100 ms tick.
     pub fn tick(&mut self, output: &mut impl StoreOutput) {
-        let is_leader = self.published.is_leader();
+        let is_leader = self.published.is_leader()
+            && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);
         let term = self.published.raft.term();
         if let Some(bytes) = self.published.store_limit() {
             self.engine.set_store_limit(bytes);

@@ -63,7 +63,7 @@ pub enum StoreInput {
     Cancel(SubscriptionId),
     /// 100 ms have elapsed.
     Tick {
-        /// Whether this member is the leader.
+        /// Whether this member is the leader, and can commit.
         is_leader: bool,
         term: Term,
     },
@@ -387,7 +387,7 @@ impl StoreEngine {
 
     fn tick(&mut self, is_leader: bool, term: Term) -> Vec<StoreEffect> {
         let mut effects = Vec::new();
-        self.tick_leases(is_leader.then_some(term), &mut effects);
+        self.tick_leases(is_leader, term, &mut effects);
         let size = HistorySize {
             revision: self.state.revision,
             compacted: self.state.compacted,

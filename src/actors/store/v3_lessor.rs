@@ -130,6 +130,11 @@ impl V3Lessor {
         self.checkpoint_ticks
     }
 
+    /// Returns the last term in which this member was the leader.
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
     /// Adds a lease with its full TTL, in seconds.
     pub fn granted(&mut self, id: LeaseId, ttl: u64) {
         self.set(id, ttl, ttl);

@@ -90,6 +90,17 @@ impl RaftEngine {
         self.elections.limits.stalled_commit = (commit, if is_stalled { ticks + 1 } else { 0 });
     }
 
+    /// Returns whether this leader has been unable to commit for an election timeout. It can remain
+    /// the leader nevertheless, because followers respond to heartbeats without their disks.
+    pub fn lacks_write_quorum(&self) -> bool {
+        self.is_commit_stalled_for(self.config.election_ticks as u64)
+    }
+
+    /// The only voter does not count, because no other could serve its reads and keep-alives.
+    fn is_commit_stalled_for(&self, ticks: u64) -> bool {
+        self.elections.limits.stalled_commit.1 > ticks && self.membership.voters().count() > 1
+    }
+
     /// Returns why this member's log cannot make progress, if that is known.
     pub fn obstacle(&self) -> Option<Unavailable> {
         let limits = &self.elections.limits;
@@ -101,9 +112,7 @@ impl RaftEngine {
         {
             Some(Unavailable::LacksCommitted)
         } else {
-            // The only voter stays ready with a full disk, because no other could serve its reads.
-            let is_stuck = limits.stalled_commit.1 > self.config.proposal_ticks
-                && self.membership.voters().count() > 1;
+            let is_stuck = self.is_commit_stalled_for(self.config.proposal_ticks);
             is_stuck.then_some(Unavailable::CannotCommit)
         }
     }

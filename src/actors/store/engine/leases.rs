@@ -83,14 +83,23 @@ impl StoreEngine {
         self.v3_lessor.expiries().collect()
     }
 
-    /// Handles a tick for leases. `is_leader` is the term in which this member is the leader.
-    pub(super) fn tick_leases(&mut self, is_leader: Option<Term>, effects: &mut Vec<StoreEffect>) {
-        match is_leader {
-            Some(term) => self.lead_leases(term),
-            None => self.v3_lessor.follow(),
+    /// Handles a tick for leases. The v3 clock stops while the leader of `term` cannot act as one,
+    /// because most clients then cannot renew.
+    pub(super) fn tick_leases(
+        &mut self,
+        is_leader: bool,
+        term: Term,
+        effects: &mut Vec<StoreEffect>,
+    ) {
+        if is_leader {
+            self.lead_leases(term);
+        } else {
+            self.v3_lessor.follow();
         }
-        propose_v3(self.v3_lessor.tick(), effects);
-        propose_v2(self.lessor.tick(is_leader.is_some()), effects);
+        if is_leader || self.v3_lessor.term() != term {
+            propose_v3(self.v3_lessor.tick(), effects);
+        }
+        propose_v2(self.lessor.tick(is_leader), effects);
     }
 
     /// Starts the leader's clock once all entries of earlier terms are applied. At that point the

@@ -88,6 +88,19 @@ fn response(state: LeaseState) -> LocalLeaseResponse {
 }
 
 #[test]
+fn a_lease_keeps_its_remaining_time_while_the_leader_cannot_commit() {
+    let mut member = Member::new();
+    member.apply(1, Some(grant(5)));
+    assert_eq!(member.next_proposal(1, 20), None);
+    for _ in 0..100 {
+        assert_eq!(member.left(1), 2);
+        let effects = member.0.handle(StoreInput::Tick { is_leader: false, term: Term(1) });
+        assert_eq!(proposal_in(effects), None);
+    }
+    assert_eq!(member.next_proposal(1, 100).expect("its end").0, 32);
+}
+
+#[test]
 fn an_expiry_that_an_older_leader_proposed_has_no_effect() {
     let mut member = Member::new();
     member.apply(1, Some(grant(5)));
