@@ -300,7 +300,7 @@ fn a_full_disk_that_blocks_only_snapshots_is_reported() {
     let mut member = Server::prepare(&[
         "--wal-segment-bytes=1048576",
         "--snapshot-count=20",
-        "--snapshot-wal-bytes-min=1",
+        "--snapshot-wal-ratio-percent=1",
     ]);
     shrink_disk(&mut member);
     let member = member.started();
