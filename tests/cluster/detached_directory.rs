@@ -95,7 +95,12 @@ fn only_voter_rejects_writes_until_its_directory_is_back() {
 
 #[test]
 fn volume_that_appears_under_a_running_member_is_not_touched() {
-    let flags = ["--scrub-interval=100ms", "--snapshot-count=1", "--wal-segment-bytes=1048576"];
+    let flags = [
+        "--scrub-interval=100ms",
+        "--snapshot-count=1",
+        "--snapshot-wal-ratio-percent=1",
+        "--wal-segment-bytes=1048576",
+    ];
     let mut server = Server::start(&flags);
     assert_eq!(put(&server, "/real"), 201);
     server.terminate();
@@ -105,7 +110,7 @@ fn volume_that_appears_under_a_running_member_is_not_touched() {
     server.restart();
     fs::rename(&data, data.with_extension("hidden")).unwrap();
     fs::rename(&volume, &data).unwrap();
-    // Each write causes a snapshot.
+    // Each write makes a snapshot due.
     while Client::new(server.client_addr()).put("/late", &[("value", "v")]).is_ok() {}
     assert_eq!(server.wait_exit().code(), Some(1));
     assert!(files(&data) == before);
