@@ -133,7 +133,7 @@ options! {
             "Number of log entries retained after a snapshot, so that a slightly lagging follower can catch up without one. 0 selects the default.")
             .aliases(&["experimental-snapshot-catchup-entries", "experimental-snapshot-catch-up-entries"]).zero_is_default();
         pub snapshot_wal_ratio_percent: u64 = setting("snapshot-wal-ratio-percent", NUMBER, "100",
-            "Take a snapshot when the log written since the last one exceeds both this percentage of that snapshot's size and snapshot-wal-bytes-min.").not_in_etcd();
+            "Take a snapshot when the log written since the last one exceeds both this percentage of the store's size, including history, and snapshot-wal-bytes-min.").not_in_etcd();
         pub snapshot_wal_bytes_min: u64 = setting("snapshot-wal-bytes-min", NUMBER, "67108864",
             "Minimum log size, in bytes, that triggers a snapshot by size.").not_in_etcd();
         pub max_snapshots: usize = setting("max-snapshots", NUMBER, "2",

@@ -96,7 +96,7 @@ impl RaftEngine {
         self.is_commit_stalled_for(self.config.election_ticks as u64)
     }
 
-    /// The only voter does not count, because no other could serve its reads and keep-alives.
+    /// Always false for a sole voter, because no other member could serve its clients.
     fn is_commit_stalled_for(&self, ticks: u64) -> bool {
         self.elections.limits.stalled_commit.1 > ticks && self.membership.voters().count() > 1
     }
