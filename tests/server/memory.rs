@@ -1,6 +1,7 @@
 //! The memory bound as the kernel measures it, the size of the history, and the return of memory
 //! and disk space.
 
+mod backups;
 mod followers;
 mod watchers;
 mod writes;

@@ -7,7 +7,6 @@
 
 use std::io::{self, Read, Write as _};
 
-use bytes::Bytes;
 use lz4_flex::frame::{Error as Lz4Error, FrameDecoder, FrameEncoder};
 use sha2::{Digest as _, Sha256};
 
@@ -22,7 +21,7 @@ const HASH_LEN: usize = 32;
 pub const FILE_BYTES_MIN: u64 = (LOG.len() + HASH_LEN) as u64;
 /// The maximum size of an encoded entry. Proposals are much smaller, so a larger one indicates
 /// corruption that the checksum missed.
-const ENTRY_BYTES_MAX: usize = 1 << 30;
+const ENTRY_BYTES_MAX: u64 = 1 << 30;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Returns a reader that encodes `snapshot`, the content of a snapshot file, as a full backup.
@@ -37,22 +36,26 @@ pub fn decode_full<R: Read>(file: R) -> io::Result<impl Read> {
 }
 
 /// Calls `each` with every entry of a log file. Verifies the whole file before the first call.
+///
+/// Only the compressed size of a file is limited, so the content is never in memory as a whole.
 pub fn decode_log<R: Read, E: From<io::Error>>(
-    file: R,
+    mut file: R,
     mut each: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut content = Vec::new();
-    Decoder::new(LOG, file)?.read_to_end(&mut content)?;
-    let mut rest = Bytes::from(content);
-    while !rest.is_empty() {
-        let len = rest.get(..4).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]]));
-        let len = len.map_or(usize::MAX, |len| len as usize);
-        if len > ENTRY_BYTES_MAX || rest.len() < 4 + len {
-            return Err(corrupt("truncated log entry").into());
-        }
-        let entry = rmp_serde::from_slice(&rest[4..4 + len]);
-        each(entry.map_err(|error| corrupt(&error.to_string()))?)?;
-        rest = rest.slice(4 + len..);
+    let mut compressed = Vec::new();
+    file.read_to_end(&mut compressed)?;
+    let mut left = io::copy(&mut Decoder::new(LOG, &compressed[..])?, &mut io::sink())?;
+    let (mut content, mut encoded) = (FrameDecoder::new(&compressed[LOG.len()..]), Vec::new());
+    let truncated = || corrupt("truncated log entry");
+    while left > 0 {
+        let mut len = [0; 4];
+        left = left.checked_sub(4).ok_or_else(truncated)?;
+        content.read_exact(&mut len)?;
+        let len = u64::from(u32::from_le_bytes(len));
+        left = left.checked_sub(len).filter(|_| len <= ENTRY_BYTES_MAX).ok_or_else(truncated)?;
+        encoded.resize(len as usize, 0);
+        content.read_exact(&mut encoded)?;
+        each(rmp_serde::from_slice(&encoded).map_err(|error| corrupt(&error.to_string()))?)?;
     }
     Ok(())
 }
@@ -229,6 +232,8 @@ impl<R: Read> Read for VerifyingReader<R> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::types::{Index, Term};
 
@@ -284,6 +289,22 @@ mod tests {
         }
         let longer = [&log[..], b"x"].concat();
         assert!(read_log(&longer).is_err());
+    }
+
+    #[test]
+    fn no_entry_of_a_corrupt_file_is_delivered() {
+        let mut log = encode_log(entries());
+        *log.last_mut().unwrap() ^= 1;
+        decode_log::<_, io::Error>(&log[..], |_| panic!("an entry is delivered")).unwrap_err();
+    }
+
+    #[test]
+    fn a_truncated_entry_with_a_valid_checksum_is_corrupt() {
+        for content in [&[1, 0][..], &[2, 0, 0, 0, 0], &[255; 4]] {
+            let mut log = Vec::new();
+            Encoder::new(LOG, content).read_to_end(&mut log).unwrap();
+            assert_eq!(read_log(&log).unwrap_err().to_string(), "truncated log entry");
+        }
     }
 
     #[test]
