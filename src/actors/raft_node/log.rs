@@ -22,6 +22,9 @@ use crate::{
     types::{Index, Term},
 };
 
+/// A buffer keeps room for this many entries, however few it holds.
+pub(super) const CAPACITY_KEPT: usize = 4096;
+
 /// The log entries in memory, and the newest snapshot for peers.
 #[derive(Debug)]
 pub struct LogStorage {
@@ -61,7 +64,7 @@ impl LogStorage {
     pub fn reset(&mut self, snapshot: &SnapshotMetadata) {
         self.evicted = EvictedEntries::after(Index(snapshot.index), Term(snapshot.term));
         self.chunks.clear();
-        self.entries.clear();
+        self.entries = VecDeque::new();
         self.bytes = 0;
         self.conf_state = snapshot.get_conf_state().clone();
         self.offered = Some(snapshot.clone());
@@ -143,6 +146,10 @@ impl LogStorage {
         };
         self.bytes -= size(&entry);
         self.evicted.push(Index(entry.index), Term(entry.term), size(&entry) as u64);
+        // A ring buffer cycles through its whole capacity, so all of it would stay resident.
+        if self.entries.len() < self.entries.capacity() / 4 {
+            self.entries.shrink_to(CAPACITY_KEPT.max(2 * self.entries.len()));
+        }
         true
     }
 
@@ -336,6 +343,20 @@ mod tests {
         log.compact(Index(4));
         assert!(log.snapshot(0, 1).is_err(), "the log begins after it");
         assert_eq!(log.take_snapshot_request(), Some(Index(4)));
+    }
+
+    #[test]
+    fn the_memory_of_a_backlog_is_released() {
+        let removals: [fn(&mut LogStorage); 3] = [
+            |log| log.compact(Index(99_998)),
+            |log| log.evict(Index(99_998), 0),
+            |log| log.reset(&SnapshotMetadata { index: 99_998, term: 1, ..Default::default() }),
+        ];
+        for remove in removals {
+            let mut log = log_of(1..=100_000);
+            remove(&mut log);
+            assert!(log.entries.capacity() <= CAPACITY_KEPT);
+        }
     }
 
     #[test]

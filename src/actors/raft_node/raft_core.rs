@@ -12,7 +12,7 @@ use raft::{
     eraftpb::{ConfChangeV2, Entry, Message, MessageType},
 };
 
-use super::log::LogStorage;
+use super::log::{CAPACITY_KEPT, LogStorage};
 use crate::wire::check::{self, Verdict};
 
 /// The size up to which an append is filled with entries.
@@ -74,6 +74,8 @@ impl RaftCore {
 
     pub fn advance_append_async(&mut self, ready: Ready) {
         self.0.advance_append_async(ready);
+        // The crate would keep the memory of its largest batch.
+        self.0.raft.raft_log.unstable.entries.shrink_to(CAPACITY_KEPT);
     }
 
     pub fn on_persist_ready(&mut self, number: u64) {
