@@ -37,7 +37,8 @@ pub fn decode_full<R: Read>(file: R) -> io::Result<impl Read> {
 
 /// Calls `each` with every entry of a log file. Verifies the whole file before the first call.
 ///
-/// Only the compressed size of a file is limited, so the content is never in memory as a whole.
+/// The content can be hundreds of times larger than the file. Instead of being held in memory, it
+/// is decompressed twice: to verify it, and then one entry at a time.
 pub fn decode_log<R: Read, E: From<io::Error>>(
     mut file: R,
     mut each: impl FnMut(Entry) -> Result<(), E>,
