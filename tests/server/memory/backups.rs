@@ -1,10 +1,21 @@
 //! The memory of a member with continuous backup.
 
-use std::{fs, iter};
+use std::{
+    collections::BTreeSet,
+    fs, iter,
+    path::{Path, PathBuf},
+};
 
 use test_support::{clock::poll, grpc::Grpc, server::Server};
 
 use super::{MIB, WAIT, memory, put_all};
+
+/// Returns the number of entries in the log file `LAST-FIRST-...`.
+fn entry_count(path: &Path) -> u64 {
+    let name = path.file_name().unwrap().to_str().unwrap();
+    let index = |field| u64::from_str_radix(name.split('-').nth(field).unwrap(), 16).unwrap();
+    index(0) - index(1) + 1
+}
 
 #[test]
 fn a_new_leader_reads_a_highly_compressed_log_within_the_bound() {
@@ -16,25 +27,32 @@ fn a_new_leader_reads_a_highly_compressed_log_within_the_bound() {
         "--backup-interval=1h",
         "--history-bytes-max=8000000",
     ]);
-    let count_files = |extension: &str| {
+    let files = |extension: &str| -> BTreeSet<PathBuf> {
         let clusters = fs::read_dir(dir.path()).unwrap().flatten();
         let files = clusters.flat_map(|cluster| fs::read_dir(cluster.path())).flatten().flatten();
-        files.filter(|file| file.path().extension().is_some_and(|it| it == extension)).count()
+        let paths = files.map(|file| file.path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
     };
-    poll(WAIT, || (count_files("verified") > 0).then_some(())).expect("a full backup is stored");
+    poll(WAIT, || files("verified").pop_first()).expect("a full backup is stored");
     let put = |server: &Server, times, len| {
         put_all(&Grpc::connect(server.client_addr()), iter::repeat_n("a".to_owned(), times), len);
     };
     put(&server, 300, MIB);
     server.terminate(); // uploads the log
 
+    // A leader reads only the newest file, and an entry applied during shutdown gets its own.
+    for path in files("log").iter().rev().take_while(|path| entry_count(path) < 250) {
+        fs::remove_file(path).unwrap();
+    }
+    let before = files("log").len();
+    assert!(before > 0, "no log file has most of the writes");
+
     // The log only continues after the leader has compared it with its own.
-    let before = count_files("log");
     server.spawn();
     server.wait_ready();
     let continues = || {
         put(&server, 1, 1);
-        (count_files("log") > before).then_some(())
+        (files("log").len() > before).then_some(())
     };
     poll(WAIT, continues).expect("the backup continues");
     let peak = memory(&server, "VmHWM:");
