@@ -11,9 +11,31 @@ use crate::{
 /// Shorter series are dominated by warm-up and by the faults that they happen to contain.
 const GROWTH_PERIOD_MIN: Duration = Duration::from_secs(30 * 60);
 
-/// Samples, each with its time, by resource and the growth in it that is only noise.
+/// The variation in a resource that is not growth.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Noise {
+    /// By how much the lowest use may rise.
+    rise: u64,
+    /// The percentage of samples that may be below the usual lowest use.
+    dips_percent: usize,
+}
+
+const MEMORY: Noise = Noise { rise: 8 << 20, dips_percent: 0 };
+const DISK: Noise = Noise { rise: 4 * SEGMENT_BYTES, dips_percent: 0 };
+/// A sample right after a partition lacks the connections that have yet to be reopened.
+const DESCRIPTORS: Noise = Noise { rise: 5, dips_percent: 5 };
+
+impl Noise {
+    fn lowest(self, samples: impl Iterator<Item = u64>) -> u64 {
+        let mut samples: Vec<u64> = samples.collect();
+        samples.sort_unstable();
+        samples[samples.len() * self.dips_percent / 100]
+    }
+}
+
+/// Samples, each with its time, by resource.
 #[derive(Default)]
-pub struct Resources(BTreeMap<(String, u64), Vec<(Duration, u64)>>);
+pub struct Resources(BTreeMap<(String, Noise), Vec<(Duration, u64)>>);
 
 impl Resources {
     /// Samples a process between two faults, and checks its peak memory.
@@ -35,12 +57,12 @@ impl Resources {
         let mut add = |resource, noise, value| {
             self.0.entry((resource, noise)).or_default().push((timeline::elapsed(), value));
         };
-        add(format!("memory of {name} ({pid})"), 8 << 20, memory);
-        add(format!("descriptors of {name} ({pid})"), 5, descriptors as u64);
+        add(format!("memory of {name} ({pid})"), MEMORY, memory);
+        add(format!("descriptors of {name} ({pid})"), DESCRIPTORS, descriptors as u64);
         if host.is_some() {
             let volume = rustix::fs::statvfs(format!("volumes/{name}")).unwrap();
             let used = (volume.f_blocks - volume.f_bfree) * volume.f_frsize;
-            add(format!("disk of {name}"), 4 * SEGMENT_BYTES, used);
+            add(format!("disk of {name}"), DISK, used);
             if peak > MEMORY_BYTES_MAX {
                 fail("memory stays under the bound", format!("{name} has used {peak} bytes"));
             }
@@ -58,9 +80,9 @@ impl Resources {
             if samples[samples.len() - 1].0.saturating_sub(samples[0].0) >= GROWTH_PERIOD_MIN {
                 let thirds = samples.chunks(samples.len().div_ceil(3));
                 let lowest: Vec<u64> =
-                    thirds.map(|third| third.iter().map(|it| it.1).min().unwrap()).collect();
+                    thirds.map(|third| noise.lowest(third.iter().map(|it| it.1))).collect();
                 note(format!("{resource}: {lowest:?}"));
-                if lowest[2] > lowest[1] + noise {
+                if lowest[2] > lowest[1] + noise.rise {
                     fail(&format!("the {resource} does not grow"), format!("{lowest:?}"));
                 }
             }
@@ -73,4 +95,10 @@ fn dns_connections_to(host: usize) -> usize {
     sh(&format!("ss --no-header --tcp --numeric state established dst {}:8600", ip(host)))
         .lines()
         .count()
+}
+
+#[test]
+fn a_dip_is_ignored_only_for_descriptors() {
+    let samples = || [44; 99].into_iter().chain([34]);
+    assert_eq!([DESCRIPTORS, MEMORY, DISK].map(|noise| noise.lowest(samples())), [44, 34, 34]);
 }
