@@ -115,3 +115,23 @@ fn a_split_change_that_fails_names_the_revision_that_undoes_it() {
         assert_eq!(run("--user=ann:ann get --prefix /b/").stdout, "", "{line}");
     }
 }
+
+#[test]
+fn folders_are_copied_and_moved_with_a_low_limit_on_operations() {
+    let server = Server::start(&["--max-txn-ops=6"]);
+    for (command, keys, is_split) in
+        [("cp", 6, false), ("cp", 7, true), ("mv", 3, false), ("mv", 4, true), ("mv", 70, true)]
+    {
+        let (from, to) = (format!("/{command}{keys}/"), format!("/to/{command}{keys}/"));
+        for number in 0..keys {
+            fill(&server, &from, number..number + 1);
+        }
+        let listing = |folder| run(&server, &["get", "--prefix", folder]).stdout;
+        let expected = listing(&from).replace(&from, &to);
+        let output = run(&server, &[command, &from, &to]);
+        assert_eq!(output.status, 0, "{from}: {output:?}");
+        assert_eq!(output.stderr.contains("do not fit in one transaction"), is_split, "{from}");
+        assert_eq!(listing(&to), expected);
+        assert_eq!(listing(&from).is_empty(), command == "mv");
+    }
+}

@@ -14,7 +14,9 @@ use crate::{
         expiring::{is_v2_lease, lease_like},
         folders::{self, KeyOrPrefix, number_of_keys, shown},
         range::Pages,
-        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, read_keys},
+        transactions::{
+            OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, accepted_operations, read_keys,
+        },
     },
     output::{Report, Text, to_json},
     progress::Progress,
@@ -76,6 +78,8 @@ pub(super) struct Transfer<'a> {
     is_folder: bool,
     /// Whether none of the destination keys existed at the start.
     is_target_empty: bool,
+    /// The maximum number of keys per transaction.
+    transaction_keys: usize,
 }
 
 /// A key to copy or move.
@@ -139,6 +143,7 @@ impl<'a> Transfer<'a> {
             to: to.clone(),
             is_folder: false,
             is_target_empty: false,
+            transaction_keys: keys_per_transaction(OPERATIONS_MAX, is_move),
         };
         let mut keys = 1;
         if matches!(place, KeyOrPrefix::Key(_)) {
@@ -218,21 +223,16 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// The maximum number of keys per transaction. A move needs two operations per key.
-    fn transaction_keys(&self) -> usize {
-        if self.is_move { OPERATIONS_MAX / 2 } else { OPERATIONS_MAX }
-    }
-
-    async fn plan(&self, keys: u64) -> Result<MovePlan, CommandError> {
+    async fn plan(&mut self, keys: u64) -> Result<MovePlan, CommandError> {
         let progress = Progress::counting(self.context, keys, "Comparing");
         let mut plan = MovePlan::default();
         let mut transaction = Some(Transaction::default());
         let mut pages = Pages::new(self.context, self.source(0));
-        while let Some(page) = pages.next().await? {
+        'pages: while let Some(page) = pages.next().await? {
             if plan.revision == 0 {
                 plan.revision = page.header.map_or(0, |header| header.revision);
             }
-            for chunk in page.kvs.chunks(self.transaction_keys()) {
+            for chunk in page.kvs.chunks(self.transaction_keys) {
                 for item in self.items(chunk).await? {
                     if self.is_overwritten(&item) {
                         plan.overwritten += 1;
@@ -244,11 +244,16 @@ impl<'a> Transfer<'a> {
                 }
                 progress.add(chunk.len() as u64);
                 if transaction.is_none() && self.is_target_empty {
-                    return Ok(plan);
+                    break 'pages;
                 }
             }
         }
-        plan.is_one_transaction = transaction.is_some();
+        let operations = transaction.as_ref().map_or(OPERATIONS_MAX, Transaction::len);
+        let accepted = accepted_operations(self.context, &self.from, operations).await?;
+        plan.is_one_transaction = transaction.is_some() && accepted == operations;
+        if accepted < operations {
+            self.transaction_keys = keys_per_transaction(accepted, self.is_move);
+        }
         Ok(plan)
     }
 
@@ -314,7 +319,7 @@ impl<'a> Transfer<'a> {
         };
         let mut pages = Pages::new(self.context, self.source(revision));
         while let Some(page) = pages.next().await.map_err(|error| explain(&done, error))? {
-            for chunk in page.kvs.chunks(self.transaction_keys()) {
+            for chunk in page.kvs.chunks(self.transaction_keys) {
                 let items = self.items(chunk).await;
                 let written = match items {
                     Ok(items) => self.write(items, &mut done).await,
@@ -506,6 +511,11 @@ impl<'a> Transfer<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns how many keys fit in a transaction. A move needs two operations per key.
+fn keys_per_transaction(operations: usize, is_move: bool) -> usize {
+    if is_move { (operations / 2).max(1) } else { operations }
 }
 
 impl TransferSummary {

@@ -40,6 +40,27 @@ pub fn lower_operations_max(context: &Context, error: &CommandError, count: usiz
     is_lowered
 }
 
+/// Returns `count` if the server accepts that many operations in a transaction, or else a lower
+/// number that it accepts. `key` is any key that the user may read.
+pub async fn accepted_operations(
+    context: &Context,
+    key: &Bytes,
+    mut count: usize,
+) -> Result<usize, CommandError> {
+    let read = RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
+    while count > 1 {
+        let success = vec![operation(Request::RequestRange(read.clone())); count];
+        match context.call(TxnRequest { success, ..TxnRequest::default() }).await {
+            Ok(_) => break,
+            Err(error) if lower_operations_max(context, &error, count) => {
+                count = operations_max(context);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(count)
+}
+
 /// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are
 /// `None`.
 pub async fn read_keys(
@@ -119,6 +140,11 @@ impl Transaction {
         self.request.success.is_empty()
     }
 
+    /// Returns the number of changes.
+    pub fn len(&self) -> usize {
+        self.request.success.len()
+    }
+
     /// Adds changes to distinct keys. Returns `false` and adds nothing if the transaction would
     /// exceed the server's limits. The first call always succeeds.
     pub fn add(&mut self, writes: &[Write]) -> bool {
@@ -127,7 +153,7 @@ impl Transaction {
             write.add_to(&mut added);
         }
         let bytes = added.encoded_len();
-        let operations = self.request.success.len() + writes.len();
+        let operations = self.len() + writes.len();
         if !self.is_empty() && (operations > OPERATIONS_MAX || self.bytes + bytes > BYTES_MAX) {
             return false;
         }
