@@ -142,9 +142,13 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
         } else {
             (Severity::Warning, ", and it cannot acknowledge writes. Do not stop other members")
         };
-        let problem = Problem::new(severity, SNAPSHOT_CHECK, message).because(format!(
-            "It will catch up automatically. Until then, it may not respond to clients{risk}"
-        ));
+        let outlook = if member.metrics.value("callboard_disk_full") == Some(1.0) {
+            "It cannot catch up until space is freed on its disk"
+        } else {
+            "It will catch up automatically"
+        };
+        let problem = Problem::new(severity, SNAPSHOT_CHECK, message)
+            .because(format!("{outlook}. Until then, it may not respond to clients{risk}"));
         Some(problem.client("status"))
     });
     problems.collect()

@@ -141,3 +141,15 @@ fn gauges_of_a_former_leader_are_ignored() {
     state.add_snapshot_transfers();
     assert_eq!((state.members[2].role, state.members[2].snapshot), (Role::Down, None));
 }
+
+#[test]
+fn a_receiver_with_a_full_disk_is_not_said_to_catch_up() {
+    for (gauge, expected) in [(0, "It will catch up"), (1, "It cannot catch up")] {
+        let state = transfer(100, 50, |state| {
+            let gauge = format!("callboard_disk_full {gauge}");
+            state.members[2].metrics = changed(&recorded(2), &[&gauge]);
+        });
+        let explanation = &super::members::snapshot_transfers(&state)[0].explanation;
+        assert!(explanation.starts_with(expected), "{explanation}");
+    }
+}
