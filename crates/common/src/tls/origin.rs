@@ -62,7 +62,7 @@ async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
 }
 
 /// Returns a resolver without a cache: a new pod's record often appears just after it has connected.
-/// If there are no name servers, it reads only the hosts file.
+/// If resolv.conf is invalid, it reads only the hosts file.
 fn resolver() -> Option<Resolver> {
     system_resolver().ok().or_else(|| {
         let config = ResolverConfig::from_name_servers(Vec::new());
