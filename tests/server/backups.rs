@@ -2,6 +2,7 @@
 
 mod buckets;
 mod destinations;
+mod prefixes;
 mod restore_points;
 
 use std::{

@@ -31,6 +31,7 @@ use std::{
 use callboard_common::go_values::unquoted;
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
+pub use self::system::signals::before_termination;
 use self::{
     commands::{
         Command,

@@ -1,7 +1,7 @@
 //! A private directory for the decrypted data of a restore.
 
 use std::{
-    fs,
+    fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
@@ -12,7 +12,7 @@ use crate::clock;
 /// Remains writable in containers that have a read-only root file system.
 const FALLBACK_PARENT: &str = "/dev/shm";
 
-/// A temporary directory that is removed on drop.
+/// A temporary directory that is removed on drop, or when a signal ends the process.
 pub(super) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -28,9 +28,11 @@ impl Scratch {
     fn create_in(parent: &Path) -> Result<Scratch, CommandError> {
         let name = format!("callboard-backup-{}-{}", std::process::id(), clock::wall_clock().0);
         let path = parent.join(name);
-        let created = fs::DirBuilder::new().mode(0o700).create(&path);
-        created.map_err(|error| CommandError::Scratch(parent.display().to_string(), error))?;
-        Ok(Scratch(path))
+        let failed = |error| CommandError::Scratch(parent.display().to_string(), error);
+        fs::DirBuilder::new().mode(0o700).create(&path).map_err(failed)?;
+        let scratch = Scratch(path.clone());
+        callboard_ctl::before_termination(move || remove(&path)).map_err(failed)?;
+        Ok(scratch)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -40,6 +42,13 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
+        remove(&self.0);
+    }
+}
+
+fn remove(path: &Path) {
+    // After a signal, the restore may still create a file.
+    if fs::remove_dir_all(path).is_err_and(|it| it.kind() == io::ErrorKind::DirectoryNotEmpty) {
+        _ = fs::remove_dir_all(path);
     }
 }

@@ -2,6 +2,7 @@
 //! its contents at the restore point.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, IsTerminal as _},
     path::PathBuf,
@@ -24,15 +25,18 @@ use crate::{
         folders::shown,
     },
     rpc::{
-        client::{address_of, is_secure_by_default},
+        client::{Client, address_of, is_secure_by_default},
         http_client,
     },
 };
 
-/// The v2 API's error codes for a missing node, and for one that is in the way.
+/// The v2 API's error codes for a missing node, one that is in the way, and a lack of permission.
 const KEY_NOT_FOUND: i64 = 100;
 const NOT_A_DIRECTORY: i64 = 104;
 const NODE_EXISTS: i64 = 105;
+const UNAUTHORIZED: i64 = 110;
+/// The errors that concern only one directory, such as one above the prefix that a user may read.
+const UNREADABLE: [i64; 3] = [KEY_NOT_FOUND, NOT_A_DIRECTORY, UNAUTHORIZED];
 
 /// A prefix at the restore point. The server crate reads it from the backup.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -103,8 +107,10 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
         fs::read(&args.file).map_err(|error| CommandError::io(args.file.display(), &error))?;
     let contents = PrefixContents::decode(Bytes::from(file));
     let contents = contents.map_err(|error| CommandError::input(error.to_string()))?;
-    let changes = plan_keys(context, &contents).await?;
-    let directories = Directories { context, http: http_client::from_settings(&context.global)? };
+    let mut changes = plan_keys(context, &contents).await?;
+    let (client, http) = (context.client().await?, http_client::from_settings(&context.global)?);
+    let directories = Directories { context, client, http };
+    directories.keep_expiring_keys(&mut changes).await;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
     let missing = missing.unwrap_or_else(|| {
@@ -184,18 +190,60 @@ async fn plan_keys(
 /// Reads and creates directories, which only the v2 API can do.
 struct Directories<'a> {
     context: &'a Context,
+    client: &'a Client,
     http: HttpClient,
 }
 
-/// The body of a v2 response. Both fields are empty unless it reports an error.
+/// The body of a v2 response. It has either an error or a node.
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct V2Response {
     error_code: i64,
     message: String,
+    node: V2Node,
+}
+
+/// A node without its children.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct V2Node {
+    dir: bool,
+    expiration: Option<String>,
 }
 
 impl Directories<'_> {
+    /// Drops the deletions of keys that expire with a directory. The v3 API shows no lease for them.
+    async fn keep_expiring_keys(&self, changes: &mut Vec<PlannedChange>) {
+        let deleted = changes.iter().filter(|change| change.after.is_none());
+        let paths: BTreeSet<Bytes> = deleted.flat_map(|change| parents(&change.key)).collect();
+        let mut expiring = BTreeSet::new();
+        for path in paths {
+            let cause = match self.send(Method::GET, &path, "quorum=true").await {
+                Ok((status, V2Response { node, .. })) if status.is_success() => {
+                    expiring.extend((node.dir && node.expiration.is_some()).then_some(path));
+                    continue;
+                }
+                // The v2 API is disabled.
+                Ok((StatusCode::NOT_FOUND, V2Response { error_code: 0, .. })) => break,
+                Ok((_, body)) if UNREADABLE.contains(&body.error_code) => continue,
+                Ok((status, _)) => status.to_string(),
+                Err(cause) => cause,
+            };
+            self.context.note(format_args!(
+                "warning: cannot read the directory {} ({cause}), so the deletions may include \
+                 keys in v2 directories with a TTL",
+                shown(&path)
+            ));
+            break;
+        }
+        let planned = changes.len();
+        changes
+            .retain(|it| it.after.is_some() || !parents(&it.key).any(|it| expiring.contains(&it)));
+        if let kept @ 1.. = planned - changes.len() {
+            self.context.note(format_args!("keeping newer keys in a directory with a TTL: {kept}"));
+        }
+    }
+
     /// Returns the paths that do not exist, or `None` if the v2 API is disabled.
     async fn missing<'a>(
         &self,
@@ -203,7 +251,8 @@ impl Directories<'_> {
     ) -> Result<Option<Vec<&'a Bytes>>, CommandError> {
         let mut missing = Vec::new();
         for path in paths {
-            let (status, body) = self.send(Method::GET, path, "quorum=true").await?;
+            let response = self.send(Method::GET, path, "quorum=true").await;
+            let (status, body) = response.map_err(|cause| failed(path, cause))?;
             match body.error_code {
                 _ if status.is_success() => {}
                 KEY_NOT_FOUND | NOT_A_DIRECTORY => missing.push(path),
@@ -215,7 +264,8 @@ impl Directories<'_> {
     }
 
     async fn create(&self, path: &[u8]) -> Result<(), CommandError> {
-        let (status, body) = self.send(Method::PUT, path, "dir=true&prevExist=false").await?;
+        let response = self.send(Method::PUT, path, "dir=true&prevExist=false").await;
+        let (status, body) = response.map_err(|cause| failed(path, cause))?;
         if status.is_success() || body.error_code == NODE_EXISTS {
             return Ok(());
         }
@@ -228,21 +278,30 @@ impl Directories<'_> {
         method: Method,
         path: &[u8],
         query: &str,
-    ) -> Result<(StatusCode, V2Response), CommandError> {
-        let (client, global) = (self.context.client().await?, &self.context.global);
+    ) -> Result<(StatusCode, V2Response), String> {
+        let (client, global) = (self.client, &self.context.global);
         let address = address_of(client.current_endpoint(), is_secure_by_default(global));
-        let address = address.ok_or_else(|| failed(path, "invalid endpoint"))?;
+        let address = address.ok_or("invalid endpoint")?;
         let uri = format!("/v2/keys{}?{query}", encode_path(path));
         let mut request = Request::builder().method(method).uri(uri);
         if let Some(user) = client.credentials() {
             let encoded = BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password));
             request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
         }
-        let request = request.body(Full::default()).map_err(|error| failed(path, error))?;
+        let request = request.body(Full::default()).map_err(|error| error.to_string())?;
         let response = self.http.send(&address, request, Some(global.command_timeout())).await;
-        let response = response.map_err(|error| failed(path, error))?;
+        let response = response.map_err(|error| error.to_string())?;
         Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
     }
+}
+
+/// Returns the v2 directories above a key, except the root.
+fn parents(key: &Bytes) -> impl Iterator<Item = Bytes> {
+    let ends = (1..key.len()).filter(|&at| key[0] == b'/' && key[at] == b'/');
+    // The v2 API would normalize these paths.
+    let is_clean =
+        |path: &Bytes| !["/", "/.", "/.."].iter().any(|it| path.ends_with(it.as_bytes()));
+    ends.map(|at| key.slice(..at)).take_while(is_clean)
 }
 
 fn failed(path: &[u8], cause: impl std::fmt::Display) -> CommandError {

@@ -1,9 +1,9 @@
 //! Handles termination signals for commands that must clean up before exiting.
 
-use std::{collections::VecDeque, fs, io, os::unix::net::UnixStream};
+use std::{collections::VecDeque, fs, io, os::unix::net::UnixStream, thread};
 
 use rustix::process::{Signal, getpid};
-use signal_hook::iterator::{backend::SignalDelivery, exfiltrator::WithRawSiginfo};
+use signal_hook::iterator::{Signals, backend::SignalDelivery, exfiltrator::WithRawSiginfo};
 
 /// The signals that users and service managers send, and that terminate a process by default.
 const TERMINATING: [Signal; 7] = [
@@ -58,10 +58,7 @@ impl StopSignals {
     /// Handles the signals in `always`, and every other terminating signal that is not ignored. An
     /// ignored signal stays ignored for subprocesses too, which `nohup` relies on.
     pub fn all(always: &[Signal]) -> io::Result<StopSignals> {
-        let ignored = ignored_signals();
-        let is_ignored = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
-        let signals = TERMINATING.into_iter();
-        StopSignals::handling(signals.filter(|kind| always.contains(kind) || !is_ignored(kind)))
+        StopSignals::handling(terminating_signals(always))
     }
 
     fn handling(signals: impl IntoIterator<Item = Signal>) -> io::Result<StopSignals> {
@@ -100,6 +97,26 @@ impl StopSignals {
     pub fn clear(&mut self) -> bool {
         std::iter::from_fn(|| self.try_next()).count() > 0
     }
+}
+
+/// Calls `clean_up` on another thread before a signal terminates the process. This is for commands
+/// that block, and so cannot wait for [`StopSignals`].
+pub fn before_termination(clean_up: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let mut signals = Signals::new(terminating_signals(&[]).map(Signal::as_raw))?;
+    let wait = move || {
+        if let Some(kind) = signals.forever().find_map(Signal::from_named_raw) {
+            clean_up();
+            StopSignal { kind, is_from_keyboard: false }.terminate_process();
+        }
+    };
+    thread::Builder::new().spawn(wait).map(drop)
+}
+
+/// Returns the terminating signals that are in `always` or are not ignored.
+fn terminating_signals(always: &[Signal]) -> impl Iterator<Item = Signal> {
+    let ignored = ignored_signals();
+    let is_ignored = move |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
+    TERMINATING.into_iter().filter(move |kind| always.contains(kind) || !is_ignored(kind))
 }
 
 /// Returns the signals that this process ignores, as a mask in which bit 0 is signal 1.

@@ -1,0 +1,59 @@
+//! Tests what the restore of a prefix leaves alone, and what it leaves behind.
+
+use std::{fs, net::TcpListener, os::unix::process::ExitStatusExt as _, process::Command};
+
+use rustix::process::Signal;
+use test_support::{http::Request, process::Process, server::Server};
+
+use super::{WAIT, endpoint, get, put, succeed};
+
+/// Starts a server whose backup has `/app/dir/plain` at revision 2, and returns the arguments that
+/// select that point.
+fn start_with_backup() -> (Server, [String; 2]) {
+    let server = Server::prepare(&[]);
+    let target = server.dir().join("backup").display().to_string();
+    let server = server.with([format!("--backup-to={target}")]).started();
+    put(&server, "app/dir/plain", "old");
+    succeed(&["now", &endpoint(&server)]);
+    (server, [format!("--from={target}"), "--revision=2".to_owned()])
+}
+
+#[test]
+fn newer_keys_in_a_directory_with_a_ttl_are_kept() {
+    // The directory is below the prefix, is the prefix, or is above it.
+    for (directory, prefix) in [("app/dir", "/"), ("app/dir", "/app/dir"), ("app", "/app/dir")] {
+        let (server, [from, revision]) = start_with_backup();
+        let path = format!("/v2/keys/{directory}?dir=true&prevExist=true&ttl=600");
+        assert_eq!(server.client().send(&Request::new("PUT", &path)).unwrap().status(), 200);
+        let keys = ["app/dir/plain", "app/dir/a", "app/dir/_b/c", "app/dir2/d"];
+        for key in keys {
+            put(&server, key, "new");
+        }
+        let said = succeed(&["restore", &from, &revision, "--only", prefix, &endpoint(&server)]);
+        assert_eq!(keys.map(|key| get(&server, key) == "new"), [false, true, true, prefix != "/"]);
+        assert!(said.contains("in a directory with a TTL: 2"), "{said}");
+    }
+}
+
+#[test]
+fn a_signal_leaves_no_copy_of_the_data() {
+    let (_server, point) = start_with_backup();
+    for signal in [Signal::TERM, Signal::USR1] {
+        let scratch = tempfile::tempdir().unwrap();
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        silent.set_nonblocking(true).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        command.args(["backup", "restore", "--only=/app"]).args(&point);
+        command.args(["--dial-timeout=1m", "--command-timeout=1m"]).env("TMPDIR", scratch.path());
+        command.arg(format!("--endpoints={}", silent.local_addr().unwrap()));
+        let (mut restore, mut connection) = (Process::spawn(&mut command), None);
+        restore.wait_until("connected", WAIT, || {
+            connection = silent.accept().ok();
+            connection.is_some()
+        });
+        assert_eq!(fs::read_dir(&scratch).unwrap().count(), 1);
+        restore.signal(signal);
+        assert_eq!(restore.wait_exit().signal(), Some(signal.as_raw()));
+        assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
+    }
+}
