@@ -135,3 +135,14 @@ fn folders_are_copied_and_moved_with_a_low_limit_on_operations() {
         assert_eq!(listing(&from).is_empty(), command == "mv");
     }
 }
+
+#[test]
+fn a_copy_that_fits_is_one_transaction_across_pages() {
+    let server = Server::start(&[]);
+    let copy = || run(&server, &["cp", "/a/", "/b/", "--write-out=json"]).stdout;
+    fill(&server, "/a/", 100..228);
+    assert_eq!(copy(), "{\"keys\":128,\"revision\":4}\n");
+    // Only the first and the last key are missing at the destination.
+    fill(&server, "/a/", 99..229);
+    assert_eq!(copy(), "{\"keys\":130,\"revision\":7}\n");
+}

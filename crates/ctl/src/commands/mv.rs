@@ -1,6 +1,6 @@
 //! `callboard mv`: moves a key or a folder. `cp` is the same without the deletions.
 
-use std::{ffi::OsString, fmt::Write as _};
+use std::{ffi::OsString, fmt::Write as _, mem};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -15,7 +15,8 @@ use crate::{
         folders::{self, KeyOrPrefix, number_of_keys, shown},
         range::Pages,
         transactions::{
-            OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, accepted_operations, read_keys,
+            BYTES_MAX, OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease,
+            accepted_operations, read_keys,
         },
     },
     output::{Report, Text, to_json},
@@ -311,25 +312,49 @@ impl<'a> Transfer<'a> {
             revision,
             ..TransferSummary::default()
         };
-        let explain = |done: &TransferSummary, error| {
-            if done.keys > 0 {
+        match self.write_pages(revision, &progress, &mut done).await {
+            Ok(()) => Ok(done),
+            Err(error) if done.revision == revision => Err(error.with_hint("nothing was changed")),
+            Err(error) => {
                 note_undo_revision(self.context, revision);
+                Err(done.explain(error))
             }
-            done.explain(error)
-        };
+        }
+    }
+
+    /// Writes the keys as of `revision`. A transaction can have keys from several pages.
+    async fn write_pages(
+        &self,
+        revision: i64,
+        progress: &Progress,
+        done: &mut TransferSummary,
+    ) -> Result<(), CommandError> {
         let mut pages = Pages::new(self.context, self.source(revision));
-        while let Some(page) = pages.next().await.map_err(|error| explain(&done, error))? {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(page) = pages.next().await? {
             for chunk in page.kvs.chunks(self.transaction_keys) {
-                let items = self.items(chunk).await;
-                let written = match items {
-                    Ok(items) => self.write(items, &mut done).await,
-                    Err(error) => Err(error),
-                };
-                written.map_err(|error| explain(&done, error))?;
+                for item in self.items(chunk).await? {
+                    if self.writes(&item).is_empty() {
+                        self.count(&item, done);
+                        continue;
+                    }
+                    bytes += item.source.value.len();
+                    if batch.len() == self.transaction_keys || bytes > BYTES_MAX {
+                        self.write(mem::take(&mut batch), done).await?;
+                        bytes = item.source.value.len();
+                    }
+                    batch.push(item);
+                }
                 progress.add(chunk.len() as u64);
             }
         }
-        Ok(done)
+        self.write(batch, done).await
+    }
+
+    fn count(&self, item: &TransferItem, done: &mut TransferSummary) {
+        done.keys += 1;
+        done.leases += u64::from(self.loses_lease(item));
+        done.overwritten_leases += u64::from(self.overwrites_lease(item));
     }
 
     /// Copies or moves some keys, if possible in one transaction.
@@ -366,11 +391,7 @@ impl<'a> Transfer<'a> {
                 Outcome::Written { revision } => {
                     attempts = 0;
                     done.revision = revision;
-                    done.keys += count as u64;
-                    for item in items.drain(..count) {
-                        done.leases += u64::from(self.loses_lease(&item));
-                        done.overwritten_leases += u64::from(self.overwrites_lease(&item));
-                    }
+                    items.drain(..count).for_each(|item| self.count(&item, done));
                 }
                 Outcome::Conflict { keys } => {
                     attempts += 1;
@@ -521,9 +542,6 @@ fn keys_per_transaction(operations: usize, is_move: bool) -> usize {
 impl TransferSummary {
     /// Adds the work completed so far to an error.
     fn explain(&self, error: CommandError) -> CommandError {
-        if self.keys == 0 {
-            return error.with_hint("nothing was changed");
-        }
         let done = if self.is_move { "moved" } else { "copied" };
         let keys = number_of_keys(self.keys);
         error.with_hint(format!("{done} {keys} so far; run the command again to resume"))
