@@ -157,10 +157,10 @@ pub fn system_resolver() -> io::Result<Resolver> {
     config.and_then(|(config, options)| Resolver::new(config, &options)).map_err(io::Error::other)
 }
 
-/// Parses resolv.conf. If it lists no name server, the local one is used, as in etcd.
+/// Parses resolv.conf. If it lists no name server, the local one is used, as in glibc.
 fn parse_config(text: &[u8]) -> Result<(ResolverConfig, ResolverOpts), NetError> {
     parse_resolv_conf(text)
-        .or_else(|_| parse_resolv_conf([text, b"\nnameserver 127.0.0.1\nnameserver ::1"].concat()))
+        .or_else(|_| parse_resolv_conf([text, b"\nnameserver 127.0.0.1"].concat()))
 }
 
 /// Looks up the SRV records of a name.
@@ -249,8 +249,8 @@ mod tests {
     #[test]
     fn the_local_name_server_is_the_default() {
         for (text, expected, domains) in [
-            ("", "[127.0.0.1, ::1]", 0),
-            ("# nameserver 10.0.0.1\nsearch corp", "[127.0.0.1, ::1]", 1),
+            ("", "[127.0.0.1]", 0),
+            ("# nameserver 10.0.0.1\nsearch corp", "[127.0.0.1]", 1),
             ("nameserver 10.0.0.1\n", "[10.0.0.1]", 0),
         ] {
             let (config, _) = parse_config(text.as_bytes()).unwrap();
