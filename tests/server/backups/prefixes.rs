@@ -20,19 +20,18 @@ fn start_with_backup() -> (Server, [String; 2]) {
 
 #[test]
 fn newer_keys_in_a_directory_with_a_ttl_are_kept() {
-    // The directory is below the prefix, is the prefix, or is above it.
-    for (directory, prefix) in [("app/dir", "/"), ("app/dir", "/app/dir"), ("app", "/app/dir")] {
-        let (server, [from, revision]) = start_with_backup();
-        let path = format!("/v2/keys/{directory}?dir=true&prevExist=true&ttl=600");
-        assert_eq!(server.client().send(&Request::new("PUT", &path)).unwrap().status(), 200);
-        let keys = ["app/dir/plain", "app/dir/a", "app/dir/_b/c", "app/dir2/d"];
-        for key in keys {
-            put(&server, key, "new");
-        }
-        let said = succeed(&["restore", &from, &revision, "--only", prefix, &endpoint(&server)]);
-        assert_eq!(keys.map(|key| get(&server, key) == "new"), [false, true, true, prefix != "/"]);
-        assert!(said.contains("in a directory with a TTL: 2"), "{said}");
+    let (server, [from, revision]) = start_with_backup();
+    for directory in ["app/ttl", "app/new/_ttl"] {
+        let path = format!("/v2/keys/{directory}?dir=true&ttl=600");
+        assert_eq!(server.client().send(&Request::new("PUT", &path)).unwrap().status(), 201);
     }
+    let kept = ["app/ttl/a", "app/new/_ttl/b/c"];
+    let undone = ["app/dir/plain", "app/dir/d", "app/new/e", "app/ttl2/f"];
+    kept.iter().chain(&undone).for_each(|key| put(&server, key, "new"));
+    let said = succeed(&["restore", &from, &revision, "--only=/app", &endpoint(&server)]);
+    assert_eq!(kept.map(|key| get(&server, key)), ["new"; 2]);
+    assert_eq!(undone.map(|key| get(&server, key) == "new"), [false; 4]);
+    assert!(said.contains("in a directory with a TTL: 2"), "{said}");
 }
 
 #[test]

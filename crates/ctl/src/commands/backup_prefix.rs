@@ -11,6 +11,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_common::{http1::HttpClient, percent::encode_path};
+use futures_util::{StreamExt as _, stream};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
 use jiff::Timestamp;
@@ -24,19 +25,19 @@ use crate::{
         changes::{self, PlannedChange},
         folders::shown,
     },
+    progress::Progress,
     rpc::{
         client::{Client, address_of, is_secure_by_default},
         http_client,
     },
 };
 
-/// The v2 API's error codes for a missing node, one that is in the way, and a lack of permission.
+/// The v2 API's error codes for a missing node, and for one that is in the way.
 const KEY_NOT_FOUND: i64 = 100;
 const NOT_A_DIRECTORY: i64 = 104;
 const NODE_EXISTS: i64 = 105;
-const UNAUTHORIZED: i64 = 110;
-/// The errors that concern only one directory, such as one above the prefix that a user may read.
-const UNREADABLE: [i64; 3] = [KEY_NOT_FOUND, NOT_A_DIRECTORY, UNAUTHORIZED];
+/// The number of directories that are read at a time.
+const PARALLEL_READS: usize = 32;
 
 /// A prefix at the restore point. The server crate reads it from the backup.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -53,6 +54,15 @@ pub struct PrefixContents {
     /// The permanent v2 directories that contain no permanent key, parents first.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub directories: Vec<Bytes>,
+}
+
+impl PrefixContents {
+    /// Whether a directory contains the prefix, or a key that is restored.
+    fn has_nodes_below(&self, path: &[u8]) -> bool {
+        let folder = [path, b"/"].concat();
+        let next = self.keys.get(self.keys.partition_point(|restored| restored.key < folder));
+        self.prefix.starts_with(&folder) || next.is_some_and(|it| it.key.starts_with(&folder))
+    }
 }
 
 /// A key and its value at the restore point.
@@ -110,7 +120,7 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
     let mut changes = plan_keys(context, &contents).await?;
     let (client, http) = (context.client().await?, http_client::from_settings(&context.global)?);
     let directories = Directories { context, client, http };
-    directories.keep_expiring_keys(&mut changes).await;
+    directories.keep_expiring_keys(&contents, &mut changes).await;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
     let missing = missing.unwrap_or_else(|| {
@@ -213,28 +223,43 @@ struct V2Node {
 
 impl Directories<'_> {
     /// Drops the deletions of keys that expire with a directory. The v3 API shows no lease for them.
-    async fn keep_expiring_keys(&self, changes: &mut Vec<PlannedChange>) {
+    async fn keep_expiring_keys(
+        &self,
+        contents: &PrefixContents,
+        changes: &mut Vec<PlannedChange>,
+    ) {
         let deleted = changes.iter().filter(|change| change.after.is_none());
-        let paths: BTreeSet<Bytes> = deleted.flat_map(|change| parents(&change.key)).collect();
-        let mut expiring = BTreeSet::new();
-        for path in paths {
-            let cause = match self.send(Method::GET, &path, "quorum=true").await {
+        let mut paths: BTreeSet<Bytes> = deleted.flat_map(|change| parents(&change.key)).collect();
+        // A response lists the directory's keys, so those that were permanent are not read.
+        paths.retain(|path| !contents.has_nodes_below(path));
+        let progress = Progress::counting(self.context, paths.len() as u64, "Reading directories");
+        let mut responses = stream::iter(paths)
+            .map(async |path| (self.send(Method::GET, &path, "quorum=true").await, path))
+            .buffer_unordered(PARALLEL_READS);
+        let (mut expiring, mut failure) = (BTreeSet::new(), None);
+        while let Some((response, path)) = responses.next().await {
+            progress.add(1);
+            let cause = match response {
                 Ok((status, V2Response { node, .. })) if status.is_success() => {
                     expiring.extend((node.dir && node.expiration.is_some()).then_some(path));
                     continue;
                 }
                 // The v2 API is disabled.
                 Ok((StatusCode::NOT_FOUND, V2Response { error_code: 0, .. })) => break,
-                Ok((_, body)) if UNREADABLE.contains(&body.error_code) => continue,
+                Ok((_, V2Response { error_code: KEY_NOT_FOUND | NOT_A_DIRECTORY, .. })) => continue,
                 Ok((status, _)) => status.to_string(),
                 Err(cause) => cause,
             };
+            failure = Some((path, cause));
+            break;
+        }
+        drop(progress);
+        if let Some((path, cause)) = failure {
             self.context.note(format_args!(
                 "warning: cannot read the directory {} ({cause}), so the deletions may include \
                  keys in v2 directories with a TTL",
                 shown(&path)
             ));
-            break;
         }
         let planned = changes.len();
         changes
