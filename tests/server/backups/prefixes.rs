@@ -3,9 +3,9 @@
 use std::{fs, net::TcpListener, os::unix::process::ExitStatusExt as _, process::Command};
 
 use rustix::process::Signal;
-use test_support::{http::Request, process::Process, server::Server};
+use test_support::{gate, http::Request, process::Process, server::Server};
 
-use super::{WAIT, endpoint, get, put, succeed};
+use super::{WAIT, backup, endpoint, get, put, succeed, text};
 
 /// Starts a server whose backup has `/app/dir/plain` at revision 2, and returns the arguments that
 /// select that point.
@@ -55,4 +55,15 @@ fn a_signal_leaves_no_copy_of_the_data() {
         assert_eq!(restore.wait_exit().signal(), Some(signal.as_raw()));
         assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
     }
+}
+
+#[test]
+fn nothing_is_deleted_if_the_read_of_a_directory_times_out() {
+    let (server, [from, revision]) = start_with_backup();
+    put(&server, "app/new/a", "new");
+    let proxy = gate::start(server.client_addr().to_string(), |it| it.starts_with(b"GET /v2/"));
+    let output = backup(&["restore", &from, &revision, "--only=/app", "--endpoints", &proxy], &[]);
+    assert_eq!(get(&server, "app/new/a"), "new");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output).contains("cannot read the directory /app/new"), "{}", text(&output));
 }

@@ -10,7 +10,10 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use callboard_common::{http1::HttpClient, percent::encode_path};
+use callboard_common::{
+    http1::{HttpClient, HttpError},
+    percent::encode_path,
+};
 use futures_util::{StreamExt as _, stream};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
@@ -36,6 +39,12 @@ use crate::{
 const KEY_NOT_FOUND: i64 = 100;
 const NOT_A_DIRECTORY: i64 = 104;
 const NODE_EXISTS: i64 = 105;
+/// The statuses of a member that is overloaded or has no leader.
+const TEMPORARY_FAILURES: [StatusCode; 3] = [
+    StatusCode::TOO_MANY_REQUESTS,
+    StatusCode::INTERNAL_SERVER_ERROR,
+    StatusCode::SERVICE_UNAVAILABLE,
+];
 /// The number of directories that are read at a time.
 const PARALLEL_READS: usize = 32;
 
@@ -120,7 +129,7 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
     let mut changes = plan_keys(context, &contents).await?;
     let (client, http) = (context.client().await?, http_client::from_settings(&context.global)?);
     let directories = Directories { context, client, http };
-    directories.keep_expiring_keys(&contents, &mut changes).await;
+    directories.keep_expiring_keys(&contents, &mut changes).await?;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
     let missing = missing.unwrap_or_else(|| {
@@ -227,10 +236,10 @@ impl Directories<'_> {
         &self,
         contents: &PrefixContents,
         changes: &mut Vec<PlannedChange>,
-    ) {
+    ) -> Result<(), CommandError> {
         let deleted = changes.iter().filter(|change| change.after.is_none());
         let mut paths: BTreeSet<Bytes> = deleted.flat_map(|change| parents(&change.key)).collect();
-        // A response lists the directory's keys, so those that were permanent are not read.
+        // A response has all values in the directory, so skip directories known to have had no TTL.
         paths.retain(|path| !contents.has_nodes_below(path));
         let progress = Progress::counting(self.context, paths.len() as u64, "Reading directories");
         let mut responses = stream::iter(paths)
@@ -247,8 +256,13 @@ impl Directories<'_> {
                 // The v2 API is disabled.
                 Ok((StatusCode::NOT_FOUND, V2Response { error_code: 0, .. })) => break,
                 Ok((_, V2Response { error_code: KEY_NOT_FOUND | NOT_A_DIRECTORY, .. })) => continue,
+                Ok((status, _)) if TEMPORARY_FAILURES.contains(&status) => {
+                    return Err(unread(&path, status));
+                }
+                Err(cause @ HttpError::Timeout(_)) => return Err(unread(&path, cause)),
+                // The endpoint may serve only gRPC.
                 Ok((status, _)) => status.to_string(),
-                Err(cause) => cause,
+                Err(cause) => cause.to_string(),
             };
             failure = Some((path, cause));
             break;
@@ -267,6 +281,7 @@ impl Directories<'_> {
         if let kept @ 1.. = planned - changes.len() {
             self.context.note(format_args!("keeping newer keys in a directory with a TTL: {kept}"));
         }
+        Ok(())
     }
 
     /// Returns the paths that do not exist, or `None` if the v2 API is disabled.
@@ -303,19 +318,19 @@ impl Directories<'_> {
         method: Method,
         path: &[u8],
         query: &str,
-    ) -> Result<(StatusCode, V2Response), String> {
+    ) -> Result<(StatusCode, V2Response), HttpError> {
         let (client, global) = (self.client, &self.context.global);
         let address = address_of(client.current_endpoint(), is_secure_by_default(global));
-        let address = address.ok_or("invalid endpoint")?;
+        let address =
+            address.ok_or_else(|| HttpError::Url(client.current_endpoint().to_owned()))?;
         let uri = format!("/v2/keys{}?{query}", encode_path(path));
-        let mut request = Request::builder().method(method).uri(uri);
+        let mut request = Request::builder().method(method).uri(&uri);
         if let Some(user) = client.credentials() {
             let encoded = BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password));
             request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
         }
-        let request = request.body(Full::default()).map_err(|error| error.to_string())?;
-        let response = self.http.send(&address, request, Some(global.command_timeout())).await;
-        let response = response.map_err(|error| error.to_string())?;
+        let request = request.body(Full::default()).map_err(|_| HttpError::Url(uri))?;
+        let response = self.http.send(&address, request, Some(global.command_timeout())).await?;
         Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
     }
 }
@@ -327,6 +342,11 @@ fn parents(key: &Bytes) -> impl Iterator<Item = Bytes> {
     let is_clean =
         |path: &Bytes| !["/", "/.", "/.."].iter().any(|it| path.ends_with(it.as_bytes()));
     ends.map(|at| key.slice(..at)).take_while(is_clean)
+}
+
+fn unread(path: &[u8], cause: impl std::fmt::Display) -> CommandError {
+    CommandError::failure(format!("cannot read the directory {}: {cause}", shown(path)))
+        .with_hint("nothing was restored; run the command again")
 }
 
 fn failed(path: &[u8], cause: impl std::fmt::Display) -> CommandError {
