@@ -154,7 +154,6 @@ pub fn run(
     sources: &ConfigSources,
     telemetry: Telemetry,
 ) -> Result<RunOutcome, RunError> {
-    boot::abort_on_panic();
     let system = actix::System::new();
     telemetry.hold_startup_lines();
     let result = system.block_on(async {

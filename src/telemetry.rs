@@ -7,8 +7,8 @@
 mod outputs;
 
 use std::fmt::{self, Write as _};
-use std::io::{self, IsTerminal as _, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::io::{self, IsTerminal as _};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -31,6 +31,41 @@ const QUIET_TARGETS: [&str; 5] = ["actix_server", "actix_web", "actix_rt", "mio"
 /// The HTTP parser, which logs an error for every invalid request. It is only enabled at the
 /// `debug` and `trace` levels, because clients could otherwise flood the log.
 const HTTP_PARSER_TARGET: &str = "actix_http";
+
+/// The outputs of this process's logger.
+static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
+
+/// Blocks until the lines logged so far are written, for a few seconds at most. The process must
+/// call this before it ends. Returns false if an output is stalled.
+pub fn flush() -> bool {
+    OUTPUTS.get().is_none_or(Outputs::drain)
+}
+
+/// Ends the process with status 1, once the reason has been written to the log.
+pub fn exit_with_failure() -> ! {
+    flush();
+    std::process::exit(1)
+}
+
+/// Makes every panic abort the process. In builds that unwind, a panic would otherwise silently
+/// kill only one actor or thread.
+pub fn abort_on_panic() {
+    let default = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        tracing::error!(panic = %info, "internal error; aborting");
+        if flush() {
+            default(info); // it would wait forever for a stalled standard error
+        }
+        std::process::abort();
+    }));
+}
+
+/// Writes text for a person at a terminal, in order with the log lines.
+fn print(text: &str) {
+    if let Some(outputs) = OUTPUTS.get() {
+        outputs.push(text.as_bytes());
+    }
+}
 
 /// An error setting up logging or changing the log level.
 #[derive(Debug, thiserror::Error)]
@@ -88,8 +123,9 @@ impl Telemetry {
             LogFormat::Auto | LogFormat::Json => LineStyle::Json,
             LogFormat::Console => LineStyle::Console,
         };
-        let (subscriber, telemetry) = subscriber(&config.log_level, style, outputs)?;
+        let (subscriber, telemetry) = subscriber(&config.log_level, style, outputs.clone())?;
         subscriber.try_init().map_err(|error| TelemetryError::Install(error.to_string()))?;
+        _ = OUTPUTS.set(outputs); // a second call has failed above
         Ok(telemetry)
     }
 
@@ -103,8 +139,9 @@ impl Telemetry {
 
     /// Prints the lines that were held back, because the startup is slow or has failed.
     pub fn release_startup_lines(&self) {
-        let lines = self.held.lock().take().unwrap_or_default();
-        _ = io::stderr().write_all(lines.as_bytes()); // the terminal may be gone
+        if let Some(lines) = self.held.lock().take() {
+            print(&lines);
+        }
     }
 
     /// Prints `text` instead of the lines that were held back, if the log is formatted for a person
@@ -112,7 +149,7 @@ impl Telemetry {
     pub fn print_banner(&self, text: &str) {
         *self.held.lock() = None;
         if self.style == LineStyle::Terminal {
-            _ = io::stderr().write_all(text.as_bytes()); // the terminal may be gone
+            print(text);
         }
     }
 
@@ -338,7 +375,7 @@ impl Visit for LogFields {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::io::Write;
 
     use super::*;
 
@@ -453,6 +490,7 @@ mod tests {
         let mut opened = Outputs::open(&outputs).unwrap();
         opened.write_all(b"one\n").unwrap();
         opened.write_all(b"two\n").unwrap();
+        assert!(opened.drain());
         for path in &paths {
             assert_eq!(std::fs::read_to_string(path).unwrap(), "one\ntwo\n");
         }

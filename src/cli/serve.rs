@@ -9,7 +9,7 @@ use super::startup::{load_config, verify_new_member_with_retries, with_logging};
 use super::{StdStreams, serve_help};
 use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
 use crate::node::{self, RunOutcome};
-use crate::telemetry::Telemetry;
+use crate::telemetry::{self, Telemetry};
 
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +79,7 @@ fn serve(
 
 /// Replaces this process with a new one that has the same ID and arguments. Returns only on failure.
 fn restart() -> io::Error {
+    telemetry::flush();
     let mut args = env::args_os();
     match env::current_exe() {
         Ok(binary) => Command::new(binary).arg0(args.next().unwrap_or_default()).args(args).exec(),

@@ -12,7 +12,7 @@ use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
 use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode};
 use crate::node;
-use crate::telemetry::Telemetry;
+use crate::telemetry::{self, Telemetry};
 
 /// How long a new member waits for its own host name to resolve, as in etcd.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -130,14 +130,17 @@ pub(super) fn with_logging<E: Display>(
             return ExitStatus::Failure.code();
         }
     };
+    telemetry::abort_on_panic();
     for notice in &notices {
         tracing::warn!("{notice}");
     }
-    match run(&config, telemetry) {
+    let status = match run(&config, telemetry) {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!(%error, "stopped");
             ExitStatus::Failure.code()
         }
-    }
+    };
+    telemetry::flush();
+    status
 }

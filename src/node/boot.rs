@@ -420,17 +420,6 @@ fn raft_logger() -> slog::Logger {
     slog::Logger::root(tracing_slog::TracingSlogDrain.fuse(), slog::o!())
 }
 
-/// Makes every panic abort the process. In builds that unwind, a panic would otherwise silently
-/// kill only one actor or thread.
-pub fn abort_on_panic() {
-    let default = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        tracing::error!(panic = %info, "internal error; aborting");
-        default(info);
-        std::process::abort();
-    }));
-}
-
 /// Logs the progress of a long recovery every two seconds.
 #[derive(Default)]
 pub(super) struct ProgressLog {

@@ -53,7 +53,7 @@ pub(super) async fn watch(
                 path = %path.display(),
                 "a directory of this member was deleted, moved or mounted over; exiting"
             );
-            std::process::exit(1);
+            crate::telemetry::exit_with_failure();
         }
         if has_changed {
             tracing::error!(

@@ -225,7 +225,7 @@ impl PeerRuntime {
             Ok(()) => stop.trigger(StopReason::Superseded),
             Err(error) => {
                 tracing::error!(%error, "cannot record that this member must not serve; exiting");
-                std::process::exit(1);
+                crate::telemetry::exit_with_failure();
             }
         });
         let registry =

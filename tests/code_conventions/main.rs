@@ -34,7 +34,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("wire", "types command storage"),
     ("admission", "types command storage wire identity"),
     ("bootstrap", "types storage wire admission clock identity net tls config"),
-    ("actors", "types command storage published wire clock identity metrics tls"),
+    ("actors", "types command storage published wire clock identity metrics telemetry tls"),
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls config"),
     ("http", "types command storage published wire admission actors service clock identity metrics audit_log telemetry tls config"),
     ("proxy", "types http service bootstrap clock metrics net systemd tls config"),

@@ -102,6 +102,7 @@ impl RaftOutput for ActorOutput<'_> {
         // failed, in which case the process is exiting.
         if self.deps.wal_writer.try_send(batch).is_err() {
             tracing::error!("the WAL writer has stopped; aborting");
+            crate::telemetry::flush();
             std::process::abort();
         }
     }

@@ -37,7 +37,7 @@ impl StoreOutput for Option<ConnectRaftNode> {
 
     fn halt(&mut self, error: &UnsupportedCommand) -> ! {
         tracing::error!(%error, "cannot apply a committed entry; exiting");
-        std::process::exit(1)
+        crate::telemetry::exit_with_failure()
     }
 }
 

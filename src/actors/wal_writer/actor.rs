@@ -68,7 +68,7 @@ impl WalWriter {
         thread::Builder::new().name("wal-writer".to_owned()).spawn(move || {
             if let Err(error) = self.run() {
                 tracing::error!(%error, "WAL write failed; exiting");
-                std::process::exit(1);
+                crate::telemetry::exit_with_failure();
             }
         })
     }
