@@ -31,7 +31,7 @@ mod wiring;
 
 use std::{sync::Arc, time::Duration};
 
-use actix::Actor;
+use actix::{Actor, Arbiter};
 
 use self::{
     backup::BackupHandle,
@@ -220,7 +220,7 @@ async fn serve(
     let api = Arc::new(api);
     if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
         let api = Arc::clone(&api);
-        runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
+        runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
     }
     runtime.peering.connect_api(&api);
     actix::spawn(machine::report_promotion(Arc::clone(&api)));
@@ -250,9 +250,11 @@ async fn serve(
             };
         }
     };
+    // This thread sends the ticks, so work that grows with the number of clients gets another.
+    let client_arbiter = Arbiter::new();
     let server = {
         let api = Arc::clone(&api);
-        HttpServer::start_in_arbiter(&runtime.arbiter.handle(), move |_| HttpServer::new(api))
+        HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
     boot::check_quota_fits(config);
@@ -264,9 +266,8 @@ async fn serve(
     }
     let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
-    actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
-    actix::spawn(api.monitoring.activity.maintain());
-    actix::spawn(service::auth::login::renew_tokens(Arc::clone(&api)));
+    let maintained = Arc::clone(&api);
+    client_arbiter.spawn_fn(move || start_maintenance(&maintained));
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     let ready = async {
         if !is_published {
@@ -301,6 +302,13 @@ async fn serve(
     }
     tracing::info!("stopped");
     Ok(if is_restart { RunOutcome::Restart } else { RunOutcome::Stopped })
+}
+
+/// Starts the periodic tasks of the APIs on the current thread.
+fn start_maintenance(api: &Arc<ApiContext>) {
+    actix::spawn(service::overload::log_rejections(Arc::clone(api)));
+    actix::spawn(api.monitoring.activity.maintain());
+    actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
 }
 
 /// Tells the log, the terminal and systemd that the member is ready.

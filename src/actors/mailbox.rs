@@ -8,9 +8,11 @@
 //! The permits are the only bound, so a mailbox can be resized while it is in use. A channel that
 //! carries permits must therefore be unbounded.
 //!
-//! [`thread_waker`] wakes threads that have no actix mailbox. [`wake_batch`] wakes many tasks with
-//! one message.
+//! [`thread_waker`] wakes threads that have no actix mailbox. [`send_batch`] and [`wake_batch`]
+//! batch requests and responses between threads, and [`pacing`] spreads large batches over time.
 
+pub(crate) mod pacing;
+pub(crate) mod send_batch;
 pub mod thread_waker;
 pub(crate) mod wake_batch;
 
@@ -246,7 +248,7 @@ impl<A> ReplySlot<A> {
         *state = outcome;
         drop(state);
         if let Some((waker, queue)) = waiting {
-            wake_batch::wake(waker, queue);
+            wake_batch::wake(waker, queue.as_ref());
         }
         Ok(())
     }
@@ -337,20 +339,20 @@ impl<Q: ActorRequest> actix::Message for Envelope<Q> {
 
 /// Sends requests of one kind to an actor, from any thread. Cheap to clone.
 pub struct Mailbox<Q: ActorRequest> {
-    recipient: Recipient<Envelope<Q>>,
+    recipient: Arc<Recipient<Envelope<Q>>>,
     limiter: Arc<MailboxLimiter>,
 }
 
 impl<Q: ActorRequest> Clone for Mailbox<Q> {
     fn clone(&self) -> Self {
-        Mailbox { recipient: self.recipient.clone(), limiter: Arc::clone(&self.limiter) }
+        Mailbox { recipient: Arc::clone(&self.recipient), limiter: Arc::clone(&self.limiter) }
     }
 }
 
 impl<Q: ActorRequest> Mailbox<Q> {
     /// Creates a mailbox whose requests acquire permits from `limiter`.
     pub fn new(recipient: Recipient<Envelope<Q>>, limiter: Arc<MailboxLimiter>) -> Self {
-        Mailbox { recipient, limiter }
+        Mailbox { recipient: Arc::new(recipient), limiter }
     }
 
     /// Sends a request. Fails with [`MailboxError::Full`] if there is no permit.
@@ -359,9 +361,13 @@ impl<Q: ActorRequest> Mailbox<Q> {
     }
 
     /// Like [`Self::send`], for a caller that retries: a full mailbox does not count as a rejection.
+    /// The request is not batched, so it precedes every later message to the actor.
     pub fn offer(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
         let permit = self.limiter.acquire(self.limiter.capacity(), 0);
-        Ok(self.enqueue(request, permit.ok_or(MailboxError::Full)?))
+        let (permit, (reply, receiver)) =
+            (permit.ok_or(MailboxError::Full)?, ReplySender::channel());
+        self.recipient.do_send(Envelope { request, reply, permit });
+        Ok(receiver)
     }
 
     /// Sends a request that must not be locked out by a flood of others.
@@ -371,7 +377,8 @@ impl<Q: ActorRequest> Mailbox<Q> {
 
     fn enqueue(&self, request: Q, permit: MailboxPermit) -> ReplyReceiver<Q::Response> {
         let (reply, receiver) = ReplySender::channel();
-        self.recipient.do_send(Envelope { request, reply, permit });
+        let recipient = Arc::clone(&self.recipient);
+        send_batch::send(move || recipient.do_send(Envelope { request, reply, permit }));
         receiver
     }
 

@@ -84,7 +84,7 @@ fn adjust(config: &mut Config, raw: &RawSettings) {
     }
     if config.http_workers == 0 {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        config.http_workers = if cores < 4 { 1 } else { cores / 2 };
+        config.http_workers = (cores / 2).max(1);
     }
     // Corruption checks run on heartbeats.
     if !config.corrupt_check_time.is_zero() {

@@ -103,12 +103,9 @@ impl PeerRuntime {
             limiter
         };
         let arbiter = Arbiter::new();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         PeerRuntime {
-            streams_arbiter: if config.http_workers == 1 {
-                raft_arbiter.handle()
-            } else {
-                arbiter.handle()
-            },
+            streams_arbiter: if cores < 4 { raft_arbiter.handle() } else { arbiter.handle() },
             arbiter,
             snapshots,
             dialer,

@@ -1,5 +1,5 @@
-//! The budgets for request work that runs on the blocking pool. Connections share their threads with
-//! actors, which must neither be blocked nor lose their share of the CPU.
+//! The budgets for request work that runs on the blocking pool. Many connections share a thread,
+//! and must neither be blocked nor lose their share of the CPU.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,6 +18,8 @@ pub struct Jobs {
     pub reports: Arc<Budget>,
     /// The work for those reports.
     pub report_scans: Arc<Budget>,
+    /// Rendering the metrics for other members.
+    pub peer_metrics: Arc<Budget>,
     pub password_hashes: Arc<Budget>,
 }
 
@@ -34,6 +36,7 @@ pub static JOBS: LazyLock<Jobs> = LazyLock::new(|| {
         snapshots: budget(8, usize::MAX),
         reports: budget(4, usize::MAX),
         report_scans: budget(1, usize::MAX),
+        peer_metrics: budget(1, usize::MAX),
         password_hashes: budget(2, 128),
     }
 });

@@ -1,37 +1,114 @@
 //! Lets the requests of one worker thread share a future, instead of each doing the same work.
+//!
+//! A separate task runs the future, so an actor wakes only that task, however many requests wait.
+//! The requests are woken once, when the result is there, and at the pace of [`pacing`].
 
-use std::{cell::RefCell, collections::BTreeMap, thread::LocalKey};
-
-use futures_util::{
-    FutureExt as _,
-    future::{LocalBoxFuture, Shared, WeakShared},
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    pin::Pin,
+    rc::{Rc, Weak},
+    task::{Context, Poll, Waker},
+    thread::LocalKey,
 };
 
-/// A future whose clones all yield its result. It is dropped with the last clone.
-pub type SharedFuture<T> = Shared<LocalBoxFuture<'static, T>>;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use slab::Slab;
+
+use crate::actors::mailbox::pacing;
+
+/// One request's handle to a shared future. The future is dropped with the last handle.
+pub struct SharedFuture<T> {
+    group: Rc<RefCell<Group<T>>>,
+    /// The index in [`Group::waiting`].
+    slot: usize,
+}
+
+/// A future and the requests that wait for it.
+pub struct Group<T> {
+    progress: Progress<T>,
+    /// Wakes the task that runs the future.
+    runner: Waker,
+    waiting: Slab<Option<Waker>>,
+}
+
+enum Progress<T> {
+    Running(LocalBoxFuture<'static, T>),
+    Done(T),
+}
 
 /// The futures that have not completed and are still awaited, by what they wait for.
-pub type PendingFutures<K, T> = RefCell<BTreeMap<K, WeakShared<LocalBoxFuture<'static, T>>>>;
+pub type PendingFutures<K, T> = RefCell<BTreeMap<K, Weak<RefCell<Group<T>>>>>;
 
 /// Returns the pending future for `key`. If there is none, `start` creates it.
-pub fn join<K: Clone + Ord, T: Clone, F: Future<Output = T> + 'static>(
+pub fn join<K: Clone + Ord, T, F: Future<Output = T> + 'static>(
     pending: &'static LocalKey<PendingFutures<K, T>>,
     key: &K,
     start: impl FnOnce() -> F,
 ) -> SharedFuture<T> {
-    if let Some(future) = pending.with_borrow(|pending| pending.get(key)?.upgrade()) {
-        return future;
+    let group = pending.with_borrow(|pending| pending.get(key)?.upgrade()).unwrap_or_else(|| {
+        let entry = Entry { pending, key: key.clone() };
+        let group = Group::start(start().inspect(|_| drop(entry)).boxed_local());
+        pending.with_borrow_mut(|pending| pending.insert(key.clone(), Rc::downgrade(&group)));
+        group
+    });
+    let slot = group.borrow_mut().waiting.insert(None);
+    SharedFuture { group, slot }
+}
+
+impl<T: 'static> Group<T> {
+    fn start(future: LocalBoxFuture<'static, T>) -> Rc<RefCell<Group<T>>> {
+        let (progress, runner) = (Progress::Running(future), Waker::noop().clone());
+        let group = Rc::new(RefCell::new(Group { progress, runner, waiting: Slab::new() }));
+        let weak = Rc::downgrade(&group);
+        actix::spawn(std::future::poll_fn(move |cx| {
+            let Some(group) = weak.upgrade() else { return Poll::Ready(()) };
+            let mut group = group.borrow_mut();
+            group.runner.clone_from(cx.waker());
+            group.run()
+        }));
+        group
     }
-    let (future, entry) = (start(), Entry { pending, key: key.clone() });
-    let future = async move {
-        let _entry = entry;
-        future.await
-    };
-    let future = future.boxed_local().shared();
-    if let Some(weak) = future.downgrade() {
-        pending.with_borrow_mut(|pending| pending.insert(key.clone(), weak));
+
+    fn run(&mut self) -> Poll<()> {
+        let Progress::Running(future) = &mut self.progress else { return Poll::Ready(()) };
+        future.poll_unpin(&mut Context::from_waker(&self.runner)).map(|result| {
+            self.progress = Progress::Done(result);
+            pacing::wake_all(self.waiting.iter_mut().filter_map(|(_, it)| it.take()).collect());
+        })
     }
-    future
+}
+
+impl<T> Drop for Group<T> {
+    fn drop(&mut self) {
+        self.runner.wake_by_ref(); // ends the task
+    }
+}
+
+impl<T: 'static> SharedFuture<T> {
+    /// Runs the future now, without waiting for its task. Returns whether it has completed.
+    pub fn run_now(&self) -> bool {
+        self.group.borrow_mut().run().is_ready()
+    }
+}
+
+impl<T: Clone> Future for SharedFuture<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let mut group = self.group.borrow_mut();
+        if let Progress::Done(result) = &group.progress {
+            return Poll::Ready(result.clone());
+        }
+        group.waiting[self.slot].get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        Poll::Pending
+    }
+}
+
+impl<T> Drop for SharedFuture<T> {
+    fn drop(&mut self) {
+        self.group.borrow_mut().waiting.remove(self.slot);
+    }
 }
 
 /// Removes a future from the map when it completes or is dropped.
@@ -49,7 +126,7 @@ impl<K: Ord, T> Drop for Entry<K, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
+    use std::future::{pending, ready};
 
     use super::*;
 
@@ -57,13 +134,14 @@ mod tests {
         static PENDING: PendingFutures<u8, u8> = const { RefCell::new(BTreeMap::new()) };
     }
 
-    #[test]
-    fn a_future_is_shared_until_it_completes_or_is_dropped() {
+    #[actix::test]
+    async fn a_future_is_shared_until_it_completes_or_is_dropped() {
         let start = |key, result| join(&PENDING, &key, || ready(result));
-        let [first, second, other] = [start(1, 10), start(1, 11), start(2, 20)];
-        assert_eq!(second.now_or_never(), Some(10));
-        assert_eq!(start(1, 12).now_or_never(), Some(12));
-        assert_eq!(first.now_or_never(), Some(10));
+        let [first, second, other] = [start(1, 10), start(1, 11), join(&PENDING, &2, pending)];
+        assert_eq!(second.await, 10);
+        let third = start(1, 12);
+        assert!(third.run_now() && !other.run_now());
+        assert_eq!((first.await, third.await), (10, 12));
         drop(other);
         assert!(PENDING.with_borrow(BTreeMap::is_empty));
     }

@@ -14,7 +14,9 @@ use super::{
 use crate::{
     actors::{
         ascending_map::AscendingMap,
-        mailbox::{Envelope, Mailbox, MailboxError, ReplyReceiver, ReplySender},
+        mailbox::{
+            Envelope, Mailbox, MailboxError, ReplyReceiver, ReplySender, wake_batch::batch_wakes,
+        },
         peer::OutboundMessage,
         raft_node::{Propose, ReadIndex, SendToPeer},
         store::LocalLeaseRequest,
@@ -54,31 +56,41 @@ impl LeaseKeeper {
     fn handle_input(&mut self, input: LeaseKeeperInput, ctx: &mut Context<Self>) {
         let raft = &self.deps.published.raft;
         let now = Leadership { leader: raft.leader(), term: raft.term() };
-        for effect in self.engine.handle(input, now) {
-            self.perform(effect, ctx);
-        }
+        batch_wakes(|| {
+            for effect in self.engine.handle(input, now) {
+                self.perform(effect, ctx);
+            }
+        });
     }
 
     fn perform(&mut self, effect: LeaseKeeperEffect, ctx: &mut Context<Self>) {
         match effect {
             LeaseKeeperEffect::ScheduleEndTurn => ctx.notify(EndTurn),
             LeaseKeeperEffect::ReadIndex { batch } => {
-                handle_response(ctx, self.deps.read_index.send(ReadIndex), move |response| {
-                    let succeeded = matches!(response, Some(Ok(_)));
-                    LeaseKeeperInput::ReadIndexDone { batch, succeeded }
-                });
+                handle_response(
+                    ctx,
+                    self.deps.read_index.send_urgent(ReadIndex),
+                    move |response| {
+                        let succeeded = matches!(response, Some(Ok(_)));
+                        LeaseKeeperInput::ReadIndexDone { batch, succeeded }
+                    },
+                );
             }
             LeaseKeeperEffect::AskStore { batch, term, requests } => {
                 let request = LocalLeaseRequest { term, requests };
-                handle_response(ctx, self.deps.store.send(request), move |response| {
+                handle_response(ctx, self.deps.store.send_urgent(request), move |response| {
                     LeaseKeeperInput::StoreResponded { batch, responses: response.flatten() }
                 });
             }
             LeaseKeeperEffect::Propose { batch, command } => {
-                handle_response(ctx, self.deps.propose.send(Propose(command)), move |response| {
-                    let succeeded = matches!(response, Some(Ok(_)));
-                    LeaseKeeperInput::Proposed { batch, succeeded }
-                });
+                handle_response(
+                    ctx,
+                    self.deps.propose.send_urgent(Propose(command)),
+                    move |response| {
+                        let succeeded = matches!(response, Some(Ok(_)));
+                        LeaseKeeperInput::Proposed { batch, succeeded }
+                    },
+                );
             }
             LeaseKeeperEffect::Forward { to, batch } => {
                 self.deps

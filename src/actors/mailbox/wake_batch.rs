@@ -4,8 +4,7 @@
 //! requests on a few threads, so [`batch_wakes`] collects the wake-ups and sends one message per
 //! thread. A thread opts in by calling [`start`]; tasks on other threads are woken individually.
 //!
-//! It saves CPU time in "Put, 64 clients" of the `vs_etcd` benchmark, with more than one HTTP
-//! worker.
+//! It saves CPU time in "Put, 64 clients" of the `vs_etcd` benchmark.
 
 use std::{cell::RefCell, sync::Arc, task::Waker};
 
@@ -46,26 +45,26 @@ pub fn start() {
 
 async fn deliver(mut receiver: UnboundedReceiver<Vec<Waker>>) {
     while let Some(wakers) = receiver.recv().await {
-        wakers.into_iter().for_each(Waker::wake); // on their own thread: no system call
+        super::pacing::wake_all(wakers); // on their own thread: no system call
     }
 }
 
-pub(super) fn of_this_thread() -> Option<WakeQueue> {
+pub fn of_this_thread() -> Option<WakeQueue> {
     OWN.with_borrow(Option::clone)
 }
 
 /// Wakes a task, either immediately or with the current batch. `queue` belongs to the task's
 /// thread.
-pub(super) fn wake(waker: Waker, queue: Option<WakeQueue>) {
+pub fn wake(waker: Waker, queue: Option<&WakeQueue>) {
     let Some(queue) = queue else { return waker.wake() };
-    if OWN.with_borrow(|own| own.as_ref().is_some_and(|own| own.is(&queue))) {
+    if OWN.with_borrow(|own| own.as_ref().is_some_and(|own| own.is(queue))) {
         return waker.wake(); // no other thread is involved
     }
     let now = BATCH.with_borrow_mut(|batch| {
         let Some(batch) = batch else { return Some(waker) };
-        match batch.iter_mut().find(|(other, _)| other.is(&queue)) {
+        match batch.iter_mut().find(|(other, _)| other.is(queue)) {
             Some((_, wakers)) => wakers.push(waker),
-            None => batch.push((queue, vec![waker])),
+            None => batch.push((queue.clone(), vec![waker])),
         }
         None
     });

@@ -20,7 +20,11 @@ use std::{
 use prometheus::IntGauge;
 
 use super::SubscriptionId;
-use crate::{storage::mvcc::watch::SharedRecord, types::Revision};
+use crate::{
+    actors::mailbox::wake_batch::{self, WakeQueue},
+    storage::mvcc::watch::SharedRecord,
+    types::Revision,
+};
 
 /// A message to the receiver.
 #[derive(Debug)]
@@ -96,15 +100,15 @@ struct ChannelState {
     /// The receiver is waiting.
     asleep: bool,
     /// Wakes the receiver.
-    waker: Option<Waker>,
+    waker: Option<(Waker, Option<WakeQueue>)>,
 }
 
 impl ChannelState {
     fn wake(&mut self) {
         if std::mem::take(&mut self.asleep)
-            && let Some(waker) = &self.waker
+            && let Some((waker, queue)) = &self.waker
         {
-            waker.wake_by_ref();
+            wake_batch::wake(waker.clone(), queue.as_ref());
         }
     }
 }
@@ -193,8 +197,8 @@ impl WatchReceiver {
             return Poll::Ready(message);
         }
         state.asleep = true;
-        if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            state.waker = Some(cx.waker().clone());
+        if !state.waker.as_ref().is_some_and(|(waker, _)| waker.will_wake(cx.waker())) {
+            state.waker = Some((cx.waker().clone(), wake_batch::of_this_thread()));
         }
         Poll::Pending
     }

@@ -92,7 +92,7 @@ pub struct PeerApiContext {
 }
 
 /// Renders the body of `/metrics`.
-pub type MetricsPage = Box<dyn Fn() -> String + Send + Sync>;
+pub type MetricsPage = Arc<dyn Fn() -> String + Send + Sync>;
 
 impl PeerApiContext {
     /// Whether `id` is a member according to the local state.

@@ -4,28 +4,29 @@
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{Method, Request, Response, StatusCode, header::HeaderValue};
+use hyper::{Method, Response, StatusCode, header::HeaderValue};
 
-use super::{PeerApiContext, PeerResponse, text, whole};
+use super::{MetricsPage, PeerApiContext, PeerResponse, text, whole};
 use crate::{
     clock::wall_clock,
     http::{activity::members, json, probes::version_json, scrape},
+    service::jobs::JOBS,
     storage::mvcc::Member,
 };
 
 /// Handles all requests other than streams and snapshots.
-pub fn handle<B>(api: &PeerApiContext, request: &Request<B>) -> PeerResponse {
-    let handler: fn(&PeerApiContext) -> PeerResponse = match request.uri().path() {
-        "/version" => |_| whole(StatusCode::OK, "application/json", version_json()),
-        "/members" => members,
-        "/raft/probing" => |_| probing(),
-        "/metrics" if api.metrics_page.get().is_some() => metrics,
+pub async fn handle(api: &PeerApiContext, head: &http::request::Parts) -> PeerResponse {
+    let response = match (head.uri.path(), api.metrics_page.get()) {
+        ("/version", _) => whole(StatusCode::OK, "application/json", version_json()),
+        ("/members", _) => members(api),
+        ("/raft/probing", _) => probing(),
+        ("/metrics", Some(page)) => metrics(MetricsPage::clone(page)).await,
         _ => return text(StatusCode::NOT_FOUND, "404 page not found\n"),
     };
-    if request.method() != Method::GET && request.method() != Method::HEAD {
+    if head.method != Method::GET && head.method != Method::HEAD {
         return method_not_allowed("GET,HEAD");
     }
-    handler(api)
+    response
 }
 
 /// Serves this member's part of `/clients` or `/watchers` to another member.
@@ -99,9 +100,12 @@ fn push_strings(out: &mut Vec<u8>, strings: &[String]) {
 }
 
 /// Serves the same metrics as the client port. Other members fetch them for `/cluster`.
-fn metrics(api: &PeerApiContext) -> PeerResponse {
-    let page = api.metrics_page.get().map(|page| page()).unwrap_or_default();
-    whole(StatusCode::OK, scrape::CONTENT_TYPE, page)
+async fn metrics(page: MetricsPage) -> PeerResponse {
+    // This thread carries Raft's messages, and must not wait for the locks of the HTTP workers.
+    match JOBS.peer_metrics.run(move || page()).await {
+        Ok(page) => whole(StatusCode::OK, scrape::CONTENT_TYPE, page),
+        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+    }
 }
 
 fn probing() -> PeerResponse {

@@ -253,7 +253,7 @@ async fn route(
             }
             Err(error) => rejection(api, address, &error),
         },
-        _ => pages::handle(api, &request),
+        _ => pages::handle(api, &request.into_parts().0).await,
     }
 }
 

@@ -30,6 +30,7 @@ pub use self::accept::{Security, Tls};
 use self::connection_limits::ListenerLimiters;
 use super::grpc::{self, GrpcContext};
 use crate::{
+    actors::mailbox::{send_batch, wake_batch},
     http::{
         api_set::ApiSet,
         app::{app, handshake_rejected},
@@ -37,7 +38,6 @@ use crate::{
         gateway,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
-            local_worker::LocalWorker,
             protocol::{PeekedStream, Protocol},
             rejections::Rejections,
             stream::ClientStream,
@@ -57,7 +57,6 @@ pub mod accept;
 mod connection_limits;
 pub mod framing;
 mod head;
-mod local_worker;
 pub mod protocol;
 pub(crate) mod rejections;
 pub mod stream;
@@ -71,20 +70,16 @@ const CONNECTIONS_MAX: usize = 1_000_000;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long in-flight requests may continue after [`Shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often [`Shutdown`] checks for open connections. actix-server does so only once a second.
+const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The length of a listener's accept queue.
 const BACKLOG: i32 = 4096;
 
 /// Owns the client listeners and their workers.
 pub struct HttpServer {
     api: Arc<ApiContext>,
-    running: Option<ConnectionWorkers>,
+    running: Option<ServerHandle>,
     limiters: ListenerLimiters,
-}
-
-/// The threads that serve the connections.
-enum ConnectionWorkers {
-    Workers(ServerHandle),
-    Local(LocalWorker),
 }
 
 impl HttpServer {
@@ -151,7 +146,7 @@ impl BoundListener {
 }
 
 /// Shuts the server down gracefully: stops accepting connections, completes in-flight requests, and
-/// ends long polls with an empty body. The reply is sent when all connections are closed, or after
+/// ends long polls and streams. The reply is sent when all connections are closed, or after
 /// [`SHUTDOWN_TIMEOUT`].
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
@@ -220,23 +215,6 @@ impl Handler<Start> for HttpServer {
         let (max, per_address) =
             (self.api.settings.max_connections, self.api.settings.max_connections_per_address);
         self.limiters.apply(SetConnectionLimits { max, per_address });
-        // A single worker shares the thread of RaftNode and Store.
-        if workers == 1 {
-            let local_worker = LocalWorker::new(total);
-            for (listener, config) in listeners {
-                listener.set_nonblocking(true)?;
-                local_worker.serve(&self.api, config, tokio::net::TcpListener::from_std(listener)?);
-            }
-            for (listener, _, config) in unix_listeners {
-                local_worker.serve(
-                    &self.api,
-                    config,
-                    tokio::net::UnixListener::from_std(listener)?,
-                );
-            }
-            self.running = Some(ConnectionWorkers::Local(local_worker));
-            return Ok(());
-        }
         let mut server = Server::build()
             .workers(workers)
             .max_concurrent_connections(total.div_ceil(workers))
@@ -251,7 +229,7 @@ impl Handler<Start> for HttpServer {
             server = server.listen_uds(name, listener, move || connections(&api, &config))?;
         }
         let server = server.run();
-        self.running = Some(ConnectionWorkers::Workers(server.handle()));
+        self.running = Some(server.handle());
         actix::spawn(async move {
             if let Err(error) = server.await {
                 warn!(%error, "HTTP server failed");
@@ -305,7 +283,9 @@ fn connections<C: Connection>(
         let (api, ListenerConfig { apis, idle_timeout, tls, limiter }) =
             (Arc::clone(&api), config.clone());
         async move {
-            crate::actors::mailbox::wake_batch::start(); // runs on the worker's own thread
+            // This runs on the worker's own thread.
+            send_batch::start();
+            wake_batch::start();
             let app = || map_config(app(&api, apis), |()| AppConfig::default());
             let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));
             let needs_name = is_user || api.monitoring.audit.is_some();
@@ -444,14 +424,17 @@ impl Handler<Shutdown> for HttpServer {
     fn handle(&mut self, _: Shutdown, _ctx: &mut Context<Self>) -> Self::Result {
         self.api.published.obstacles.is_stopping.store(true, Ordering::Release);
         self.api.shutdown.trigger();
-        let running = self.running.take();
+        let (running, connections) =
+            (self.running.take(), Arc::clone(&self.api.limits.connections));
         Box::pin(async move {
-            match running {
-                Some(ConnectionWorkers::Workers(handle)) => handle.stop(true).await,
-                Some(ConnectionWorkers::Local(local_worker)) => {
-                    local_worker.wait_until_closed(SHUTDOWN_TIMEOUT).await;
-                }
-                None => {}
+            let Some(server) = running else { return };
+            let mut stopped = pin!(server.stop(true));
+            let has_connections = || connections.open.load(Ordering::Relaxed) > 0;
+            while tokio::time::timeout(CLOSED_CHECK_INTERVAL, &mut stopped).await.is_err()
+                && has_connections()
+            {}
+            if has_connections() {
+                warn!("closing connections that are still open after the shutdown timeout");
             }
         })
     }

@@ -29,6 +29,7 @@ use super::{
     v3::{Services, error::RpcError},
 };
 use crate::{
+    actors::mailbox::pacing,
     service::{
         ApiContext,
         activity::{
@@ -123,6 +124,9 @@ impl ServicesRequest {
             };
         let mut listing = self.register(&shared);
         if !must_wait {
+            if query.waits {
+                Box::pin(pacing::take_turn()).await;
+            }
             return self.response(is_known, &shared, view, listing).await;
         }
         let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);

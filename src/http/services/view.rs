@@ -13,11 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
-use futures_util::{FutureExt as _, future::select_all};
-use tokio::{
-    sync::{Mutex, oneshot},
-    time::sleep,
-};
+use futures_util::future::select_all;
+use tokio::{sync::Mutex, time::sleep};
 
 use super::{query::Selection, render::render};
 use crate::{
@@ -134,16 +131,8 @@ impl SharedView {
     /// waited for it since before.
     pub fn next_view(self: &Rc<Self>, seen: &View) -> SharedFuture<Result<View, RpcError>> {
         shared_future::join(&NEXT_VIEWS, &(Rc::as_ptr(self).addr(), Rc::clone(&seen.etag)), || {
-            // Without a task, each change to the keys would wake all polls of the shared future.
-            let (mut sender, receiver) = oneshot::channel();
             let (shared, etag, revision) = (Rc::clone(self), Rc::clone(&seen.etag), seen.revision);
-            actix::spawn(async move {
-                tokio::select! {
-                    view = shared.follow(&etag, revision) => drop(sender.send(view)),
-                    () = sender.closed() => {}
-                }
-            });
-            receiver.map(|view| view.unwrap_or(Err(RpcError::Stopped)))
+            async move { shared.follow(&etag, revision).await }
         })
     }
 

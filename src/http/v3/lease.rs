@@ -210,7 +210,7 @@ impl Services {
         lease_requests: Vec<LeaseRequest>,
         deadline: Instant,
     ) -> Result<Vec<LeaseState>, RpcError> {
-        let reply = self.api.leases.send(LeaderLeaseRequest(lease_requests))?;
+        let reply = self.api.leases.send_urgent(LeaderLeaseRequest(lease_requests))?;
         match tokio::time::timeout_at(deadline, reply).await {
             Ok(Ok(Ok(responses))) => Ok(responses),
             Ok(Ok(Err(LeaseRequestError::TooMany))) => Err(RpcError::TooManyRequests),

@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use tokio::time::timeout;
 
 use super::{
@@ -18,9 +17,12 @@ use super::{
     subscription::{LiveChanges, delay_if_busy},
 };
 use crate::{
-    actors::store::{
-        RequestProgress,
-        watch_channel::{WatchChannel, WatchMessage},
+    actors::{
+        mailbox::pacing,
+        store::{
+            RequestProgress,
+            watch_channel::{WatchChannel, WatchMessage},
+        },
     },
     service::{
         ApiContext,
@@ -73,9 +75,13 @@ impl ChangePoll {
         &self.cursor
     }
 
-    /// Returns the change if it has been published.
+    /// Returns the change if it has been published. Cancel safe.
     pub async fn try_next(&mut self, api: &ApiContext) -> Wakeup {
-        Ok(self.cursor.read(api).await?.map(PolledChange::new))
+        let Some(change) = self.cursor.read(api).await? else { return Ok(None) };
+        // The poll may time out before its turn, and must not skip the change then.
+        self.cursor.after = Revision(change.record.revision.0 - 1);
+        Box::pin(pacing::take_turn()).await; // boxing keeps waiting futures small
+        Ok(Some(PolledChange::new(change)))
     }
 
     /// Returns the change. Calls `authorize` before that, and whenever users or roles change. Fails if
@@ -141,15 +147,14 @@ impl ChangePoll {
         let after = self.cursor.after;
         let is_behind = after < api.published.state.load().revision;
         let Some(subscription) = self.subscription.filter(|_| is_behind) else { return after };
+        subscription.run_now(); // a new subscription must reach Store first
         // Store publishes a revision before it notifies subscribers, but it handles this request
         // only after all of their notifications.
         let (channel, mut receiver) =
             WatchChannel::new(1, api.monitoring.metrics.pending_events.clone());
         api.store.request_progress.do_send(RequestProgress(channel));
         match timeout(PROGRESS_TIMEOUT, receiver.next()).await {
-            Ok(WatchMessage::Progress(revision)) if subscription.now_or_never().is_none() => {
-                revision
-            }
+            Ok(WatchMessage::Progress(revision)) if !subscription.run_now() => revision,
             _ => after,
         }
     }
