@@ -7,6 +7,7 @@
 mod adder;
 mod healing;
 mod http_requests;
+mod mailbox;
 mod memory;
 mod page;
 mod process;
@@ -35,34 +36,11 @@ use self::{
 pub use self::{
     healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
     http_requests::V2RequestKind,
+    mailbox::{MailboxMetrics, PeakDepth},
     memory::{memory_limit, resident_bytes},
     page::{Kind, Page},
     process::ProcessCollector,
 };
-
-/// A registered mailbox: its current metrics, and its capacity, which a reload can change.
-pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
-    /// Returns the mailbox's name, as used in the `[mailbox]` configuration section.
-    fn name(&self) -> &'static str;
-
-    /// Returns the maximum number of queued requests.
-    fn capacity(&self) -> usize;
-
-    /// Changes the capacity. Queued requests stay queued, even if they exceed it.
-    fn resize(&self, capacity: usize);
-
-    /// Returns the number of queued requests.
-    fn depth(&self) -> usize;
-
-    /// Returns the number of queued bytes, or `None` if bytes are not tracked.
-    fn bytes(&self) -> Option<usize>;
-
-    /// Returns the number of requests rejected so far.
-    fn rejected(&self) -> u64;
-
-    /// Returns the queue time histogram: the bucket counts, the sum and the number of requests.
-    fn queue_time(&self) -> (Vec<u64>, Duration, u64);
-}
 
 define_metrics! {
     |add|

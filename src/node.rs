@@ -307,6 +307,7 @@ async fn serve(
 /// Starts the periodic tasks of the APIs on the current thread.
 fn start_maintenance(api: &Arc<ApiContext>) {
     actix::spawn(service::overload::log_rejections(Arc::clone(api)));
+    actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
     actix::spawn(api.monitoring.activity.maintain());
     actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
 }

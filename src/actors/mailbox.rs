@@ -30,7 +30,7 @@ use std::{
 use actix::dev::Recipient;
 use wake_batch::WakeQueue;
 
-use crate::metrics::MailboxMetrics;
+use crate::metrics::{MailboxMetrics, PeakDepth};
 
 pub trait ActorRequest: Send + 'static {
     type Response: Send + 'static;
@@ -53,9 +53,11 @@ pub struct MailboxLimiter {
     name: &'static str,
     capacity: AtomicUsize,
     depth: AtomicUsize,
+    peak: PeakDepth,
     bytes_max: usize,
     bytes: AtomicUsize,
     rejected: AtomicU64,
+    delayed: AtomicU64,
     handled: AtomicU64,
     waited_nanos: AtomicU64,
     waited_buckets: [AtomicU64; WAIT_BOUNDS_MICROS.len() + 1],
@@ -79,9 +81,11 @@ impl MailboxLimiter {
             name,
             capacity: AtomicUsize::new(capacity),
             depth: AtomicUsize::new(0),
+            peak: PeakDepth::default(),
             bytes_max,
             bytes: AtomicUsize::new(0),
             rejected: AtomicU64::new(0),
+            delayed: AtomicU64::new(0),
             handled: AtomicU64::new(0),
             waited_nanos: AtomicU64::new(0),
             waited_buckets: Default::default(),
@@ -112,7 +116,7 @@ impl MailboxLimiter {
     /// Acquires a permit regardless of the capacity. For a sole sender that has checked
     /// [`Self::is_full`] and can no longer back out if the mailbox has shrunk since.
     pub fn force_acquire(self: &Arc<Self>) -> MailboxPermit {
-        self.depth.fetch_add(1, Ordering::Relaxed);
+        self.peak.record(self.depth.fetch_add(1, Ordering::Relaxed) + 1);
         MailboxPermit { limiter: Arc::clone(self), bytes: 0, since: now() }
     }
 
@@ -123,6 +127,11 @@ impl MailboxLimiter {
         bytes: usize,
     ) -> Result<MailboxPermit, MailboxError> {
         self.acquire(self.capacity(), bytes).ok_or_else(|| self.reject())
+    }
+
+    /// Counts a message that its sender keeps until there is room.
+    pub fn count_delay(&self) {
+        self.delayed.fetch_add(1, Ordering::Relaxed);
     }
 
     fn reject(&self) -> MailboxError {
@@ -144,10 +153,11 @@ impl MailboxLimiter {
         let acquired = self.depth.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |depth| {
             (depth < capacity).then_some(depth + 1)
         });
-        if acquired.is_err() {
+        let Ok(depth) = acquired else {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             return None;
-        }
+        };
+        self.peak.record(depth + 1);
         Some(MailboxPermit { limiter: Arc::clone(self), bytes, since: now() })
     }
 }
@@ -170,6 +180,10 @@ impl MailboxMetrics for MailboxLimiter {
         MailboxLimiter::depth(self)
     }
 
+    fn peak(&self) -> &PeakDepth {
+        &self.peak
+    }
+
     fn bytes(&self) -> Option<usize> {
         (self.bytes_max < usize::MAX).then(|| self.bytes.load(Ordering::Relaxed))
     }
@@ -178,10 +192,14 @@ impl MailboxMetrics for MailboxLimiter {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    fn queue_time(&self) -> (Vec<u64>, Duration, u64) {
+    fn overflows(&self) -> u64 {
+        self.rejected() + self.delayed.load(Ordering::Relaxed)
+    }
+
+    fn queue_time(&self) -> Option<(Vec<u64>, Duration, u64)> {
         let buckets = self.waited_buckets.iter().map(|b| b.load(Ordering::Relaxed)).collect();
         let sum = Duration::from_nanos(self.waited_nanos.load(Ordering::Relaxed));
-        (buckets, sum, self.handled.load(Ordering::Relaxed))
+        Some((buckets, sum, self.handled.load(Ordering::Relaxed)))
     }
 }
 
@@ -363,9 +381,11 @@ impl<Q: ActorRequest> Mailbox<Q> {
     /// Like [`Self::send`], for a caller that retries: a full mailbox does not count as a rejection.
     /// The request is not batched, so it precedes every later message to the actor.
     pub fn offer(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
-        let permit = self.limiter.acquire(self.limiter.capacity(), 0);
-        let (permit, (reply, receiver)) =
-            (permit.ok_or(MailboxError::Full)?, ReplySender::channel());
+        let Some(permit) = self.limiter.acquire(self.limiter.capacity(), 0) else {
+            self.limiter.count_delay();
+            return Err(MailboxError::Full);
+        };
+        let (reply, receiver) = ReplySender::channel();
         self.recipient.do_send(Envelope { request, reply, permit });
         Ok(receiver)
     }
@@ -403,7 +423,7 @@ mod tests {
         drop(urgent);
         drop(first);
         assert!(limiter.try_acquire().is_ok());
-        assert_eq!(limiter.queue_time().2, 3, "returned permits were timed");
+        assert_eq!(limiter.queue_time().unwrap().2, 3, "returned permits were timed");
     }
 
     #[test]

@@ -226,6 +226,12 @@ fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
         .by("mailbox", all().map(|it| (it.name(), it.depth() as u64)));
     page.family(Gauge, "callboard_mailbox_capacity", "Capacity of the mailbox, in messages.")
         .by("mailbox", all().map(|it| (it.name(), it.capacity() as u64)));
+    let help = "Highest depth of the mailbox in the last one to two minutes.";
+    page.family(Gauge, "callboard_mailbox_peak", help)
+        .by("mailbox", all().map(|it| (it.name(), it.peak().get() as u64)));
+    let help = "Messages rejected or delayed because the mailbox was full.";
+    page.family(Counter, "callboard_mailbox_overflows_total", help)
+        .by("mailbox", all().map(|it| (it.name(), it.overflows())));
     let help = "Bytes queued in the mailbox, for mailboxes with a byte limit.";
     page.family(Gauge, "callboard_mailbox_bytes", help)
         .by("mailbox", all().filter_map(|it| Some((it.name(), it.bytes()? as u64))));
@@ -235,7 +241,7 @@ fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
     let help = "Time that messages spent in the mailbox.";
     let mut family = page.family(Histogram, "callboard_mailbox_queue_seconds", help);
     for mailbox in mailboxes {
-        let (counts, sum, count) = mailbox.queue_time();
+        let Some((counts, sum, count)) = mailbox.queue_time() else { continue };
         let buckets = WAIT_BOUNDS_MICROS.iter().map(|&bound| bound as f64 / 1e6).zip(counts);
         family.histogram(&[("mailbox", mailbox.name())], buckets, sum.as_secs_f64(), count);
     }

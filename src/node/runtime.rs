@@ -136,6 +136,7 @@ impl MemberRuntime {
     ) -> ApiContext {
         let memory = boot::memory_table(config);
         let limits = service::limits::Limits::new(config, memory);
+        self.metrics.register_mailbox(Arc::clone(&limits.watch_mailbox));
         self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
         ApiContext {
             raft_node: self.actors.raft_node_handle(),

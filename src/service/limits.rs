@@ -15,7 +15,7 @@ use std::sync::{
 pub(crate) mod connections;
 
 use crate::{
-    actors::mailbox::MailboxLimiter,
+    actors::{mailbox::MailboxLimiter, store::watch_channel::WatchMailbox},
     command::{Command, V3Op},
     config::{Config, MemoryTable},
     service::{
@@ -218,7 +218,7 @@ pub struct Limits {
     /// The responses of watches and long polls, so that slow watchers delay no reads.
     pub events: Arc<ResponseBudget>,
     watches: AtomicUsize,
-    watch_events: AtomicUsize,
+    pub watch_mailbox: Arc<WatchMailbox>,
     /// Counts the connections on client listeners.
     pub connections: Arc<ConnectionMetrics>,
 }
@@ -254,15 +254,15 @@ impl Limits {
             write_responses: ResponseBudget::default(),
             events: Arc::default(),
             watches: AtomicUsize::default(),
-            watch_events: AtomicUsize::default(),
+            watch_mailbox: WatchMailbox::new(config.mailbox_watch),
             connections: Arc::default(),
         };
         limits.reconfigure(config, memory);
         limits
     }
 
-    /// Sets the reloadable limits. Requests in flight keep their permits, and open connections and
-    /// watches keep the watch limits that they started with.
+    /// Sets the reloadable limits. Requests in flight keep their permits, and open connections
+    /// keep the watch limit that they started with.
     pub fn reconfigure(&self, config: &Config, memory: MemoryTable) {
         for (limiter, max) in self.classes.iter().zip(class_limits(config)) {
             limiter.max.store(max, Ordering::Relaxed);
@@ -277,17 +277,11 @@ impl Limits {
         self.write_responses.set_limit((response_bytes / 8).max(WRITE_RESPONSE_BYTES_MIN));
         self.events.set_limit(response_bytes / 16 * 7);
         self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
-        self.watch_events.store(config.mailbox_watch, Ordering::Relaxed);
     }
 
     /// Returns the maximum number of v3 watches on a new connection.
     pub fn watches_per_connection(&self) -> usize {
         self.watches.load(Ordering::Relaxed)
-    }
-
-    /// Returns the capacity of a new watcher's event queue.
-    pub fn watch_capacity(&self) -> usize {
-        self.watch_events.load(Ordering::Relaxed)
     }
 
     pub fn class(&self, class: RequestClass) -> &Arc<Limiter> {

@@ -1,4 +1,5 @@
-//! Logs requests that were rejected because of a full mailbox or a limit, with the option to raise.
+//! Reports overload: logs the requests that a full mailbox or a limit has rejected, with the option
+//! to raise, and keeps the mailboxes' peaks current.
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +14,7 @@ use callboard_common::{
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{ApiContext, limits::RequestClass};
+use crate::metrics::PeakDepth;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum number of checks between two lines about the same option.
@@ -71,6 +73,16 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
                 "rejecting load; {}",
                 remedy(&option, disk)
             );
+        }
+    }
+}
+
+/// Makes the mailboxes forget their old peaks, until the member stops.
+pub async fn expire_peaks(api: Arc<ApiContext>) {
+    loop {
+        tokio::time::sleep(PeakDepth::WINDOW).await;
+        for mailbox in api.monitoring.metrics.mailboxes() {
+            mailbox.peak().start_window(mailbox.depth());
         }
     }
 }

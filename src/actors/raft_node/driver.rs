@@ -173,8 +173,12 @@ impl RaftDriver {
     /// Executes effects until the engine has none left or WalWriter's queue is full.
     fn carry_out(&mut self, output: &mut impl RaftOutput) {
         loop {
-            let effects = self.engine.end_turn(!self.config.wal_limiter.is_full());
+            let is_full = self.config.wal_limiter.is_full();
+            let effects = self.engine.end_turn(!is_full);
             if effects.is_empty() {
+                if is_full && self.engine.has_batch() {
+                    self.config.wal_limiter.count_delay();
+                }
                 break;
             }
             wake_batch::batch_wakes(|| {

@@ -261,6 +261,11 @@ impl RaftEngine {
         mem::take(&mut self.effects)
     }
 
+    /// Returns whether a batch is waiting for room in the WAL writer's mailbox.
+    pub fn has_batch(&self) -> bool {
+        self.node.has_ready()
+    }
+
     pub fn term(&self) -> Term {
         Term(self.node.term())
     }

@@ -11,17 +11,20 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use prometheus::IntGauge;
+use slab::Slab;
 
 use super::SubscriptionId;
 use crate::{
     actors::mailbox::wake_batch::{self, WakeQueue},
+    metrics::{MailboxMetrics, PeakDepth},
     storage::mvcc::watch::SharedRecord,
     types::Revision,
 };
@@ -55,10 +58,103 @@ pub struct ChannelOverflow {
     pub mark: bool,
 }
 
+/// The `watch` mailbox: the capacity of each channel, and the metrics of all of them.
+#[derive(Debug, Default)]
+pub struct WatchMailbox {
+    capacity: AtomicUsize,
+    peak: PeakDepth,
+    overflows: AtomicU64,
+    /// The open channels. Store never takes this lock.
+    channels: Mutex<Slab<Weak<WatchChannel>>>,
+}
+
+impl WatchMailbox {
+    pub fn new(capacity: usize) -> Arc<WatchMailbox> {
+        Arc::new(WatchMailbox { capacity: capacity.max(1).into(), ..WatchMailbox::default() })
+    }
+
+    /// Creates a channel. `pending` counts the queued revisions of all watches.
+    pub fn channel(
+        self: &Arc<Self>,
+        demand: Demand,
+        pending: IntGauge,
+    ) -> (Arc<WatchChannel>, WatchReceiver) {
+        let channel = Arc::new_cyclic(|channel| WatchChannel {
+            mailbox: Arc::clone(self),
+            slot: self.channels().insert(Weak::clone(channel)),
+            demand,
+            state: Mutex::default(),
+            pending,
+            next_id: AtomicU64::new(0),
+        });
+        (Arc::clone(&channel), WatchReceiver(channel))
+    }
+
+    fn channels(&self) -> MutexGuard<'_, Slab<Weak<WatchChannel>>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MailboxMetrics for WatchMailbox {
+    fn name(&self) -> &'static str {
+        "watch"
+    }
+
+    fn capacity(&self) -> usize {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    fn resize(&self, capacity: usize) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+    }
+
+    /// Returns the depth of the fullest channel. One that has overflowed is left out, because a
+    /// single stalled client would otherwise hide all others.
+    fn depth(&self) -> usize {
+        let depth = |channel: Arc<WatchChannel>| {
+            let state = channel.lock();
+            if state.has_overflowed { 0 } else { state.messages.len() }
+        };
+        self.channels().iter().filter_map(|(_, it)| it.upgrade()).map(depth).max().unwrap_or(0)
+    }
+
+    fn peak(&self) -> &PeakDepth {
+        &self.peak
+    }
+
+    fn bytes(&self) -> Option<usize> {
+        None
+    }
+
+    fn rejected(&self) -> u64 {
+        0 // a watcher that overflows its channel continues from history
+    }
+
+    fn overflows(&self) -> u64 {
+        self.overflows.load(Ordering::Relaxed)
+    }
+
+    fn queue_time(&self) -> Option<(Vec<u64>, Duration, u64)> {
+        None
+    }
+}
+
+/// Which messages a receiver reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// All of them, as a stream does.
+    All,
+    /// Only the first, as a long poll does. Dropping later ones is not an overflow.
+    First,
+}
+
 /// The Store's end of the channel.
 #[derive(Debug)]
 pub struct WatchChannel {
-    capacity: usize,
+    mailbox: Arc<WatchMailbox>,
+    /// The index in [`WatchMailbox::channels`].
+    slot: usize,
+    demand: Demand,
     state: Mutex<ChannelState>,
     pending: IntGauge,
     /// The id of the next subscription, unless that begins a new block.
@@ -89,12 +185,15 @@ impl SubscriptionIdAllocator {
 }
 
 /// The contents of a channel.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[derive(Debug, Default)]
 struct ChannelState {
     messages: VecDeque<WatchMessage>,
     /// A [`WatchMessage::Recheck`] is due.
     recheck: bool,
     missed: ChannelOverflow,
+    /// The last revision found no room.
+    has_overflowed: bool,
     /// The receiver was dropped.
     closed: bool,
     /// The receiver is waiting.
@@ -118,13 +217,16 @@ impl ChannelState {
 pub struct WatchReceiver(Arc<WatchChannel>);
 
 impl WatchChannel {
-    /// Creates a channel for `capacity` messages. `pending` counts the queued revisions of all
-    /// watches.
+    /// Creates a channel for `capacity` messages that belongs to no member's mailbox.
     pub fn new(capacity: usize, pending: IntGauge) -> (Arc<WatchChannel>, WatchReceiver) {
-        let (capacity, state) = (capacity.max(1), Mutex::default());
-        let channel =
-            Arc::new(WatchChannel { capacity, state, pending, next_id: AtomicU64::new(0) });
-        (Arc::clone(&channel), WatchReceiver(channel))
+        WatchMailbox::new(capacity).channel(Demand::All, pending)
+    }
+
+    fn capacity(&self) -> usize {
+        match self.demand {
+            Demand::All => self.mailbox.capacity(),
+            Demand::First => 1,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ChannelState> {
@@ -134,12 +236,17 @@ impl WatchChannel {
     /// Sends a revision to these watches. Returns false if the channel is full.
     pub fn send(&self, tags: &WatchTags, record: &Arc<SharedRecord>) -> bool {
         let mut state = self.lock();
-        if state.closed || state.messages.len() >= self.capacity {
+        state.has_overflowed = state.messages.len() >= self.capacity();
+        if state.has_overflowed && self.demand == Demand::All {
+            self.mailbox.overflows.fetch_add(1, Ordering::Relaxed);
+        }
+        if state.closed || state.has_overflowed {
             return false;
         }
         self.pending.add(tags.len() as i64);
         let (tags, record) = (Arc::clone(tags), Arc::clone(record));
         state.messages.push_back(WatchMessage::Record { tags, record });
+        self.mailbox.peak.record(state.messages.len());
         state.wake();
         true
     }
@@ -161,8 +268,9 @@ impl WatchChannel {
         if state.closed {
             return;
         }
-        if state.messages.len() < self.capacity {
+        if state.messages.len() < self.capacity() {
             state.messages.push_back(WatchMessage::Progress(revision));
+            self.mailbox.peak.record(state.messages.len());
         } else {
             state.missed.mark = true;
             state.recheck = true;
@@ -216,7 +324,7 @@ impl WatchReceiver {
 
     /// Returns whether the channel has room for a message.
     pub fn has_room(&self) -> bool {
-        self.0.lock().messages.len() < self.0.capacity
+        self.0.lock().messages.len() < self.0.capacity()
     }
 
     /// Returns what was dropped since the last call. Must be called after each
@@ -228,6 +336,7 @@ impl WatchReceiver {
 
 impl Drop for WatchReceiver {
     fn drop(&mut self) {
+        self.0.mailbox.channels().remove(self.0.slot);
         let mut state = self.0.lock();
         while self.0.next(&mut state).is_some() {}
         *state = ChannelState { closed: true, ..ChannelState::default() };
@@ -286,6 +395,25 @@ pub(super) mod tests {
         assert_eq!(text(end.try_next()), "6 [0, 1]");
         assert_eq!(text(end.try_next()), "progress 7");
         assert_eq!((text(end.try_next()), pending.get()), ("-".to_owned(), 0));
+    }
+
+    #[test]
+    fn the_mailbox_reports_its_fullest_channel_and_resizes_open_ones() {
+        let mailbox = WatchMailbox::new(2);
+        let [slow, fast, poll] = [Demand::All, Demand::All, Demand::First]
+            .map(|demand| mailbox.channel(demand, IntGauge::new("pending", "pending").unwrap()));
+        let send = |channel: &WatchChannel| channel.send(&[0].into(), &record(2));
+        let metrics = || (mailbox.depth(), mailbox.peak().get(), mailbox.overflows());
+        assert!(send(&poll.0) && !send(&poll.0));
+        assert!(send(&fast.0) && send(&slow.0) && send(&slow.0));
+        assert_eq!(metrics(), (2, 2, 0));
+        assert!(!send(&slow.0));
+        assert_eq!(metrics(), (1, 2, 1));
+        mailbox.resize(3);
+        assert!(send(&slow.0));
+        assert_eq!(metrics(), (3, 3, 1));
+        drop([slow, fast, poll]);
+        assert!(mailbox.channels().is_empty());
     }
 
     #[test]

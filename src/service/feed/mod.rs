@@ -22,6 +22,7 @@ pub use self::{
 };
 use super::ApiContext;
 use crate::{
+    actors::store::watch_channel::Demand,
     storage::mvcc::watch::{SharedRecord, Topic},
     types::Revision,
 };
@@ -84,8 +85,8 @@ impl ChangeFeed {
             if let Some(change) = cursor.read(api).await? {
                 return Ok(FeedEvent::Change(change));
             }
-            let (topic, capacity) = (cursor.topic.clone(), api.limits.watch_capacity());
-            let started = LiveChanges::try_start(api, topic, cursor.after, capacity).await;
+            let topic = cursor.topic.clone();
+            let started = LiveChanges::try_start(api, topic, cursor.after, Demand::All).await;
             *live = delay_if_busy(started).await?;
         }
         Ok(FeedEvent::CaughtUp)

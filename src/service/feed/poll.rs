@@ -21,7 +21,7 @@ use crate::{
         mailbox::pacing,
         store::{
             RequestProgress,
-            watch_channel::{WatchChannel, WatchMessage},
+            watch_channel::{Demand, WatchChannel, WatchMessage},
         },
     },
     service::{
@@ -128,7 +128,7 @@ impl ChangePoll {
             async move {
                 let needs_leader = matches!(topic, Topic::Keys(_));
                 let change = async {
-                    let live = LiveChanges::try_start(&api, topic, after, 1).await?;
+                    let live = LiveChanges::try_start(&api, topic, after, Demand::First).await?;
                     let Some(mut live) = live else { return Ok(None) };
                     Ok(live.next().await.map(PolledChange::new))
                 };

@@ -14,7 +14,7 @@ use crate::{
         mailbox::ReplyReceiver,
         store::{
             Cancel, Subscribe, SubscribeError, SubscriptionId,
-            watch_channel::{WatchChannel, WatchMessage, WatchReceiver},
+            watch_channel::{Demand, WatchMessage, WatchReceiver},
         },
     },
     service::{ApiContext, error::RequestError},
@@ -97,13 +97,13 @@ pub(super) struct LiveChanges {
 }
 
 impl LiveChanges {
-    /// Like [`Subscription::start`], but fails if Store is busy. The subscription ends when more than
-    /// `capacity` revisions are unread.
+    /// Like [`Subscription::start`], but fails if Store is busy. The subscription ends when its
+    /// channel overflows.
     pub(super) async fn try_start(
         api: &ApiContext,
         topic: Topic,
         after: Revision,
-        capacity: usize,
+        demand: Demand,
     ) -> Result<Option<LiveChanges>, FeedError> {
         /// As in etcd, the metric of pending events leaves out the v2 API.
         static UNREPORTED: LazyLock<IntGauge> =
@@ -112,7 +112,7 @@ impl LiveChanges {
             Topic::Keys(_) => &api.monitoring.metrics.pending_events,
             Topic::Path(_) => &*UNREPORTED,
         };
-        let (channel, receiver) = WatchChannel::new(capacity, pending.clone());
+        let (channel, receiver) = api.limits.watch_mailbox.channel(demand, pending.clone());
         let request = Subscribe { topic, after, tag: 0, channel };
         let subscription = Subscription::try_start(api, request).await?;
         Ok(subscription.is_some().then_some(LiveChanges { receiver, subscription }))

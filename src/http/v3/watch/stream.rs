@@ -30,7 +30,7 @@ use super::{
 use crate::{
     actors::store::{
         RequestProgress,
-        watch_channel::{WatchChannel, WatchMessage, WatchReceiver},
+        watch_channel::{Demand, WatchChannel, WatchMessage, WatchReceiver},
     },
     audit_log::AuditedOperation,
     http::v3::{
@@ -132,7 +132,7 @@ impl WatchStream {
     pub fn new(services: Services, caller: RequestContext, sender: ResponseSender) -> WatchStream {
         let api = &services.api;
         let pending = api.monitoring.metrics.pending_events.clone();
-        let (channel, receiver) = WatchChannel::new(api.limits.watch_capacity(), pending);
+        let (channel, receiver) = api.limits.watch_mailbox.channel(Demand::All, pending);
         WatchStream {
             services,
             caller,
