@@ -1,9 +1,8 @@
 //! HTTP API responses and their constructors. A body is either complete, a long poll or a stream.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use actix_web::{
@@ -29,18 +28,32 @@ pub const JSON: &str = "application/json";
 /// Maximum size of a body chunk passed to the connection.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 
+/// Ends a body by breaking the connection, or by resetting the HTTP/2 stream. It is the only way to
+/// report a failure after the status has been sent.
+#[derive(Debug, thiserror::Error)]
+#[error("the response was interrupted")]
+pub struct Interrupted;
+
+/// A part of a body.
+pub type Chunk = Result<Bytes, Interrupted>;
+
 pub enum ApiBody {
     /// A complete body, sent with its length.
     Whole(Bytes),
     /// A body of known length, encoded as it is sent.
     Chunked(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
     /// A long poll: yields at most one message, when an event occurs. `None` afterwards.
-    Once(Option<Pin<Box<dyn Future<Output = Option<Bytes>>>>>),
+    Once(Option<Pin<Box<dyn Future<Output = Option<Chunk>>>>>),
     /// A stream of chunks.
-    Stream(Pin<Box<dyn Stream<Item = Bytes>>>),
+    Stream(Pin<Box<dyn Stream<Item = Chunk>>>),
 }
 
 impl ApiBody {
+    /// Returns a stream that cannot fail.
+    pub fn stream(chunks: impl Stream<Item = Bytes> + 'static) -> ApiBody {
+        ApiBody::Stream(Box::pin(chunks.map(Ok)))
+    }
+
     /// Whether the body does not depend on an event, so that its length is known.
     pub fn is_whole(&self) -> bool {
         matches!(self, ApiBody::Whole(_) | ApiBody::Chunked(..))
@@ -48,7 +61,7 @@ impl ApiBody {
 }
 
 impl MessageBody for ApiBody {
-    type Error = Infallible;
+    type Error = Interrupted;
 
     fn size(&self) -> BodySize {
         match self {
@@ -58,10 +71,7 @@ impl MessageBody for ApiBody {
         }
     }
 
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Infallible>>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
         let chunk = match &mut *self {
             ApiBody::Whole(bytes) if bytes.is_empty() => None,
             // The connection copies each chunk into its buffer, which would otherwise grow to the
@@ -72,18 +82,16 @@ impl MessageBody for ApiBody {
                 let future = poll.as_mut().expect("it was just matched");
                 let Poll::Ready(chunk) = future.as_mut().poll(cx) else { return Poll::Pending };
                 *poll = None;
-                if let Some(bytes) = chunk.as_ref().filter(|bytes| bytes.len() > CHUNK_BYTES) {
-                    *self = ApiBody::Stream(Box::pin(split_event(bytes.clone())));
+                if let Some(Ok(bytes)) = &chunk
+                    && bytes.len() > CHUNK_BYTES
+                {
+                    *self = ApiBody::stream(split_event(bytes.clone()));
                     return self.poll_next(cx);
                 }
-                chunk
+                return Poll::Ready(chunk);
             }
-            ApiBody::Stream(stream) | ApiBody::Chunked(_, stream) => {
-                let Poll::Ready(chunk) = stream.as_mut().poll_next(cx) else {
-                    return Poll::Pending;
-                };
-                chunk
-            }
+            ApiBody::Stream(stream) => return stream.as_mut().poll_next(cx),
+            ApiBody::Chunked(_, stream) => ready!(stream.as_mut().poll_next(cx)),
         };
         Poll::Ready(chunk.map(Ok))
     }
@@ -111,32 +119,29 @@ fn split_event(mut event: Bytes) -> impl Stream<Item = Bytes> {
 /// Returns a body whose chunks come from a function.
 pub fn body_fn(
     size: BodySize,
-    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Unpin + 'static,
+    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Chunk>> + Unpin + 'static,
 ) -> BoxBody {
     struct BodyFn<F>(BodySize, F);
-    impl<F: FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Unpin> MessageBody for BodyFn<F> {
-        type Error = Infallible;
+    impl<F: FnMut(&mut Context<'_>) -> Poll<Option<Chunk>> + Unpin> MessageBody for BodyFn<F> {
+        type Error = Interrupted;
 
         fn size(&self) -> BodySize {
             self.0
         }
 
-        fn poll_next(
-            mut self: Pin<&mut Self>,
-            cx: &mut Context<'_>,
-        ) -> Poll<Option<Result<Bytes, Infallible>>> {
-            (self.1)(cx).map(|chunk| chunk.map(Ok))
+        fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
+            (self.1)(cx)
         }
     }
     BoxBody::new(BodyFn(size, poll))
 }
 
-/// Polls a body for its next chunk. No body of this server fails.
+/// Polls a body for its next chunk.
 pub fn poll_chunk(
     body: &mut (impl MessageBody + Unpin),
     cx: &mut Context<'_>,
-) -> Poll<Option<Bytes>> {
-    Pin::new(body).poll_next(cx).map(|chunk| chunk.and_then(Result::ok))
+) -> Poll<Option<Chunk>> {
+    Pin::new(body).poll_next(cx).map(|chunk| Some(chunk?.map_err(|_| Interrupted)))
 }
 
 /// Builds a response with a complete body.

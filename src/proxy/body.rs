@@ -15,8 +15,9 @@ use super::{
     upstream::{BodyInterrupted, UpstreamBody},
 };
 
-/// Completes when a watch must end without an event, for example on proxy shutdown.
-pub type WatchEnd = Pin<Box<dyn Future<Output = ()>>>;
+/// Completes when a watch must end without an event, for example on proxy shutdown. An error breaks
+/// the connection.
+pub type WatchEnd = Pin<Box<dyn Future<Output = Option<BodyInterrupted>>>>;
 
 /// The body of a response to a client.
 pub enum ProxyBody {
@@ -61,7 +62,7 @@ impl MessageBody for ProxyBody {
                     return Poll::Ready(chunk);
                 }
                 match end {
-                    Some(end) => end.as_mut().poll(cx).map(|()| None),
+                    Some(end) => end.as_mut().poll(cx).map(|error| error.map(Err)),
                     None => Poll::Pending,
                 }
             }
@@ -70,7 +71,7 @@ impl MessageBody for ProxyBody {
                     *self = ProxyBody::Complete(Bytes::new()); // single-event watch
                     return Poll::Ready(Some(event));
                 }
-                end.as_mut().poll(cx).map(|()| None)
+                end.as_mut().poll(cx).map(|error| error.map(Err))
             }
         }
     }

@@ -32,7 +32,7 @@ use super::{
     local::{self, ProxyResponse},
     refresh::{self, MemberSource},
     share::{self, JoinedWatch, WatchTarget},
-    upstream::{UpstreamRequest, UpstreamResponse},
+    upstream::{BodyInterrupted, UpstreamRequest, UpstreamResponse},
     waiting::awaits_event,
 };
 use crate::{
@@ -413,6 +413,8 @@ fn with_headers(mut response: ProxyResponse, headers: &hyper::HeaderMap) -> Prox
 fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
     let (proxy, connection) =
         (Arc::clone(proxy), request.conn_data::<Rc<ConnectionState>>().cloned());
+    // A v2 client takes a complete response for an event, and fails over only if the connection breaks.
+    let is_v2 = request.path().starts_with(crate::http::v2::keys::SCOPE);
     Box::pin(async move {
         let half_closed = async {
             match connection {
@@ -421,8 +423,10 @@ fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
             }
         };
         tokio::select! {
-            () = proxy.shutdown.triggered() => {}
-            _ = half_closed => {}
+            () = proxy.shutdown.triggered() => {
+                is_v2.then(|| BodyInterrupted("the proxy is shutting down".to_owned()))
+            }
+            _ = half_closed => None,
         }
     })
 }

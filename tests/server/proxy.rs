@@ -477,8 +477,9 @@ fn a_stopping_proxy_ends_its_watches() {
     let mut stream = proxy.open("/v2/keys/k?wait=true&stream=true");
     wait_for_watchers(&server, 2);
     proxy.process.signal(Signal::TERM);
-    assert_eq!(shared.read_rest(TIMEOUT).unwrap(), b"", "it ends without an event, as on a member");
-    assert_eq!(stream.read_rest(TIMEOUT).unwrap(), b"");
+    for watch in [&mut shared, &mut stream] {
+        assert_eq!(watch.read_rest(TIMEOUT).unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    }
     assert!(proxy.process.wait_exit().success());
     wait_for_watchers(&server, 0);
 }

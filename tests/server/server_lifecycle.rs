@@ -130,8 +130,9 @@ fn sigterm_completes_accepted_writes_and_ends_watches() {
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     for (n, watch) in watches.iter_mut().enumerate() {
-        let rest = watch.read_rest(TIMEOUT).unwrap_or_else(|error| panic!("watch {n}: {error}"));
-        assert_eq!(text(&rest), "", "watch {n} ends with an empty body");
+        // As in etcd. Clients would take a complete response for an event.
+        let error = watch.read_rest(TIMEOUT).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof, "watch {n}");
     }
 
     let before = server.log();

@@ -125,7 +125,7 @@ fn traced_body(mut body: BoxBody, mut trace: RequestTrace) -> BoxBody {
             }
             let polled = poll_chunk(&mut body, cx);
             match &polled {
-                Poll::Ready(Some(chunk)) if size == BodySize::Stream => {
+                Poll::Ready(Some(Ok(chunk))) if size == BodySize::Stream => {
                     trace::count(Counter::SentBytes, chunk.len());
                     trace::set_blocked();
                 }

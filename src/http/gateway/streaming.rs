@@ -73,7 +73,7 @@ pub async fn handle(
     let cancelled = Box::pin(cancelled(api, call.caller.has_leader, call.deadline));
     let lines = JsonLines { first, responses: Some(responses), cancelled, metrics: call.metrics };
     let body = stream::unfold(lines, async |mut lines| Some((lines.next().await?, lines)));
-    let body = ApiBody::Stream(Box::pin(body));
+    let body = ApiBody::stream(body);
     Ok(response::with_body(StatusCode::OK, "application/json", body))
 }
 

@@ -94,7 +94,7 @@ pub(super) fn handle(
         let frames = poll_fn(|cx| session.poll(cx)).await?;
         Some((frames, session))
     });
-    match upgrade_response.message_body(ApiBody::Stream(Box::pin(frames))) {
+    match upgrade_response.message_body(ApiBody::stream(frames)) {
         Ok(response) => response.into(),
         Err(_) => response::empty(StatusCode::INTERNAL_SERVER_ERROR), // impossible: fixed headers
     }
@@ -284,8 +284,7 @@ impl WebSocketSession {
                         return Poll::Ready(Some(lines));
                     }
                 }
-                Some(Err(infallible)) => match infallible {},
-                None => {
+                None | Some(Err(_)) => {
                     self.body = None;
                     let rest = mem::take(&mut self.line);
                     return Poll::Ready((!rest.is_empty()).then(|| split_lines(&rest)));

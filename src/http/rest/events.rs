@@ -97,7 +97,7 @@ impl RestRequest {
             Some((sse_stream.next().await?, sse_stream))
         });
         let body = stream::iter([created]).chain(later);
-        let body = ApiBody::Stream(Box::pin(body));
+        let body = ApiBody::stream(body);
         let mut response = response::with_body(StatusCode::OK, "text/event-stream", body);
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -22,7 +22,7 @@ use tokio::task::coop::consume_budget;
 use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
     command::KeyRange,
-    http::response::{self, ApiBody, ApiResponse},
+    http::response::{self, ApiBody, ApiResponse, Chunk, Interrupted},
     published::Unavailable,
     service::{
         ApiContext,
@@ -124,12 +124,27 @@ fn must_reread(api: &ApiContext, cause: String) -> V2Error {
     V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index })
 }
 
-/// A body ends without a further event, because it is too late to send an error.
-struct Ended;
+/// Why a body ends without a further event. It is too late to send an error.
+enum Ended {
+    /// The client's next request gets the error, on any member.
+    Rejected,
+    /// This member cannot continue, for example because it is shutting down.
+    Unavailable,
+}
+
+impl Ended {
+    /// Returns the end of the body. Clients move to another member only if the connection breaks.
+    fn last_chunk(self) -> Option<Chunk> {
+        matches!(self, Ended::Unavailable).then_some(Err(Interrupted))
+    }
+}
 
 impl From<FeedError> for Ended {
-    fn from(_: FeedError) -> Ended {
-        Ended
+    fn from(error: FeedError) -> Ended {
+        match error {
+            FeedError::Compacted => Ended::Rejected,
+            FeedError::Corrupt | FeedError::Failed(_) => Ended::Unavailable,
+        }
     }
 }
 
@@ -151,7 +166,10 @@ impl Drop for Watcher {
 
 impl Watcher {
     fn authorize(&self) -> Result<(), Ended> {
-        self.grant.is_still_valid(&self.api.published.state.load()).then_some(()).ok_or(Ended)
+        self.grant
+            .is_still_valid(&self.api.published.state.load())
+            .then_some(())
+            .ok_or(Ended::Rejected)
     }
 
     /// Returns a revision's next event for this watcher, and whether it is the last.
@@ -173,7 +191,7 @@ impl Watcher {
     ) -> Result<ApiBody, V2Error> {
         let found = poll.try_next(&self.api).await;
         if let Some(change) = found.map_err(|error| feed_error(&self.api, error, after))? {
-            self.authorize().map_err(|Ended| V2Error::Unauthorized)?;
+            self.authorize().map_err(|_| V2Error::Unauthorized)?;
             let (record, index) = (&change.shared.record, change.shared.record.revision);
             if let (_, false) = self.event(poll.cursor(), record, None) {
                 self.listing.complete();
@@ -184,8 +202,10 @@ impl Watcher {
         }
         self.listing.set_live(true);
         Ok(ApiBody::Once(Some(Box::pin(async move {
-            let change = poll.next(&self.api, || self.authorize()).await.ok()?;
-            Some(self.poll_body(poll.cursor(), &change))
+            match poll.next(&self.api, || self.authorize()).await {
+                Ok(change) => Some(Ok(self.poll_body(poll.cursor(), &change))),
+                Err(ended) => ended.last_chunk(),
+            }
         }))))
     }
 
@@ -212,8 +232,10 @@ impl Watcher {
         let auth_changes = self.api.published.auth_stamp.subscribe();
         let mut events = EventStream { watcher: self, feed, auth_changes, unsent: None };
         events.handle(first);
-        let events =
-            stream::unfold(events, async |mut events| Some((events.next().await.ok()?, events)));
+        let events = stream::unfold(events, async |mut events| match events.next().await {
+            Ok(event) => Some((Ok(event), events)),
+            Err(ended) => Some((ended.last_chunk()?, events)),
+        });
         Ok(ApiBody::Stream(Box::pin(events)))
     }
 }
@@ -248,7 +270,7 @@ impl EventStream {
                 biased;
                 event = self.feed.next_event() => event?,
                 Ok(()) = self.auth_changes.changed() => continue,
-                _ = self.watcher.api.watches_interrupted() => return Err(Ended),
+                _ = self.watcher.api.watches_interrupted() => return Err(Ended::Unavailable),
             };
             self.handle(event);
         }
