@@ -153,6 +153,8 @@ define_metrics! {
         kv_requests: RequestCounters = RequestCounters::register(add,
             "callboard_http_kv_requests_total",
             "Responses of /kv, by request kind and status class."),
+        pub v2_poll_rereads: IntCounter = add.counter("callboard_v2_poll_rereads_total",
+            "v2 long polls that got error 401 because several keys changed in one revision."),
         _process: ProcessCollector = add.metric(ProcessCollector::new()),
         registry: Registry = add.0.clone(),
         mailboxes: Mutex<Vec<Arc<dyn MailboxMetrics>>> = Mutex::default(),

@@ -266,6 +266,9 @@ fn limits(page: &mut Page, api: &ApiContext) {
     family.by("class", classes.map(|(class, limiter)| (class, limiter.rejected())));
     family.sample(&[("class", "large-writes")], load(&limits.large_writes_rejected));
     family.sample(&[("class", "large")], 0); // counted by the `large-reads` mailbox
+    let (help, is_set) =
+        ("Whether v2-poll-first-event-only is set.", limits.is_v2_poll_first_event_only());
+    page.gauge("callboard_v2_poll_first_event_only", help, is_set.into());
     let waiting = limits.response_bytes() as u64;
     page.gauge(
         "callboard_response_bytes",

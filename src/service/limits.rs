@@ -9,7 +9,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering},
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 pub(crate) mod connections;
@@ -218,6 +218,7 @@ pub struct Limits {
     /// The responses of watches and long polls, so that slow watchers delay no reads.
     pub events: Arc<ResponseBudget>,
     watches: AtomicUsize,
+    is_v2_poll_first_event_only: AtomicBool,
     pub watch_mailbox: Arc<WatchMailbox>,
     /// Counts the connections on client listeners.
     pub connections: Arc<ConnectionMetrics>,
@@ -254,6 +255,7 @@ impl Limits {
             write_responses: ResponseBudget::default(),
             events: Arc::default(),
             watches: AtomicUsize::default(),
+            is_v2_poll_first_event_only: AtomicBool::default(),
             watch_mailbox: WatchMailbox::new(config.mailbox_watch),
             connections: Arc::default(),
         };
@@ -276,12 +278,18 @@ impl Limits {
         self.read_responses.set_limit(response_bytes / 8 * 3);
         self.write_responses.set_limit((response_bytes / 8).max(WRITE_RESPONSE_BYTES_MIN));
         self.events.set_limit(response_bytes / 16 * 7);
+        self.is_v2_poll_first_event_only.store(config.v2_poll_first_event_only, Ordering::Relaxed);
         self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
     }
 
     /// Returns the maximum number of v3 watches on a new connection.
     pub fn watches_per_connection(&self) -> usize {
         self.watches.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a v2 long poll skips all but the first event of a revision.
+    pub fn is_v2_poll_first_event_only(&self) -> bool {
+        self.is_v2_poll_first_event_only.load(Ordering::Relaxed)
     }
 
     pub fn class(&self, class: RequestClass) -> &Arc<Limiter> {

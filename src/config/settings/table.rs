@@ -192,6 +192,8 @@ options! {
     Clients {
         pub enable_v2: bool = setting("enable-v2", Kind::Bool, "true",
             "Serve the v2 API under /v2. etcd's default is false.");
+        pub v2_poll_first_event_only: bool = setting("v2-poll-first-event-only", Kind::Bool, "false",
+            "If several keys of a recursive v2 long poll change in one revision, send the first event and skip the others. Otherwise the client gets error 401, and must read the keys again.").not_in_etcd().reloadable();
         pub max_request_bytes: usize = setting("max-request-bytes", NUMBER, "1572864",
             "Maximum request size, in bytes.").cluster_wide().for_proxy();
         pub http_workers: usize = setting("http-workers", Kind::Count(0, 1024), "0",

@@ -121,10 +121,14 @@ pub fn shared_event_json(shared: &SharedRecord, part: EventSelector) -> Bytes {
 }
 
 /// Returns the JSON of an event that a long poll gets although its revision has more for it. The
-/// node has the preceding revision as its `modifiedIndex`, and `revision` has the actual one.
-pub fn first_of_several_json(record: &RevisionRecord, part: EventSelector) -> Bytes {
+/// node has `index` as its `modifiedIndex`, and the additional field `revision` has the revision.
+pub fn first_of_several_json(
+    record: &RevisionRecord,
+    part: EventSelector,
+    index: Revision,
+) -> Bytes {
     let (revision, mut first) = (record.revision, V2Event::from_record(record, part));
-    first.node.modified = Revision(revision.0 - 1);
+    first.node.modified = index;
     let mut out = event_json(&first);
     out.truncate(out.len() - b"}\n".len());
     out.extend_from_slice(format!(",\"revision\":{revision}}}\n").as_bytes());

@@ -10,8 +10,17 @@
 //!   successful response. It gets the first event with the preceding revision as its
 //!   `modifiedIndex`, so that the next poll finds the revision in the history. confd, which ignores
 //!   error 401, reads all keys after that event.
+//!
+//! With `v2-poll-first-event-only`, both polls get the first event instead, and skip the others.
+//!
+//! Successive polls cannot safely get successive events. A position that the member remembers gets
+//! mixed up between clients that share pooled connections. A position that is encoded in
+//! `modifiedIndex` breaks the clients that compare indexes.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use actix_web::http::StatusCode;
 use bytes::Bytes;
@@ -21,6 +30,7 @@ use tokio::task::coop::consume_budget;
 
 use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
+    clock::wall_clock,
     command::KeyRange,
     http::response::{self, ApiBody, ApiResponse, Chunk, Interrupted},
     published::Unavailable,
@@ -44,6 +54,10 @@ use crate::{
     },
     types::Revision,
 };
+
+/// The bounds of the delay before error 401 for the newest revision.
+const REREAD_DELAY_MIN: Duration = Duration::from_millis(20);
+const REREAD_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A request to watch a path.
 #[derive(Debug)]
@@ -124,6 +138,22 @@ fn must_reread(api: &ApiContext, cause: String) -> V2Error {
     V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index })
 }
 
+/// Returns error 401 for a revision that has several events.
+///
+/// node-etcd immediately polls again at the error's index, which is this very revision until another
+/// follows. A delay that grows with the revision's age makes it back off, and costs the clients that
+/// ask only once almost nothing.
+async fn several_keys_error(api: &ApiContext, record: &RevisionRecord) -> V2Error {
+    api.monitoring.metrics.v2_poll_rereads.inc();
+    let index = record.revision;
+    if index == api.published.state.load().revision {
+        let age = Duration::from_nanos(wall_clock().0.abs_diff(record.time.0));
+        tokio::time::sleep(age.clamp(REREAD_DELAY_MIN, REREAD_DELAY_MAX)).await;
+    }
+    let remedy = "read them again, or set v2-poll-first-event-only on the members";
+    must_reread(api, format!("several keys changed at index {index}; {remedy}"))
+}
+
 /// Why a body ends without a further event. It is too late to send an error.
 enum Ended {
     /// The client's next request gets the error, on any member.
@@ -192,11 +222,12 @@ impl Watcher {
         let found = poll.try_next(&self.api).await;
         if let Some(change) = found.map_err(|error| feed_error(&self.api, error, after))? {
             self.authorize().map_err(|_| V2Error::Unauthorized)?;
-            let (record, index) = (&change.shared.record, change.shared.record.revision);
-            if let (_, false) = self.event(poll.cursor(), record, None) {
+            let record = &change.shared.record;
+            if let (_, false) = self.event(poll.cursor(), record, None)
+                && !self.api.limits.is_v2_poll_first_event_only()
+            {
                 self.listing.complete();
-                let cause = format!("several keys changed at index {index}; read them again");
-                return Err(must_reread(&self.api, cause));
+                return Err(Box::pin(several_keys_error(&self.api, record)).await);
             }
             return Ok(ApiBody::Whole(self.poll_body(poll.cursor(), &change)));
         }
@@ -217,13 +248,17 @@ impl Watcher {
     ) -> Bytes {
         self.listing.complete();
         let (part, is_last) = self.event(cursor, &shared.record, None);
-        if !is_last {
-            return bodies[0]
-                .get_or_init(|| event::first_of_several_json(&shared.record, part))
-                .clone();
+        let revision = shared.record.revision;
+        let skips_others = self.api.limits.is_v2_poll_first_event_only();
+        if is_last || skips_others {
+            trace::attach(self.listing.receipt(revision));
         }
-        trace::attach(self.listing.receipt(shared.record.revision));
-        event::shared_event_json(shared, part)
+        if is_last {
+            return event::shared_event_json(shared, part);
+        }
+        let index = if skips_others { revision } else { Revision(revision.0 - 1) };
+        let encode = || event::first_of_several_json(&shared.record, part, index);
+        bodies[usize::from(skips_others)].get_or_init(encode).clone()
     }
 
     /// Returns a body with all events.

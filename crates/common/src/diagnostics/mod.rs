@@ -22,6 +22,7 @@ mod snapshot_tests;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod v2_polls;
 
 use serde::Serialize;
 
@@ -106,6 +107,7 @@ const CHECKS: &[Check] = &[
     load::leader_changes,
     load::open_files,
     load::audit_log,
+    v2_polls::rereads,
     services::dns_user,
     services::dns_address_limit,
     services::skipped_keys,

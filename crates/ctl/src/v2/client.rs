@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::{
-    http1::{HttpClient, HttpError},
+    http1::{BodyLines, HttpClient, HttpError},
     tls::{PeerAddress, is_plain_text, is_tls_error},
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -19,6 +19,9 @@ use crate::output::go_quoted;
 
 /// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
+
+/// Go's error for a response that breaks off.
+const INTERRUPTED: &str = "unexpected EOF";
 
 /// The URL of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,6 +164,25 @@ impl Client {
         action: &Action,
         deadline: Option<Instant>,
     ) -> Result<Response<Bytes>, ClientError> {
+        let limit = self.endpoint_timeout.filter(|_| !action.is_watch);
+        let send =
+            async |server: &PeerAddress, request| self.http.send(server, request, limit).await;
+        self.send_with(action, deadline, &send).await
+    }
+
+    /// Like [`Self::send`], for a watch with `stream=true`.
+    pub async fn open_stream(&self, action: &Action) -> Result<Response<BodyLines>, ClientError> {
+        let send =
+            async |server: &PeerAddress, request| self.http.open_stream(server, request).await;
+        self.send_with(action, None, &send).await
+    }
+
+    async fn send_with<B>(
+        &self,
+        action: &Action,
+        deadline: Option<Instant>,
+        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
+    ) -> Result<Response<B>, ClientError> {
         let endpoints = self.endpoints.borrow().clone();
         if endpoints.is_empty() {
             return Err(ClientError::NoEndpoints);
@@ -168,7 +190,7 @@ impl Client {
         let first = self.current.get();
         let mut errors = Vec::new();
         for index in (first..first + endpoints.len()).map(|index| index % endpoints.len()) {
-            let sent = self.send_to(&endpoints[index], action);
+            let sent = self.send_to(&endpoints[index], action, send);
             let result = match deadline {
                 None => sent.await,
                 Some(deadline) => tokio::time::timeout_at(deadline.into(), sent)
@@ -187,16 +209,17 @@ impl Client {
         Err(ClientError::Cluster(errors))
     }
 
-    async fn send_to(
+    async fn send_to<B>(
         &self,
         endpoint: &Endpoint,
         action: &Action,
-    ) -> Result<Response<Bytes>, EndpointError> {
+        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
+    ) -> Result<Response<B>, EndpointError> {
         let mut target = endpoint.clone();
         let query = if action.query.is_empty() { "" } else { "?" };
         let mut path = format!("{}{}{query}{}", endpoint.path, action.path, action.query);
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.exchange(&target, &path, action).await?;
+            let response = self.exchange(&target, &path, action, send).await?;
             let status = response.status();
             if status.is_redirection() {
                 (target, path) = redirected(&target, &response)?;
@@ -219,12 +242,13 @@ impl Client {
         Err(EndpointError::new("client: too many redirects"))
     }
 
-    async fn exchange(
+    async fn exchange<B>(
         &self,
         endpoint: &Endpoint,
         path: &str,
         action: &Action,
-    ) -> Result<Response<Bytes>, EndpointError> {
+        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
+    ) -> Result<Response<B>, EndpointError> {
         if self.is_debug {
             let body = action.body.as_ref().map(|(_, body)| go_quoted(body.as_bytes()));
             let body = body.map(|body| format!(" -d {body}")).unwrap_or_default();
@@ -243,8 +267,7 @@ impl Client {
         }
         let request = request.body(Full::from(body));
         let request = request.map_err(|error| EndpointError::new(error.to_string()))?;
-        let limit = self.endpoint_timeout.filter(|_| !action.is_watch);
-        let response = self.http.send(&endpoint.address, request, limit).await;
+        let response = send(&endpoint.address, request).await;
         response.map_err(|error| match error {
             HttpError::Timeout(_) => EndpointError::new(format!(
                 "client: endpoint {} exceeded header timeout",
@@ -256,9 +279,9 @@ impl Client {
 }
 
 /// Returns the target of a redirect.
-fn redirected(
+fn redirected<B>(
     from: &Endpoint,
-    response: &Response<Bytes>,
+    response: &Response<B>,
 ) -> Result<(Endpoint, String), EndpointError> {
     let location = response.headers().get(header::LOCATION);
     let location = location.ok_or_else(|| EndpointError::new("location header not set"))?;
@@ -312,7 +335,7 @@ impl EndpointError {
                         unreachable(format!("read {network} {address}: read: {}", go_text(cause)))
                     }
                     Some(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
-                        EndpointError::new("unexpected EOF")
+                        EndpointError::new(INTERRUPTED)
                     }
                     Some(cause) => EndpointError::new(cause.to_string()),
                     None => EndpointError::new(error.to_string()),
@@ -338,6 +361,11 @@ impl ClientError {
             ClientError::Cluster(errors) => errors.iter().all(|error| error.is_unreachable),
             ClientError::NoEndpoints | ClientError::Response(_) => false,
         }
+    }
+
+    /// Whether an endpoint began its response and then broke the connection.
+    pub fn is_interrupted(&self) -> bool {
+        matches!(self, ClientError::Cluster(all) if all.iter().any(|it| it.message == INTERRUPTED))
     }
 
     /// Returns a line for each endpoint.

@@ -15,6 +15,7 @@ pub(crate) mod node;
 mod response;
 pub(crate) mod url;
 mod watch;
+mod watcher;
 
 use std::{
     collections::HashMap,
