@@ -35,6 +35,14 @@ pub fn cpu(process: u32) -> f64 {
     ticks as f64 / TICKS_PER_SECOND
 }
 
+/// Whether any thread of a process is running or waiting for a core.
+pub fn is_busy(process: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
+        .any(|text| text.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R')))
+}
+
 /// The user and system CPU seconds of the calling thread, with nanosecond resolution.
 pub fn own_cpu() -> f64 {
     std::thread::yield_now(); // the kernel updates the value only when it schedules

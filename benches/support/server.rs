@@ -25,14 +25,19 @@ pub struct Program {
     pub name: String,
     path: PathBuf,
     is_etcd: bool,
+    /// Flags that follow those of the workload.
+    extra_flags: Vec<String>,
 }
 
 impl Program {
-    /// The binary in `$BENCH_PROGRAM`, or else this package's release binary.
+    /// The binary in `$BENCH_PROGRAM`, or else this package's release binary, with the flags in
+    /// `$BENCH_FLAGS`.
     pub fn callboard() -> Program {
         let path = std::env::var_os("BENCH_PROGRAM");
         let path = PathBuf::from(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_callboard").into()));
-        Program { name: "callboard".to_owned(), path, is_etcd: false }
+        let flags = std::env::var("BENCH_FLAGS").unwrap_or_default();
+        let extra_flags = flags.split_whitespace().map(str::to_owned).collect();
+        Program { name: "Callboard".to_owned(), path, is_etcd: false, extra_flags }
     }
 
     /// The etcd binary in `$ETCD` or on `$PATH`, if it can be run.
@@ -41,7 +46,12 @@ impl Program {
         let output = Command::new(&path).arg("--version").stderr(Stdio::null()).output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
         let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "))?;
-        Some(Program { name: format!("etcd {version}"), path, is_etcd: true })
+        Some(Program {
+            name: format!("etcd {version}"),
+            path,
+            is_etcd: true,
+            extra_flags: Vec::new(),
+        })
     }
 
     pub fn is_etcd(&self) -> bool {
@@ -142,7 +152,8 @@ impl Server {
 
     fn spawn(&mut self) {
         self.member.set_command(&self.program.path, self.program.args());
-        self.member.spawn_with(&self.flags.iter().map(String::as_str).collect::<Vec<_>>());
+        let flags = self.flags.iter().chain(&self.program.extra_flags);
+        self.member.spawn_with(&flags.map(String::as_str).collect::<Vec<_>>());
         self.pid = self.member.pid();
     }
 
@@ -177,6 +188,11 @@ impl Server {
     /// The address for clients.
     pub fn address(&self) -> SocketAddr {
         self.member.client_addr()
+    }
+
+    /// This member's process ID.
+    pub fn pid(&self) -> u32 {
+        self.pid
     }
 
     /// CPU seconds so far.
@@ -286,7 +302,7 @@ fn is_serving(address: SocketAddr) -> bool {
 
 /// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
 /// response is not chunked.
-fn get(address: SocketAddr, target: &str) -> Option<String> {
+pub fn get(address: SocketAddr, target: &str) -> Option<String> {
     exchange(address, &format!("GET {target} HTTP/1.0\r\nHost: bench\r\n\r\n"))
 }
 

@@ -9,7 +9,7 @@ use h2::{
     RecvStream, SendStream,
     client::{Builder, SendRequest},
 };
-use http::{HeaderMap, Method, Request, header::CONTENT_TYPE};
+use http::{HeaderMap, Method, Request, Response, header::CONTENT_TYPE};
 use prost::Message;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -58,6 +58,13 @@ impl Channel {
             None => Ok(response),
             Some(_) => Err("two responses".to_owned()),
         }
+    }
+
+    /// Sends a plain HTTP/2 GET request, and waits for the response head.
+    pub async fn get(&self, target: &str) -> Result<Response<RecvStream>, h2::Error> {
+        let request = Request::get(format!("http://bench{target}")).body(()).expect("a URL");
+        let (response, _) = self.0.clone().ready().await?.send_request(request, true)?;
+        response.await
     }
 
     /// Starts an RPC.

@@ -9,12 +9,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::{
+    sync::Notify,
+    task::{JoinHandle, LocalSet, spawn_local},
+    time::timeout,
+};
 
-use crate::support::{now, server::Server, stats::percentile};
+use crate::support::{now, process, server::Server, stats::percentile};
 
 /// The warm-up time before measuring, during which connections open and buffers grow.
 const WARM_UP: Duration = Duration::from_millis(500);
+const CYCLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a future, which may spawn local tasks, on the current thread.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(LocalSet::new().run_until(future))
+}
 
 /// The result of a measured interval.
 #[derive(Clone, Copy)]
@@ -78,17 +89,37 @@ impl Load {
         self.measure_during(server, tokio::time::sleep(time)).await.0
     }
 
+    /// Like [`Load::measure`], for any server process whose clients work in cycles. It measures
+    /// whole cycles, because a partial one would distort the CPU time per operation.
+    pub async fn measure_cycles(self, pid: u32, time: Duration, cycle_end: &Notify) -> Measurement {
+        let wait_at_least = async |time| {
+            tokio::time::sleep(time).await;
+            let is_over = timeout(CYCLE_TIMEOUT, cycle_end.notified()).await.is_ok();
+            assert!(is_over, "a client has failed or stalled");
+        };
+        wait_at_least(WARM_UP).await;
+        self.measure_with(|| process::cpu(pid), wait_at_least(time)).await.0
+    }
+
     /// Measures until `interval` completes, and stops the clients.
     pub async fn measure_during<T>(
         self,
         server: &Server,
         interval: impl Future<Output = T>,
     ) -> (Measurement, T) {
-        let (cpu_before, started) = (server.cpu(), now());
+        self.measure_with(|| server.cpu(), interval).await
+    }
+
+    async fn measure_with<T>(
+        self,
+        cpu_seconds: impl Fn() -> f64,
+        interval: impl Future<Output = T>,
+    ) -> (Measurement, T) {
+        let (cpu_before, started) = (cpu_seconds(), now());
         self.recorder.is_measuring.set(true);
         let output = interval.await;
         self.recorder.is_measuring.set(false);
-        let (cpu, elapsed) = (server.cpu() - cpu_before, started.elapsed());
+        let (cpu, elapsed) = (cpu_seconds() - cpu_before, started.elapsed());
         self.recorder.is_stopped.set(true);
         for client in self.clients {
             client.await.expect("every response is correct");

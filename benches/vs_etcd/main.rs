@@ -4,27 +4,39 @@
 //! `cargo bench --bench vs_etcd`, with these environment variables:
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
-//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `memory`,
-//!   `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`, separated by commas
+//! - `CONSUL`: the Consul binary for `polls`, by default the one on `PATH`
+//! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
+//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `herd`, `handshakes`, `cluster`,
+//!   `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`, separated by
+//!   commas. `polls-woken`, `polls-parked`, `herd-http1` and `herd-http2` select one part.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2)
+//! - `BENCH_HERD_SECONDS`: the same for `herd`, which samples 100 puts per second and member (15)
+//! - `BENCH_POLLERS`: the number of polls for `herd-http1` and `polls-parked` (18000 and 50000, or
+//!   as many as the open file limit allows)
+//! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)
 //! - `BENCH_CHART`: an SVG file to write the chart to
 //! - `BENCH_PROGRAM`: the binary to measure, by default the release build
+//! - `BENCH_FLAGS`: additional flags for Callboard, separated by spaces
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 mod adoption;
 mod chart;
 mod cluster;
+mod consul;
+mod floor;
 mod grpc;
+mod herd;
 mod kubernetes;
 mod large;
 mod leases;
 mod load;
 mod long_polls;
 mod overhead;
+mod probe;
 mod results;
 #[path = "../support/mod.rs"]
 mod support;
@@ -35,8 +47,9 @@ mod v3;
 use std::{env, path::PathBuf, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::task::LocalSet;
 
+use consul::Consul;
+use load::block_on;
 use results::Results;
 use support::{
     is_wanted,
@@ -67,6 +80,9 @@ impl Bench {
 }
 
 fn main() {
+    if let Some(address) = floor::requested_address() {
+        block_on(floor::serve(address, long_polls::PATH)).expect("the bare socket server runs");
+    }
     if !support::is_bench() {
         return;
     }
@@ -79,8 +95,11 @@ fn main() {
         rounds: setting("BENCH_ROUNDS", 3) as usize,
         results: Results::default(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(LocalSet::new().run_until(run(&mut bench)));
+    if cfg!(debug_assertions) {
+        let note = "The clients and the floor are not optimized in this build; use `cargo bench`.";
+        bench.results.add_note(note.to_owned());
+    }
+    block_on(run(&mut bench));
     bench.results.print();
     if let Some(path) = env::var_os("BENCH_CHART") {
         std::fs::write(path, chart::svg(&bench.results)).expect("the chart is written");
@@ -88,13 +107,24 @@ fn main() {
 }
 
 async fn run(bench: &mut Bench) {
-    let mut programs: Vec<_> = Program::etcd().into_iter().chain([Program::callboard()]).collect();
+    let etcd = find_server(bench, "etcd", Program::etcd);
+    let has_polls = is_wanted("polls-woken");
+    let consul = if has_polls { find_server(bench, "consul", Consul::find) } else { None };
+    let mut programs: Vec<_> = etcd.iter().cloned().chain([Program::callboard()]).collect();
     for _ in 0..bench.rounds {
         compare(bench, &programs, "v3", v3::throughput).await;
         compare(bench, &programs, "v2", v2::throughput).await;
         compare(bench, &programs, "latency", v3::latency).await;
-        compare(bench, &programs, "polls", long_polls::woken).await;
-        compare(bench, &programs, "polls", long_polls::parked).await;
+        compare(bench, &programs, "polls-woken", long_polls::woken).await;
+        if has_polls && is_compared("floor") {
+            long_polls::woken_floor(bench).await;
+        }
+        if let Some(consul) = &consul {
+            long_polls::woken_consul(bench, consul).await;
+        }
+        compare(bench, &programs, "polls-parked", long_polls::parked).await;
+        compare(bench, &programs, "herd-http1", herd::http1).await;
+        compare(bench, &[Program::callboard()], "herd-http2", herd::http2).await;
         compare(bench, &programs, "handshakes", tls::handshakes).await;
         compare(bench, &programs, "cluster", cluster::throughput).await;
         compare(bench, &programs, "cluster", cluster::failover).await;
@@ -109,7 +139,7 @@ async fn run(bench: &mut Bench) {
     if is_wanted("overhead") {
         overhead::features(bench).await;
     }
-    if let Some(etcd) = Program::etcd().filter(|_| is_wanted("adoption")) {
+    if let Some(etcd) = etcd.filter(|_| is_wanted("adoption")) {
         for _ in 0..bench.rounds {
             adoption::cluster(bench, &etcd).await;
         }
@@ -118,6 +148,23 @@ async fn run(bench: &mut Bench) {
     if is_wanted("large") {
         large::run(bench, setting("BENCH_KEYS", 10_000_000) as usize).await;
     }
+}
+
+/// Whether `BENCH_AGAINST` is unset or lists `server`.
+fn is_compared(server: &str) -> bool {
+    env::var("BENCH_AGAINST").ok().is_none_or(|list| list.split(',').any(|name| name == server))
+}
+
+/// Returns a server to compare with, if it is selected. A missing one is noted in the results.
+fn find_server<T>(bench: &mut Bench, name: &str, find: fn() -> Option<T>) -> Option<T> {
+    let found = is_compared(name).then(find)?;
+    if found.is_none() {
+        let variable = name.to_uppercase();
+        let note =
+            format!("`{name}` was not found and is not measured; set `{variable}` to its path.");
+        bench.results.add_note(note);
+    }
+    found
 }
 
 /// Runs workloads on each program, if their group is selected.

@@ -5,8 +5,25 @@
 
 use crate::{
     load::Measurement,
-    support::{server::Program, stats::median},
+    probe::Samples,
+    support::{
+        server::Program,
+        stats::{median, percentile},
+    },
 };
+
+/// The name of the bare socket server in the table of long polls.
+pub const FLOOR: &str = "Bare socket server (the floor)";
+
+/// One round of the `herd` workload.
+pub struct HerdRound {
+    pub wake_ups: usize,
+    pub polls_per_second: f64,
+    /// The puts through another member, and those through the member that holds the polls.
+    pub samples: Vec<Samples>,
+    /// The increase of the Raft term, or `None` if the cluster ended without a leader.
+    pub elections: Option<u64>,
+}
 
 /// The results of one workload: one entry per round for each of the two sides.
 pub struct Row<T> {
@@ -24,6 +41,11 @@ pub struct Results {
     pub loads: Vec<Row<Measurement>>,
     figures: Vec<Row<f64>>,
     overheads: Vec<Row<f64>>,
+    /// One row for each server and API, without baselines.
+    polls: Vec<Row<Measurement>>,
+    /// One row for each server and protocol, without baselines.
+    herds: Vec<Row<HerdRound>>,
+    notes: Vec<String>,
 }
 
 impl Results {
@@ -47,6 +69,22 @@ impl Results {
         eprintln!("{name}: {without:.1} µs without, {with:.1} µs with");
         add(&mut self.overheads, name, true, without);
         add(&mut self.overheads, name, false, with);
+    }
+
+    /// Adds a round to the comparison of long polls.
+    pub fn add_polls(&mut self, name: &str, polls: Measurement) {
+        add(&mut self.polls, name, false, polls);
+    }
+
+    /// Adds a round of the `herd` workload.
+    pub fn add_herd(&mut self, name: &str, round: HerdRound) {
+        eprintln!("{}", herd_cells(name, std::slice::from_ref(&round)).join(" | "));
+        add(&mut self.herds, name, false, round);
+    }
+
+    /// Adds a sentence to print below the tables.
+    pub fn add_note(&mut self, note: String) {
+        self.notes.push(note);
     }
 
     fn note_program(&mut self, program: &Program) {
@@ -84,7 +122,67 @@ impl Results {
             let [without, with] = row.medians().map(number);
             [row.name.clone(), without, with, row.ratio()]
         });
+        self.print_polls(etcd);
+        let heading = [
+            "Pollers on the leader",
+            "Put through another member, p50 / p99 / max (ms)",
+            "Put through the same member, p50 / p99 / max (ms)",
+            "Failed puts",
+            "Elections",
+            "Wake-ups",
+            "Polls per second",
+        ];
+        print_table(heading, &self.herds, |row| herd_cells(&row.name, &row.subject));
+        for note in &self.notes {
+            println!("\n{note}");
+        }
     }
+
+    fn print_polls(&self, etcd: &str) {
+        let cpu = |row: &Row<Measurement>| row.select(|polls| polls.cpu_micros);
+        let heading = [
+            "1,000 long polls on one key",
+            "Polls per second",
+            "CPU per poll (µs)",
+            "Ratio to etcd",
+            "Ratio to the floor",
+        ];
+        print_table(heading, &self.polls, |row| {
+            let [to_etcd, to_floor] = [etcd, FLOOR].map(|name| {
+                let other = self.polls.iter().find(|other| other.name.starts_with(name));
+                let baseline = other.map(|other| cpu(other).subject).unwrap_or_default();
+                Row { baseline, ..cpu(row) }.ratio()
+            });
+            let rate = number(median(&row.select(|polls| polls.per_second).subject));
+            [row.name.clone(), rate, with_range(&cpu(row).subject), to_etcd, to_floor]
+        });
+    }
+}
+
+/// Returns a row of the `herd` table. Its percentiles and counts cover all rounds together, because
+/// a median would hide a rare stall or election.
+fn herd_cells(name: &str, rounds: &[HerdRound]) -> [String; 7] {
+    let [other, same] = [0, 1].map(|member| {
+        let micros = rounds.iter().flat_map(|round| &round.samples[member].latencies_micros);
+        let mut micros: Vec<u32> = micros.copied().collect();
+        micros.sort_unstable();
+        let millis = |permille| number(f64::from(percentile(&micros, permille)) / 1e3);
+        [500, 990, 1000].map(millis).join(" / ")
+    });
+    let samples = || rounds.iter().flat_map(|round| &round.samples);
+    let puts: usize = samples().map(|samples| samples.latencies_micros.len()).sum();
+    let failures: usize = samples().map(|samples| samples.failures).sum();
+    let elections: Option<u64> = rounds.iter().map(|round| round.elections).sum();
+    let rates: Vec<_> = rounds.iter().map(|round| round.polls_per_second).collect();
+    [
+        name.to_owned(),
+        other,
+        same,
+        format!("{failures} of {puts}"),
+        elections.map_or_else(|| "no leader at the end".to_owned(), |count| count.to_string()),
+        rounds.iter().map(|round| round.wake_ups).sum::<usize>().to_string(),
+        number(median(&rates)),
+    ]
 }
 
 impl<T> Row<T> {

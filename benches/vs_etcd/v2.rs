@@ -63,6 +63,11 @@ pub fn get(path: &str, query: &str) -> Vec<u8> {
     format!("GET /v2/keys{path}{query} HTTP/1.1\r\nHost: bench\r\n\r\n").into_bytes()
 }
 
+/// The query of a poll for the first change after `revision`.
+pub fn wait_query(revision: u64) -> String {
+    format!("?wait=true&waitIndex={}", revision + 1)
+}
+
 /// Sends a request and checks its response. Returns the node's `modifiedIndex`.
 pub async fn call(connection: &mut Connection, request: &[u8], action: &str, path: &str) -> u64 {
     connection.send(request).await.expect("an open connection");
@@ -73,7 +78,11 @@ pub async fn call(connection: &mut Connection, request: &[u8], action: &str, pat
 /// node's `modifiedIndex`.
 pub async fn receive(connection: &mut Connection, action: &str, path: &str) -> u64 {
     let response = connection.read_response().await.expect("a response");
-    let body = connection.body_of(&response);
+    check(response.status, connection.body_of(&response), action, path)
+}
+
+/// Checks that a body has the right action, key and value. Returns the node's `modifiedIndex`.
+pub fn check(status: u16, body: &[u8], action: &str, path: &str) -> u64 {
     let modified_index = || {
         let parts = ["{\"action\":\"", action, "\",\"node\":{\"key\":\"", path, "\",\"value\":\""];
         let rest = parts.iter().try_fold(body, |rest, part| rest.strip_prefix(part.as_bytes()))?;
@@ -82,6 +91,5 @@ pub async fn receive(connection: &mut Connection, action: &str, path: &str) -> u
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit());
         Some(digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0')))
     };
-    modified_index()
-        .unwrap_or_else(|| panic!("status {}: {}", response.status, body.escape_ascii()))
+    modified_index().unwrap_or_else(|| panic!("status {status}: {}", body.escape_ascii()))
 }
