@@ -10,7 +10,7 @@ use super::data_owner::{DataOwner, holds_store};
 use super::{StdStreams, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
-use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode};
+use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, UnusedFile};
 use crate::node;
 use crate::telemetry::{self, Telemetry};
 
@@ -31,6 +31,10 @@ pub(super) fn load_config(
 ) -> Result<LoadedConfig, u8> {
     node::disable_huge_pages();
     let (mut notices, mut is_check) = (Vec::new(), false);
+    let environment: Vec<_> = environment.into_iter().collect();
+    // systemd sets this variable for the commands of a reload.
+    let main_pid = environment.iter().find(|(name, _)| name == "MAINPID");
+    let main_pid = main_pid.and_then(|(_, pid)| pid.to_str()?.parse().ok());
     let loaded = match flags::parse(args) {
         Ok(ParsedArgs::Help) => {
             streams.print(&help());
@@ -51,7 +55,7 @@ pub(super) fn load_config(
         Err(error) => Err(error),
     };
     match loaded {
-        Ok(loaded) if is_check => Err(check(&loaded, streams)),
+        Ok(loaded) if is_check => Err(check(&loaded, main_pid, streams)),
         Ok(loaded) => Ok(LoadedConfig { sources: loaded.sources.with_unit(), ..loaded }),
         Err(error) => {
             streams.print_error_with_notices(&notices, &error);
@@ -98,8 +102,8 @@ pub(super) fn verify_new_member_with_retries(
 }
 
 /// Checks what startup would check before it opens the data directory or a port, and prints the
-/// result. Returns the exit status.
-fn check(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
+/// result. `main_pid` is the member that is about to be reloaded. Returns the exit status.
+fn check(loaded: &LoadedConfig, main_pid: Option<u32>, streams: &mut StdStreams<'_>) -> u8 {
     let LoadedConfig { config, notices, .. } = loaded;
     if config.proxy == ProxyMode::Off
         && let Err(error) = verify_new_member(loaded)
@@ -110,6 +114,13 @@ fn check(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
     if let Err(error) = node::check_files(config) {
         streams.print_error_with_notices(notices, &error);
         return ExitStatus::Failure.code();
+    }
+    if let Some(unused) = main_pid.and_then(|pid| UnusedFile::find(pid, &loaded.sources)) {
+        if unused.is_error {
+            streams.print_error_with_notices(notices, &unused);
+            return ExitStatus::Failure.code();
+        }
+        streams.print(&format!("notice: {unused}\n"));
     }
     let notices = notices.iter().map(|notice| format!("notice: {notice}\n"));
     streams.print(&notices.chain(["The configuration is valid.\n".to_owned()]).collect::<String>());

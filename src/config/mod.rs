@@ -4,7 +4,7 @@
 //! Each option is one row of [`settings::SETTINGS`], which defines its field and drives [`flags`],
 //! [`mod@env`], [`mod@file`], `--help` and `config/callboard.toml`. `raw` holds the merged, unparsed
 //! values, `build` computes the fields that depend on several, and `rules` validates combinations.
-//! Option names follow etcd. This module opens no sockets and reads only the configuration file.
+//! Option names follow etcd. This module opens no sockets.
 
 mod auth_token;
 mod backup;
@@ -28,6 +28,7 @@ mod source;
 mod tests;
 mod tls;
 mod tree;
+mod unused_file;
 mod url;
 
 use std::path::PathBuf;
@@ -45,6 +46,7 @@ pub use self::settings::Config;
 use self::settings::value::Choice;
 pub use self::source::{ConfigSources, IgnoredDirectory};
 pub use self::tls::{PeerTls, PortTls};
+pub use self::unused_file::UnusedFile;
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
 
