@@ -1,0 +1,149 @@
+//! Runs the command-line watchers in `examples/`.
+
+use std::{
+    collections::BTreeSet,
+    net::{SocketAddr, TcpListener},
+    os::unix::process::CommandExt as _,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::json;
+use test_support::{
+    clock::{now, poll},
+    fake::FakeEndpoint,
+    http::{Request, Response, escape},
+    process::{Process, WAIT},
+    programs::require,
+    server::Server,
+};
+
+const PREFIX: &str = "/ä +&/";
+
+fn start(file: &str, addr: SocketAddr) -> Process {
+    let mut command = Command::new(format!("examples/{file}"));
+    command.args([&format!("http://{addr}"), PREFIX]).env("no_proxy", "*").process_group(0);
+    Process::spawn_piped(command.stderr(Stdio::null()))
+}
+
+fn send(server: &Server, method: &str, target: &str, body: impl Into<Vec<u8>>) -> Response {
+    let response = server.client().send(&Request::new(method, target).body(body)).unwrap();
+    assert!(response.status() < 300, "{target}: {}", response.text());
+    response
+}
+
+fn target(name: &str) -> String {
+    format!("/kv?key={}{}", escape(PREFIX), escape(name))
+}
+
+/// Asserts that the next lines are these, in any order and without [`PREFIX`].
+#[track_caller]
+fn expect(watcher: &Process, lines: impl IntoIterator<Item: Into<String>>) {
+    let mut missing: BTreeSet<String> = lines.into_iter().map(Into::into).collect();
+    while !missing.is_empty() {
+        // A request that a restart interrupts may last until the watcher's own timeout.
+        let line = watcher.next_line(2 * WAIT).unwrap_or_default().replacen(PREFIX, "", 1);
+        assert!(missing.remove(&line), "got {line:?} instead of {missing:?}");
+    }
+}
+
+fn follows_changes(file: &str) {
+    let mut server = Server::start(&["--max-txn-ops=1001"]);
+    // The listing has two pages.
+    let keys = (0..1001).map(|number| STANDARD.encode(format!("{PREFIX}n{number}")));
+    let puts: Vec<_> = keys.map(|key| json!({"request_put": {"key": key}})).collect();
+    send(&server, "POST", "/v3/kv/txn", json!({"success": puts}).to_string());
+    let watcher = start(file, server.client_addr());
+    expect(&watcher, (0..1001).map(|number| format!("put n{number} \"\"")));
+
+    for (name, value, shown) in [
+        ("größe 🔑", "Grüße €  🎉".as_bytes(), r#""Grüße €  🎉""#),
+        (r#"$(x)'"]*\n%41"#, b" \"a\"\n\\%s ", r#"" \"a\"\n\\%s ""#),
+        ("binary", b"\xff\0", "base64:/wA="),
+    ] {
+        send(&server, "PUT", &target(name), value);
+        expect(&watcher, [format!("put {name} {shown}")]);
+        send(&server, "DELETE", &target(name), "");
+        expect(&watcher, [format!("delete {name}")]);
+    }
+    send(&server, "DELETE", &(target("n100") + "&prefix"), "");
+    expect(&watcher, ["delete n100", "delete n1000"]);
+
+    // No change is lost in a graceful restart.
+    server.terminate();
+    server.restart();
+    for value in ["1", "2"] {
+        send(&server, "PUT", &target("é"), value);
+    }
+    expect(&watcher, [r#"put é "1""#]);
+    expect(&watcher, [r#"put é "2""#]);
+
+    // After a crash, the changes are compacted before the watcher can request them.
+    let group = Pid::from_raw(watcher.pid().try_into().unwrap()).unwrap();
+    kill_process_group(group, Signal::STOP).unwrap();
+    server.restart();
+    send(&server, "DELETE", &target("é"), "");
+    send(&server, "PUT", &target("n1"), "missed");
+    let last = send(&server, "PUT", &target("n1"), "ö");
+    let compaction = json!({"revision": last.header("Callboard-Revision"), "physical": true});
+    send(&server, "POST", "/v3/kv/compaction", compaction.to_string());
+    kill_process_group(group, Signal::CONT).unwrap();
+    expect(&watcher, ["delete é", r#"put n1 "ö""#]);
+    send(&server, "PUT", &target("last"), "x");
+    expect(&watcher, [r#"put last "x""#]);
+}
+
+fn pauses_after_every_error(file: &str) {
+    let endpoint = FakeEndpoint::new();
+    let _watcher = start(file, endpoint.addr());
+    endpoint.next().respond("200 OK", r#"{"revision":5,"keys":[]}"#);
+    endpoint.next().respond("204 No Content\r\nCallboard-Revision: 7", "");
+    let mut request = endpoint.next();
+    for (status, body, is_polling) in [
+        ("503 Service Unavailable", "no leader", true),
+        ("200 OK", "", true),
+        ("200 OK", r#"{"revision":8,"events":["#, true),
+        ("410 Gone", "compacted", false),
+        ("410 Gone", "compacted", false),
+        ("401 Unauthorized", "", false),
+        ("200 OK", "<html>", false),
+    ] {
+        let start = now();
+        request.respond(status, body);
+        request = endpoint.next();
+        assert!(now() - start > Duration::from_millis(900), "{status} {body}");
+        assert_eq!(request.line().ends_with("since=7"), is_polling, "{}", request.line());
+    }
+}
+
+fn survives_a_connection_that_closes_before_the_request(file: &str) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut watcher = start(file, listener.local_addr().unwrap());
+    drop(listener.accept().unwrap());
+    assert_eq!(poll(Duration::from_secs(3), || watcher.exited()), None);
+}
+
+fn check(file: &str, programs: &[&str]) {
+    if programs.iter().all(|program| require(program).is_some()) {
+        follows_changes(file);
+        pauses_after_every_error(file);
+        survives_a_connection_that_closes_before_the_request(file);
+    }
+}
+
+#[test]
+fn the_shell_watcher_keeps_watching() {
+    check("watch.sh", &["bash", "curl", "jq"]);
+}
+
+#[test]
+fn the_python_watcher_keeps_watching() {
+    check("watch.py", &["python3"]);
+}
+
+#[test]
+fn the_node_watcher_keeps_watching() {
+    check("watch.mjs", &["node"]);
+}
