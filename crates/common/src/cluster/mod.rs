@@ -36,6 +36,9 @@ pub struct ClusterState {
     pub members: Vec<MemberState>,
     /// User-supplied endpoints that do not map to a member of the cluster.
     pub other_endpoints: Vec<EndpointState>,
+    /// The user-supplied endpoints at which different servers have the same member ID, one for each
+    /// server. Empty if there are none.
+    pub separate_stores: Vec<SeparateStore>,
     pub alarms: Vec<Alarm>,
     /// The highest revision that any member reported.
     pub revision: i64,
@@ -197,6 +200,17 @@ pub struct EndpointState {
     pub error: Option<String>,
 }
 
+/// A server that has the same member ID as another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeparateStore {
+    /// The address, as given by the user.
+    pub endpoint: String,
+    /// The revision, if the server reports it to this user.
+    pub revision: Option<i64>,
+    /// The number of keys, if the server reports it to this user.
+    pub keys: Option<usize>,
+}
+
 /// An alarm, which makes all members reject certain requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {
@@ -209,6 +223,8 @@ pub struct Alarm {
 impl EndpointState {
     /// The error for an endpoint that reaches a member of a different cluster.
     pub const OTHER_CLUSTER: &str = "it belongs to a different cluster";
+    /// The error for an endpoint that reaches a second server with a member's ID.
+    pub const SEPARATE_STORE: &str = "it is a separate store with the same member ID";
     /// The error for an endpoint that reaches a server that is not in the member list.
     pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
     /// The error for an endpoint whose member has joined, but has not heard from a leader.
@@ -216,7 +232,8 @@ impl EndpointState {
 
     /// Whether no server responded at the endpoint.
     fn is_unreachable(&self) -> bool {
-        let responses = [Self::OTHER_CLUSTER, Self::NOT_A_MEMBER, Self::NO_DATA];
+        let responses =
+            [Self::OTHER_CLUSTER, Self::SEPARATE_STORE, Self::NOT_A_MEMBER, Self::NO_DATA];
         self.error.as_deref().is_some_and(|error| !responses.contains(&error))
     }
 

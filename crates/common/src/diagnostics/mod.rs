@@ -16,6 +16,7 @@ pub mod overload;
 #[cfg(test)]
 mod overload_tests;
 mod security;
+mod separate_stores;
 mod services;
 #[cfg(test)]
 mod snapshot_tests;
@@ -75,6 +76,7 @@ type Check = fn(&ClusterState) -> Vec<Problem>;
 
 /// All checks. Those that explain the results of others come first.
 const CHECKS: &[Check] = &[
+    separate_stores::check,
     history::conflict,
     adoption::unfinished,
     availability::check,
@@ -121,6 +123,7 @@ const CHECKS: &[Check] = &[
 /// Returns all problems, the most urgent first.
 pub fn find(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = CHECKS.iter().flat_map(|check| check(state)).collect();
+    separate_stores::withhold_other_advice(&mut problems);
     history::withhold_other_advice(&mut problems);
     adoption::withhold_other_advice(&mut problems);
     problems.sort_by_key(|problem| problem.severity);

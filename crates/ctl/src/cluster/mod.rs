@@ -9,6 +9,7 @@ pub mod members;
 pub mod metrics_client;
 mod probe;
 mod reports;
+mod separate_stores;
 
 pub use metrics_client::MetricsClient;
 pub use probe::{Scope, measure_changes, probe_cluster, read_metrics};

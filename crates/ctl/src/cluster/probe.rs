@@ -18,6 +18,7 @@ use tonic::Code;
 use super::{
     MetricsClient, metrics_client,
     reports::{EndpointReport, cause, combine},
+    separate_stores,
 };
 use crate::{
     context::Context,
@@ -41,7 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Event {
     Report(Box<EndpointReport>),
-    Members(Option<MemberListResponse>),
+    /// An endpoint and its member list.
+    Members(String, Option<MemberListResponse>),
 }
 
 type Events<'a> = FuturesUnordered<Pin<Box<dyn Future<Output = Event> + 'a>>>;
@@ -51,7 +53,7 @@ type Events<'a> = FuturesUnordered<Pin<Box<dyn Future<Output = Event> + 'a>>>;
 pub enum Scope {
     /// Everything.
     All,
-    /// Skips leases and users, because listing all leases is expensive on a large cluster.
+    /// Skips leases, users and the search for separate stores, which are too expensive to repeat.
     Members,
 }
 
@@ -63,12 +65,13 @@ pub async fn probe_cluster(
 ) -> Result<ClusterState, CommandError> {
     let client = context.client().await?;
     let _progress = Progress::waiting(context, "waiting for unresponsive members");
+    let limit = context.global.command_timeout.unwrap_or(TIMEOUT);
     let probe = ClusterProbe {
         client,
         anonymous: Client::new(&context.global, client.endpoints().to_vec(), None)?,
         metrics,
         scope,
-        deadline: Instant::now() + context.global.command_timeout.unwrap_or(TIMEOUT),
+        deadline: Instant::now() + limit,
     };
     let mut probed: Vec<PeerAddress> = Vec::new();
     let events: Events<'_> = FuturesUnordered::new();
@@ -83,7 +86,7 @@ pub async fn probe_cluster(
         }
     }
     let mut events = events;
-    let (mut reports, mut list) = (Vec::new(), None);
+    let (mut reports, mut list, mut list_source) = (Vec::new(), None, None);
     while let Some(event) = events.next().await {
         match event {
             Event::Report(report) => {
@@ -92,7 +95,7 @@ pub async fn probe_cluster(
                 }
                 reports.push(*report);
             }
-            Event::Members(Some(response)) if list.is_none() => {
+            Event::Members(endpoint, Some(response)) if list.is_none() => {
                 for url in response.members.iter().flat_map(|member| &member.client_ur_ls) {
                     if let Some(address) = metrics.address_of(url)
                         && !probed.contains(&address)
@@ -101,9 +104,9 @@ pub async fn probe_cluster(
                         events.push(Box::pin(probe.probe_endpoint(url.clone(), address)));
                     }
                 }
-                list = Some(response);
+                (list, list_source) = (Some(response), Some(endpoint));
             }
-            Event::Members(_) => {}
+            Event::Members(..) => {}
         }
     }
     for report in &mut reports {
@@ -111,7 +114,14 @@ pub async fn probe_cluster(
         report.metrics = mem::replace(&mut report.metrics_page, Ok(Bytes::new()))
             .and_then(|page| metrics_client::parse(&page));
     }
+    let separate_stores = if scope == Scope::All {
+        let source = list_source.as_deref();
+        Box::pin(separate_stores::find(client, metrics, &mut reports, source, limit)).await
+    } else {
+        Vec::new()
+    };
     let mut state = combine(list.as_ref(), &reports, |url| metrics.address_of(url));
+    state.separate_stores = separate_stores;
     state.add_snapshot_transfers();
     if scope == Scope::All {
         explain_hidden_members(&mut state, metrics).await;
@@ -204,12 +214,13 @@ impl ClusterProbe<'_> {
         let request = MemberListRequest { linearizable: false };
         let response = self.anonymous.call_endpoint(&endpoint, request, self.time_left()).await;
         if !matches!(response, Err(RpcError::Rejected { .. })) {
-            return Event::Members(response.ok());
+            return Event::Members(endpoint, response.ok());
         }
         if let Some(members) = self.metrics.members(&address, self.time_left()).await {
-            return Event::Members(Some(MemberListResponse { header: None, members }));
+            return Event::Members(endpoint, Some(MemberListResponse { header: None, members }));
         }
-        Event::Members(self.call(&endpoint, request).await.ok())
+        let response = self.call(&endpoint, request).await;
+        Event::Members(endpoint, response.ok())
     }
 
     async fn probe_endpoint(&self, endpoint: String, address: PeerAddress) -> Event {

@@ -42,6 +42,8 @@ pub(super) struct EndpointReport {
     pub metrics: Result<Metrics, ProbeError>,
     /// The certificate chain that the server presented.
     pub certificates: Vec<Vec<u8>>,
+    /// Whether the server has the ID of the one that supplied the member list, but is another one.
+    pub is_separate_store: bool,
 }
 
 impl EndpointReport {
@@ -63,11 +65,12 @@ impl EndpointReport {
             metrics_time: None,
             metrics: Err(ProbeError::NoMetricsOnClientPort),
             certificates: Vec::new(),
+            is_separate_store: false,
         }
     }
 
     /// Returns the cluster ID and member ID, if the endpoint reported them.
-    fn ids(&self) -> (Option<u64>, Option<u64>) {
+    pub fn ids(&self) -> (Option<u64>, Option<u64>) {
         if let Ok(status) = &self.status {
             let header = status.header.unwrap_or_default();
             return (Some(header.cluster_id), Some(header.member_id));
@@ -78,7 +81,7 @@ impl EndpointReport {
     }
 
     /// Returns the reason no server responded.
-    fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<String> {
         match &self.status {
             Err(RpcError::Rejected { .. }) | Ok(_) => None,
             Err(error) if self.metrics.is_err() && self.version.is_none() => {
@@ -120,7 +123,8 @@ pub(super) fn combine(
     }
     for report in reports {
         let (cluster, id) = report.ids();
-        let is_other_cluster = cluster.is_some_and(|cluster| cluster != state.id);
+        let is_other_cluster =
+            report.is_separate_store || cluster.is_some_and(|cluster| cluster != state.id);
         let mut member = state.members.iter().position(|member| Some(member.id) == id);
         // A member without data has no member list, and would look like a cluster of one.
         let is_empty = list.is_none()
@@ -135,6 +139,7 @@ pub(super) fn combine(
         }
         let error = match (report.error(), id) {
             (Some(error), _) => Some(error),
+            (None, _) if report.is_separate_store => Some(EndpointState::SEPARATE_STORE.to_owned()),
             (None, _) if is_other_cluster => Some(EndpointState::OTHER_CLUSTER.to_owned()),
             (None, _) if is_empty => Some(EndpointState::NO_DATA.to_owned()),
             (None, Some(_)) if member.is_none() => Some(EndpointState::NOT_A_MEMBER.to_owned()),

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use callboard_common::{
-    cluster::{ClusterJson, ClusterState, MemberState, Role, format_time},
+    cluster::{ClusterJson, ClusterState, EndpointState, MemberState, Role, format_time},
     diagnostics::{self, Problem, SNAPSHOT_CHECK, Severity},
     sizes::format_size,
 };
@@ -89,7 +89,9 @@ impl Overview<'_> {
         let others = self.state.other_endpoints.iter().map(|endpoint| {
             let mut row = vec![String::new(); headings.len()];
             "?".clone_into(&mut row[0]);
-            Role::Down.name().clone_into(&mut row[1]);
+            let is_separate = endpoint.error.as_deref() == Some(EndpointState::SEPARATE_STORE);
+            let role = if is_separate { "separate store" } else { Role::Down.name() };
+            role.clone_into(&mut row[1]);
             row[headings.len() - 1].clone_from(&endpoint.url);
             row
         });
