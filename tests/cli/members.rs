@@ -81,3 +81,11 @@ fn members_can_be_selected_by_name() {
     let output = run(&n1, &["member", "remove", "n3"]);
     assert!(output.stderr.contains("members: "), "{output:?}");
 }
+
+#[test]
+fn a_connected_peer_is_logged_in_both_forms_that_scripts_wait_for() {
+    let [server, _peer] = start_cluster(&[]);
+    server.wait_for_log("established TCP streaming connection with remote peer");
+    let log = server.log();
+    assert!(log.contains(r#""msg":"peer became active","peer":""#), "{log}");
+}

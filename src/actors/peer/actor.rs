@@ -201,6 +201,7 @@ impl PeerTask {
                     let was_active = self.status.active_since().is_some();
                     if active && !was_active {
                         self.status.mark_active(steady_clock());
+                        info!(peer = peer(), "peer became active");
                         // Bitnami's entrypoint script waits for these words.
                         info!(
                             peer = peer(),
