@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet, net::SocketAddr, os::unix::process::CommandExt as _, process::Command,
-    time::Duration,
+    thread, time::Duration,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -62,12 +62,15 @@ fn a_poll_of_a_folder_without_prefix_gets_a_hint() {
     let server = Server::start(&[]);
     let addr = server.client_addr();
     put(addr, "/kv/app/mode", "fast");
-    let bare = get(addr, "/kv/app/?wait");
-    assert!(bare.status() == 400 && bare.text().contains("prefix"), "{}", bare.text());
     let timed = get(addr, "/kv/app/?wait&timeout=1s");
     assert!(timed.status() == 204 && timed.header("Callboard-Hint").unwrap().contains("prefix"));
     // A key can end with a slash.
+    let bare = thread::spawn(move || get(addr, "/kv/app/?wait"));
+    let is_waiting = || get(addr, "/watchers?key=/app/").text().contains(r#""state":"open""#);
+    poll(TIMEOUT, || (bare.is_finished() || is_waiting()).then_some(())).unwrap();
     put(addr, "/kv/app/", "x");
+    let bare = bare.join().unwrap();
+    assert_eq!((bare.status(), bare.header("Callboard-Revision")), (200, Some("3")));
     for (query, status) in [("since=2", 200), ("timeout=1s", 204)] {
         let response = get(addr, &format!("/kv/app/?wait&{query}"));
         assert_eq!((response.status(), response.header("Callboard-Hint")), (status, None));

@@ -220,24 +220,12 @@ impl RestRequest {
                             parameter prefix to watch the keys that start with it";
         let request = RangeRequest {
             key: self.key.clone().into(),
-            range_end: prefix_range_end(&self.key).into(),
-            limit: 1,
-            keys_only: true,
+            count_only: true,
             serializable: true,
             ..RangeRequest::default()
         };
-        let first = self.services.range(&self.caller, request).await.ok();
-        let first = first.and_then(|range| range.message.kvs.into_iter().next());
-        if first.as_ref().is_some_and(|first| first.fields().key == self.key) {
+        if self.services.range(&self.caller, request).await.is_ok_and(|it| it.message.count > 0) {
             return self.read().await;
-        }
-        // Without a timeout or a position, it is not part of a loop, and would never show the hint.
-        let is_bare = self.params.timeout.is_none()
-            && self.params.since.is_none()
-            && !self.wants_events
-            && !self.conditions.is_only_none_match();
-        if is_bare && first.is_some() {
-            return Err(RestError::bad(format!("{HINT}, or timeout to wait for the key")));
         }
         let mut response = self.read().await?;
         if response.status() != StatusCode::OK || response.headers().get(REVISION).is_none() {
