@@ -16,7 +16,7 @@ use hickory_proto::{
 use super::{
     DnsQuery, DnsResponse, DnsUser, Protocol,
     encode::{Answer, bytes_max, encode},
-    zone::{ZoneName, address_name, host_name},
+    zone::{TagFilter, ZoneName, address_name, host_name},
 };
 use crate::storage::{
     catalog::{ServiceCatalog, is_in_spans},
@@ -144,7 +144,7 @@ impl<'a> Zone<'a> {
         let single = |record: Option<Record>| -> Result<Answers<'z>, ResponseCode> {
             Ok(Box::new(record.into_iter().map(|record| (record, Vec::new()))))
         };
-        let (name, tag) = match self.parse(owner).filter(|_| is_served) {
+        let (name, filter) = match self.parse(owner).filter(|_| is_served) {
             None => return Err(ResponseCode::Refused),
             Some(ZoneName::Unknown) => return Err(ResponseCode::NXDomain),
             Some(ZoneName::Apex) if matches!(wanted, RecordType::SOA | RecordType::ANY) => {
@@ -154,13 +154,15 @@ impl<'a> Zone<'a> {
             Some(ZoneName::Address(ip)) => {
                 return single(is_of_type(ip, wanted).then(|| self.record(owner, ip.into())));
             }
-            Some(ZoneName::Service { name, tag }) => (name, tag),
+            Some(ZoneName::Service { name, filter }) => (name, filter),
         };
-        let instances = self.instances(&name, tag.as_deref());
+        let instances = self.instances(&name, &filter);
         if instances.is_empty() {
+            let TagFilter::Tag(tag) = filter else { return Err(ResponseCode::NXDomain) };
             // With a tag `v1.2`, the name `2.NAME.service.DOMAIN` is an intermediate name.
-            let suffix = format!(".{}", tag.unwrap_or_default());
-            let mut tags = self.instances(&name, None).into_iter().flat_map(|it| &it.tags);
+            let suffix = format!(".{tag}");
+            let mut tags =
+                self.instances(&name, &TagFilter::All).into_iter().flat_map(|it| &it.tags);
             let exists = tags.any(|tag| tag.to_ascii_lowercase().ends_with(&suffix));
             return if exists { single(None) } else { Err(ResponseCode::NXDomain) };
         }
@@ -191,11 +193,19 @@ impl<'a> Zone<'a> {
         ZoneName::parse(name, self.domain, &self.options.datacenter)
     }
 
-    /// Returns the readable instances of a service that have the tag and are not drained.
-    fn instances(&self, name: &str, tag: Option<&str>) -> Vec<&'a Instance> {
-        let registrations = self.catalog.instances_ignoring_case(name).filter(|found| {
-            is_in_spans(&self.readable, &found.key) && !self.catalog.is_drained(found)
-        });
+    /// Returns the readable instances of a service that match the filter and are not drained.
+    fn instances(&self, name: &str, filter: &TagFilter) -> Vec<&'a Instance> {
+        let readable = || {
+            let all = self.catalog.instances_ignoring_case(name);
+            all.filter(|found| is_in_spans(&self.readable, &found.key))
+        };
+        let tag = match filter {
+            TagFilter::All => None,
+            TagFilter::Tag(tag) => Some(tag.as_str()),
+            // Drained instances count, or draining them would send their clients to TCP ports.
+            TagFilter::Udp => readable().any(|it| it.instance.has_tag("udp")).then_some("udp"),
+        };
+        let registrations = readable().filter(|found| !self.catalog.is_drained(found));
         let instances = registrations.map(|found| &found.instance);
         instances.filter(|instance| tag.is_none_or(|tag| instance.has_tag(tag))).collect()
     }
@@ -222,8 +232,8 @@ impl<'a> Zone<'a> {
             {
                 match self.parse(&host) {
                     Some(ZoneName::Address(ip)) => search.add(ip),
-                    Some(ZoneName::Service { name, tag }) if depth < ALIAS_DEPTH_MAX => {
-                        let instances = self.instances(&name, tag.as_deref());
+                    Some(ZoneName::Service { name, filter }) if depth < ALIAS_DEPTH_MAX => {
+                        let instances = self.instances(&name, &filter);
                         self.find_addresses(instances, search, depth + 1);
                     }
                     Some(_) => {}

@@ -95,6 +95,10 @@ fn names_resolve_as_in_consul() {
         ("web/duplicate", "10.0.0.1:81"),
         ("web/invalid", "10.0.0.9"),
         ("Mail/1", "10.0.0.2:25"),
+        ("log/1", r#"{"Addr":"10.0.0.3:514","tags":["UDP"]}"#),
+        ("log/2", r#"{"Addr":"10.0.0.4:601","tags":["tcp"]}"#),
+        ("log/3", "10.0.0.5:601"),
+        ("_drained/instances/log/1", ""),
         ("db/1", "db.example:5432"),
     ]);
     let blue = "1 5 80 0a000001.addr.cb.test.";
@@ -109,7 +113,10 @@ fn names_resolve_as_in_consul() {
         ("blue.web.service.", SRV, NoError, blue),
         ("_web._blue.service.", SRV, NoError, blue),
         ("_web._udp.service.", SRV, NoError, blue),
-        ("_mail._udp.service.", SRV, NXDomain, ""),
+        ("_mail._udp.service.", SRV, NoError, "1 1 25 0a000002.addr.cb.test."),
+        ("udp.mail.service.", SRV, NXDomain, ""),
+        ("_log._udp.service.", SRV, NXDomain, ""),
+        ("_log._tcp.service.", A, NoError, "10.0.0.4, 10.0.0.5"),
         ("v1.2.web.service.", SRV, NoError, blue),
         ("mail.service.eu.", A, NoError, "10.0.0.2"),
         ("mail.service.eu.dc.", A, NoError, "10.0.0.2"),

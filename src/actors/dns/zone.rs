@@ -16,13 +16,24 @@ pub enum ZoneName {
     Service {
         /// The service name, in lowercase.
         name: String,
-        /// The tag, in lowercase. It may contain dots.
-        tag: Option<String>,
+        /// The instances that the name selects.
+        filter: TagFilter,
     },
     /// `HEX.addr.DOMAIN`: the SRV target for an IP address.
     Address(IpAddr),
     /// Any other name.
     Unknown,
+}
+
+/// Selects instances of a service by their tags.
+#[derive(Debug, PartialEq, Eq)]
+pub enum TagFilter {
+    /// All instances. As in Consul, this is also the meaning of `_tcp`.
+    All,
+    /// The instances with this tag, which is in lowercase and may contain dots.
+    Tag(String),
+    /// `_udp`: the instances with the tag `udp`, or all instances if none has that tag.
+    Udp,
 }
 
 impl ZoneName {
@@ -44,13 +55,16 @@ impl ZoneName {
             [name, tag] | [name, tag, "service"]
                 if name.starts_with('_') && tag.starts_with('_') =>
             {
-                // As in Consul, `_tcp` selects all instances, whereas `_udp` is a tag.
-                let tag = Some(&tag[1..]).filter(|tag| *tag != "tcp");
-                ZoneName::Service { name: name[1..].to_owned(), tag: tag.map(str::to_owned) }
+                let filter = match &tag[1..] {
+                    "tcp" => TagFilter::All,
+                    "udp" => TagFilter::Udp,
+                    tag => TagFilter::Tag(tag.to_owned()),
+                };
+                ZoneName::Service { name: name[1..].to_owned(), filter }
             }
             [ref tag @ .., name, "service"] => ZoneName::Service {
                 name: name.to_owned(),
-                tag: (!tag.is_empty()).then(|| tag.join(".")),
+                filter: if tag.is_empty() { TagFilter::All } else { TagFilter::Tag(tag.join(".")) },
             },
             _ => ZoneName::Unknown,
         })
