@@ -236,7 +236,10 @@ paths:
                   next: { type: string, nullable: true }
                   unavailable: &unavailable
                     type: array
-                    description: The members whose part is missing or, for watchers at a `revision`, may be incomplete.
+                    description: >-
+                      The members whose part is missing or, for watchers at a `revision`, may be incomplete.
+                      If `error` begins with `it has restarted`, the member
+                      has listed the watchers that it knows. Ignore such an entry if `total` is the number that you expect.
                     items: { type: object, properties: { member: { type: string }, error: { type: string } } }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }

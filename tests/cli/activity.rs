@@ -115,10 +115,32 @@ fn a_wait_fails_unless_delivery_is_certain() {
 
     lost.kill();
     check(&server, "watchers /app/ --wait-for=3 --timeout=300ms", 1, &["report from n3"]);
+    let counted = "watchers /app/ --wait-for=3 --timeout=300ms --at-least=1";
+    check(&server, counted, 1, &["report from n3"]);
     check(&server, "watchers /app/", 1, &["/app/*", "report from n3"]);
     check(&server, "clients", 1, &["callboard/", "report from n3"]);
     check(&server, "usage", 0, &["/app/"]);
     check(&lost, "watchers /app/ --wait-for=3 --timeout=300ms", 1, &["no endpoint"]);
+}
+
+#[test]
+fn after_a_restart_a_wait_succeeds_if_the_expected_watchers_have_the_change() {
+    let mut server = Server::start(&[]);
+    server.restart();
+    let _watch = spawn(command(&server, &["watch", "--prefix", "/app/"]));
+    wait_for_watchers(&server, "/app/", 1);
+    fs::write(server.dir().join("app.yaml"), "a: 2\n").unwrap();
+    let put = "put /app/a 1 --wait-for-watchers";
+    for wait in [put, "apply app.yaml /app/ --wait-for-watchers", "watchers /app/ --wait-for=2"] {
+        check(&server, &format!("{wait} --at-least=1 --timeout=10s"), 0, &["sent to 1 watcher"]);
+        let wait = format!("{wait} --timeout=300ms");
+        check(&server, &wait, 1, &["it has restarted", "pass --at-least"]);
+        check(&server, &format!("{wait} --at-least=2"), 1, &["it has restarted", "at least 2"]);
+    }
+
+    // The number is met, but this client is known to lack the change.
+    assert_eq!(client(&server).get("/kv/app/a?wait&since=1").unwrap().status(), 200);
+    check(&server, &format!("{put} --at-least=1 --timeout=1s"), 1, &["not sent to", "kv /app/a"]);
 }
 
 #[test]

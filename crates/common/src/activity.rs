@@ -165,6 +165,17 @@ pub struct Unavailable {
     pub error: String,
 }
 
+impl Unavailable {
+    /// The beginning of the error for a member that has restarted or joined recently. Clients
+    /// recognize this text in the reports of every release since 0.4.0, so it must not change.
+    pub const RESTARTED: &str = "it has restarted";
+
+    /// Whether the member has listed its watchers, but may have forgotten others in a restart.
+    pub fn has_restarted(&self) -> bool {
+        self.error.starts_with(Self::RESTARTED)
+    }
+}
+
 /// The response to `GET /clients`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClientsReport {

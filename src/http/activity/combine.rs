@@ -81,8 +81,9 @@ pub fn watchers(
         }
         if needs_certainty && part.restart_seconds_left > 0 {
             let error = format!(
-                "it has restarted and forgotten the long-poll clients that have not polled since; \
+                "{} and forgotten the long-poll clients that have not polled since; \
                  they count for another {}s, so wait or raise the timeout",
+                Unavailable::RESTARTED,
                 part.restart_seconds_left
             );
             report.unavailable.push(Unavailable { member: member.name.clone(), error });

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_common::activity::{WatcherState, WatcherStatus, WatchersReport, encode_key};
+use callboard_common::activity::{
+    Unavailable, WatcherState, WatcherStatus, WatchersReport, encode_key,
+};
 use tokio::time::{sleep, timeout_at};
 
 use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
@@ -28,10 +30,11 @@ pub struct WaitOptions {
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "wait")]
     #[arg(value_parser = parse_duration)]
     timeout: Duration,
-    /// Fail unless there are at least this many watchers
-    #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
+    /// Fail unless there are at least this many watchers (by default, one). With this option, the
+    /// command does not wait for further watchers that a restarted member may have forgotten
+    #[arg(long, value_name = "N", requires = "wait")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    at_least: u32,
+    at_least: Option<u32>,
 }
 
 /// Returns the parameter of `/watchers` that selects one key.
@@ -95,7 +98,7 @@ impl DeliveryWait {
             let response = timeout_at((deadline + LAST_CHECK).into(), client.get(&target)).await;
             let (report, problems) = match response {
                 Ok(Ok(report)) => {
-                    let problems = problems(&report, revision, self.options.at_least as usize);
+                    let problems = problems(&report, revision, self.options.at_least);
                     (Some(report), problems)
                 }
                 Ok(Err(error)) if error.status == ExitStatus::BadConnection => {
@@ -147,8 +150,18 @@ pub fn count_watchers(count: usize) -> String {
 }
 
 /// Returns the reasons why the report does not confirm that `revision` has been sent.
-fn problems(report: &WatchersReport, revision: u64, at_least: usize) -> Vec<String> {
-    let mut problems = missing_parts(&report.unavailable);
+fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Vec<String> {
+    let mut unavailable = report.unavailable.clone();
+    // If all expected watchers are listed, a restart has lost none of them. The number proves
+    // nothing about pollers that cannot be told apart, because one can be listed in place of another.
+    if at_least.is_some_and(|expected| report.total >= expected as usize) {
+        unavailable.retain(|member| !member.has_restarted());
+    }
+    let mut problems = missing_parts(&unavailable);
+    if at_least.is_none() && unavailable.iter().any(Unavailable::has_restarted) {
+        problems.push("if you know how many watchers there are, pass --at-least".to_owned());
+    }
+    let at_least = at_least.unwrap_or(1) as usize;
     if report.revision < revision {
         problems.push(format!("the member has only reached revision {}", report.revision));
     }
