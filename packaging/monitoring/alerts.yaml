@@ -184,7 +184,7 @@ groups:
       # A watcher that overflows its mailbox catches up from history, so no request fails.
       - alert: CallboardMailboxFull
         expr: |
-          increase(callboard_mailbox_rejected_total{mailbox!="watch"}[5m]) > 0
+          increase(callboard_mailbox_rejected_total[5m]) > 0
           or callboard_mailbox_depth{mailbox!="watch"} / callboard_mailbox_capacity > 0.8
         labels: {severity: warning}
         annotations:

@@ -2,6 +2,7 @@
 //! and replaying golden conversations.
 
 pub mod bucket;
+pub mod bursts;
 pub mod certs;
 pub mod clock;
 pub mod cluster;

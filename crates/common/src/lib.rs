@@ -9,6 +9,7 @@ pub mod dns;
 pub mod go_values;
 pub mod http1;
 pub mod key_lease;
+pub mod mailboxes;
 pub mod percent;
 pub mod services;
 pub mod sizes;

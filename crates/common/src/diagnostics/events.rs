@@ -59,9 +59,11 @@ pub fn describe(
     }))
 }
 
-/// Returns the members on which the events occurred.
-pub fn all_members<'a>(events: &[Events<'a>]) -> Vec<&'a MemberState> {
-    events.iter().map(|events| events.member).collect()
+/// Returns the members on which the events are ongoing or, if there are none, have occurred.
+pub fn affected_members<'a>(events: &[Events<'a>]) -> Vec<&'a MemberState> {
+    let is_ongoing = events.iter().any(|events| events.new > 0.0);
+    let affected = events.iter().filter(|events| !is_ongoing || events.new > 0.0);
+    affected.map(|events| events.member).collect()
 }
 
 /// Appends a sentence to the explanation that [`describe`] may have given a problem.

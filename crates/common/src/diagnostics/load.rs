@@ -2,7 +2,7 @@
 
 use super::{
     Problem, Severity, count,
-    events::{all_members, describe, events, explained},
+    events::{affected_members, describe, events, explained},
     names, service, uptime,
 };
 use crate::cluster::{ClusterState, MemberState};
@@ -107,6 +107,7 @@ pub fn audit_log(state: &ClusterState) -> Vec<Problem> {
         |names| format!("the audit log is dropping lines on {names}"),
         |name, total| format!("the audit log on {name} has dropped {total} lines"),
     );
-    let problem = problem.map(|problem| problem.log(all_members(&events), "--grep audit; df -h"));
+    let problem =
+        problem.map(|problem| problem.log(affected_members(&events), "--grep audit; df -h"));
     problem.into_iter().collect()
 }

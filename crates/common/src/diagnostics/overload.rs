@@ -2,13 +2,15 @@
 
 use super::{
     Problem, Severity,
-    events::{Events, all_members, describe, events, explained},
+    events::{Events, affected_members, describe, events, explained},
     names,
     options::{Activation, has_sources},
 };
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    mailboxes::{MAILBOX_REJECTIONS, WATCH_MAILBOX},
+};
 
-const MAILBOX_REJECTIONS: &str = "callboard_mailbox_rejected_total";
 const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
 const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
 const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
@@ -89,7 +91,7 @@ pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
     let mut mailboxes: Vec<&str> = Vec::new();
     for member in &state.members {
         for (mailbox, _) in member.metrics.by_label("callboard_mailbox_capacity", "mailbox") {
-            if !mailboxes.contains(&mailbox) {
+            if mailbox != WATCH_MAILBOX && !mailboxes.contains(&mailbox) {
                 mailboxes.push(mailbox);
             }
         }
@@ -100,13 +102,12 @@ pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
 fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     const CHECK: &str = "full-mailbox";
     let option = format!("mailbox-{mailbox}");
-    let mut events = rejections(state, &option, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
+    let events = rejections(state, &option, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
     let is_nearly_full =
         |member: &&MemberState| usage(member, mailbox).is_some_and(|used| used > USED_MAX);
     let nearly_full: Vec<&MemberState> = state.members.iter().filter(is_nearly_full).collect();
     let is_rejecting = events.iter().any(|events| events.new > 0.0);
     let (problem, members) = if is_rejecting || nearly_full.is_empty() {
-        events.retain(|events| !is_rejecting || events.new > 0.0);
         let problem = describe(
             state,
             CHECK,
@@ -114,7 +115,7 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
             |names| format!("the {mailbox} mailbox is full on {names}"),
             |name, total| format!("the {mailbox} mailbox on {name} has rejected {total} messages"),
         )?;
-        (problem, all_members(&events))
+        (problem, affected_members(&events))
     } else {
         let message = format!("the {mailbox} mailbox is nearly full on {}", names(&nearly_full));
         (Problem::new(Severity::Warning, CHECK, message), nearly_full)
@@ -182,7 +183,7 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
             |names| format!("{what} are being rejected on {names}"),
             |name, total| format!("{name} has rejected {total} {what}"),
         )?;
-        Some(with_remedy(problem, all_members(&events), option, "NUMBER"))
+        Some(with_remedy(problem, affected_members(&events), option, "NUMBER"))
     });
     problems.collect()
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Problem, Severity,
-    events::{all_members, events},
+    events::{affected_members, events},
     names,
     options::Activation,
 };
@@ -16,7 +16,7 @@ pub fn rereads(state: &ClusterState) -> Vec<Problem> {
     let lacks_option = |member: &&MemberState| {
         member.metrics.value("callboard_v2_poll_first_event_only").is_some_and(|value| value < 1.0)
     };
-    let mut affected = all_members(&events(state, "callboard_v2_poll_rereads_total", None));
+    let mut affected = affected_members(&events(state, "callboard_v2_poll_rereads_total", None));
     affected.retain(lacks_option);
     if affected.is_empty() {
         return Vec::new();

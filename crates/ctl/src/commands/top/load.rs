@@ -6,6 +6,7 @@ use bytes::Bytes;
 use callboard_common::{
     cluster::{ClusterState, MemberState, MetricsDelta},
     diagnostics::overload,
+    mailboxes::MailboxLoad,
 };
 
 use super::{
@@ -42,8 +43,10 @@ const MAILBOXES: &[Column] = &[
     column("Mailbox", "mailbox", Unit::Text),
     column("Member", "member", Unit::Text),
     column("Depth", "depth", Unit::Count),
+    column("Peak", "peak", Unit::Count),
     column("Capacity", "capacity", Unit::Count),
     column("Queue time", "waited_seconds", Unit::Seconds),
+    column("Overflows", "overflows", Unit::Count),
     column("Rejected/s", "refused_per_second", Unit::Rate),
 ];
 
@@ -168,45 +171,45 @@ pub fn problems(state: &ClusterState) -> MetricsTable {
     }
 }
 
-/// Returns the mailboxes, each with the member that has the longest queue. etcd has no mailboxes.
+/// Returns the mailboxes, each as it is on the member where it is busiest. etcd has no mailboxes.
 pub fn mailboxes(state: &ClusterState) -> MetricsTable {
-    let mut fullest: Vec<(&str, &MemberState, f64)> = Vec::new();
+    let mut busiest: Vec<(&MemberState, MailboxLoad<'_>)> = Vec::new();
     for member in &state.members {
-        for (mailbox, depth) in member.metrics.by_label("callboard_mailbox_depth", "mailbox") {
-            match fullest.iter_mut().find(|(other, ..)| *other == mailbox) {
-                Some(entry) if depth > entry.2 => *entry = (mailbox, member, depth),
+        for load in MailboxLoad::of(member) {
+            match busiest.iter_mut().find(|(_, other)| other.mailbox == load.mailbox) {
+                Some(entry) if pressure(&load) > pressure(&entry.1) => *entry = (member, load),
                 Some(_) => {}
-                None => fullest.push((mailbox, member, depth)),
+                None => busiest.push((member, load)),
             }
         }
     }
-    let rows = fullest.into_iter().map(|(mailbox, member, depth)| {
-        let capacity = member.metrics.labelled("callboard_mailbox_capacity", "mailbox", mailbox);
-        let changes = || state.members.iter().filter_map(|member| member.changes.as_ref());
-        let waited = changes().filter_map(|changes| {
-            let only = Some(("mailbox", mailbox));
-            changes.metrics.quantile("callboard_mailbox_queue_seconds", only, QUANTILE, 1.0)
-        });
-        let rejected = changes().filter_map(|changes| {
-            let rejected =
-                changes.metrics.labelled("callboard_mailbox_rejected_total", "mailbox", mailbox);
-            Some(rejected? / changes.seconds)
-        });
+    let count = |count: u64| Value::Number(count as f64);
+    let rows = busiest.iter().map(|(member, load)| {
         vec![
-            mailbox.into(),
+            load.mailbox.into(),
             Value::Text(member.label()),
-            Value::Number(depth),
-            capacity.into(),
-            waited.max_by(f64::total_cmp).into(),
-            rejected.reduce(|a, b| a + b).into(),
+            count(load.depth),
+            load.peak.map_or(Value::Missing, count),
+            count(load.capacity),
+            load.waited_seconds.into(),
+            count(load.overflows),
+            load.rejections_per_second.into(),
         ]
     });
-    let note = "the highest depth and queue time of any member".to_owned();
-    MetricsTable {
-        name: "mailboxes",
-        title: "Mailboxes",
-        note,
-        columns: MAILBOXES,
-        rows: rows.collect(),
-    }
+    let rows = rows.collect();
+    let note = "each on the member where it is busiest".to_owned();
+    MetricsTable { name: "mailboxes", title: "Mailboxes", note, columns: MAILBOXES, rows }
+}
+
+/// Returns the key that ranks one mailbox across members, most significant figure first.
+fn pressure(load: &MailboxLoad<'_>) -> [f64; 5] {
+    // The peak reveals bursts between samples, and the depth favors a queue that still exists.
+    let used = load.depth as f64 + load.peak.unwrap_or(load.depth) as f64;
+    [
+        load.rejections_per_second.unwrap_or_default(),
+        load.overflows_per_second.unwrap_or_default(),
+        used / load.capacity as f64,
+        load.overflows as f64,
+        load.waited_seconds.unwrap_or_default(),
+    ]
 }

@@ -61,7 +61,8 @@ JSON fields (durations are p99; null means no measurement):
   problems[]     message: load that is being rejected, and the remedy
   requests[]     request, per_second, failed_per_second
   folders[]      folder, changes_per_second, bytes_per_second
-  mailboxes[]    mailbox, member, depth, capacity, waited_seconds, refused_per_second
+  mailboxes[]    mailbox, member, and on that member: depth, peak (in the last 1 to 2 minutes),
+                 capacity, waited_seconds, overflows (since startup), refused_per_second
   clients[]      client, requests_per_second, bytes_per_second, connections, watches,
                  rejections_per_second, queued_reads_per_second
   prefixes[]     prefix, writes_per_second, keys, bytes, history_bytes

@@ -26,7 +26,9 @@ Members
 Overload      load that is being rejected, and the remedy. Hidden if there is none
 Requests      by type, across all members. The rate includes failed requests
 Folders       with the most changes, excluding subfolders that are listed separately
-Mailboxes     the members' internal queues. A full mailbox rejects requests
+Mailboxes     the actors' queues. The option mailbox-NAME sets the capacity
+  Peak        in the last 1-2 minutes   Overflows  since the member started
+  Overflows of wal-writer and watch cause delays, but reject nothing.
 Clients, Prefixes and Watchers behind are those of `clients`, `usage` and `watchers`
 
 Tab  select and expand the next table      1-9  sort by a column; repeat to reverse
@@ -59,7 +61,12 @@ pub struct Screen {
 impl Screen {
     /// Creates a screen with the first table selected.
     pub fn new(tables: Vec<MetricsTable>, has_colors: bool) -> Screen {
-        let orders = tables.iter().map(default_order).collect();
+        // Often only three rows fit, which must include the mailboxes that have overflowed.
+        let order = |table: &MetricsTable| {
+            let overflows = table.columns.iter().position(|column| column.field == "overflows");
+            overflows.map_or_else(|| default_order(table), |it| Order::by(table.columns, it))
+        };
+        let orders = tables.iter().map(order).collect();
         let mut screen =
             Screen { tables: Vec::new(), orders, selected: 0, has_help: false, has_colors };
         screen.update(tables);
