@@ -5,6 +5,7 @@
 //! working cluster.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -17,6 +18,7 @@ use callboard_common::{
     },
     diagnostics::{self, Severity},
     http1::HttpClient,
+    mailboxes::MailboxLoad,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -50,6 +52,8 @@ struct ResponseJson<'a> {
     member_id: String,
     #[serde(flatten)]
     cluster: ClusterJson<'a, diagnostics::Problem>,
+    /// The mailboxes, by member ID.
+    mailboxes: BTreeMap<String, Vec<MailboxLoad<'a>>>,
 }
 
 pub fn routes(config: &mut ServiceConfig) {
@@ -91,9 +95,11 @@ async fn respond(api: &ApiContext) -> ApiResponse {
     let Some((_, state)) = &*last else { return response::not_found() };
     let problems = diagnostics::find(state);
     let is_healthy = problems.iter().all(|problem| problem.severity == Severity::Advice);
+    let mailboxes = state.members.iter().map(|it| (format!("{:x}", it.id), MailboxLoad::of(it)));
     let body = serde_json::to_vec(&ResponseJson {
         member_id: format!("{:x}", api.published.identity.member_id),
         cluster: ClusterJson::new(state, is_healthy, problems),
+        mailboxes: mailboxes.collect(),
     });
     let mut body = body.unwrap_or_default();
     body.push(b'\n');

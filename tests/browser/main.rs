@@ -2,10 +2,12 @@
 //!
 //! Set `SCREENSHOTS` to a directory to save screenshots there.
 
+mod actors;
 mod bad_day;
 mod browser;
 mod dashboard;
 mod driver;
+mod examples;
 mod firefox;
 mod folder_table;
 mod keyboard;

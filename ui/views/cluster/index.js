@@ -1,16 +1,19 @@
-// The Cluster view: problems, members, and the load on the member that serves the dashboard.
+// The Cluster view: problems, members, actors, and the load on the member that serves the page.
 //
 // While the tab is visible, the view fetches this member's metrics every two seconds. The cluster
 // status, for which this member queries the others, is fetched every ten seconds, and as soon as the
-// metrics show another leader or a lost peer.
+// metrics show another leader or a lost peer. While the diagram of actors shows another member, the
+// status is fetched every two seconds too.
 
 import { getJson, request } from "../../api/client.js";
 import { onConnectionChange } from "../../api/transport.js";
 import { fill, h } from "../../util/dom.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
 import { createActivitySection } from "./activity.js";
+import { createActorsSection } from "./actors.js";
 import { Timeline } from "./graph.js";
 import { createLoadSection } from "./load.js";
+import { mailboxesOf } from "./mailboxes.js";
 import { Metrics } from "./metrics.js";
 import { countRequestTypes, measure, seriesOf } from "./series.js";
 import { showMembers, showProblems, showSummary } from "./status.js";
@@ -36,6 +39,7 @@ export function show(element) {
     ),
     facts: h("dl", { class: "facts" }),
     members: h("section", { class: "panel", "aria-labelledby": "members-title", hidden: true }),
+    actors: createActorsSection(),
     load: createLoadSection(timeline),
   };
   fill(
@@ -47,6 +51,7 @@ export function show(element) {
       sections.problems,
       sections.facts,
       sections.members,
+      sections.actors.element,
       sections.load.element,
       createActivitySection(signal),
     ),
@@ -77,7 +82,8 @@ async function poll(sections, signal) {
     if (hasMetrics) hasMetrics = await loadMetrics(sections, signal);
     const topology = lastScrape && topologyOf(lastScrape.now);
     const isOutdated = topology !== shownTopology || (hasMetrics && sections.isStatusLost);
-    if ((isOutdated || period % STATUS_PERIODS === 0) && !isLoadingStatus) {
+    const isDue = period % STATUS_PERIODS === 0 || sections.actors.needsStatus();
+    if ((isOutdated || isDue) && !isLoadingStatus) {
       isLoadingStatus = true;
       shownTopology = topology;
       loadStatus(sections, signal).finally(() => (isLoadingStatus = false));
@@ -104,7 +110,8 @@ async function loadStatus(sections, signal) {
     showMembers(sections.members, state);
     sections.members.hidden = false;
     sections.isStatusLost = false;
-    sections.load.setMember(state.members.find((member) => member.id === state.member_id)?.name);
+    sections.actors.setStatus(state);
+    sections.load.setMembers(state.members);
   } catch (error) {
     if (!signal.aborted) hideStatus(sections, error);
   }
@@ -115,6 +122,7 @@ function hideStatus(sections, error) {
   showProblems(sections.problems, null, error);
   fill(sections.facts);
   sections.members.hidden = true;
+  sections.actors.setStatus(null);
   sections.isStatusLost = ![401, 403].includes(error.status);
 }
 
@@ -129,17 +137,25 @@ async function loadMetrics(sections, signal) {
     const now = new Metrics(text);
     const seconds = time - lastScrape?.time;
     const delta = seconds < GAP_SECONDS ? now.since(lastScrape.now) : null;
+    // A load balancer may switch members, whose measurements must not share a graph.
+    if (now.memberId !== lastScrape?.now.memberId) timeline.points = [];
     lastScrape = { time, now };
     const series = seriesOf(now);
     timeline.add({
       time,
       seconds,
+      memberId: now.memberId,
       values: measure(series, { now, delta, seconds }),
       kinds: countRequestTypes(delta),
     });
     sections.load.update(series);
+    sections.actors.setScrape({
+      id: now.memberId,
+      mailboxes: mailboxesOf({ now, delta, seconds }),
+    });
   } catch (error) {
     if (!signal.aborted) sections.load.update(null, error);
+    sections.actors.setScrape(null);
     return ![401, 403, 404].includes(error.status);
   }
   return true;

@@ -17,16 +17,26 @@ export function createLoadSection(timeline) {
   const kinds = h("section", { class: "panel", "aria-labelledby": "kinds-title", hidden: true });
   const head = h("div", { class: "panel-head" }, title, notice);
   let renderedLabels = "";
+  let members = [];
+  const showTitle = () => {
+    const member = members.find(({ id }) => id === timeline.points.at(-1)?.memberId);
+    update(title, `Load on ${member?.name ?? "this member"}`);
+  };
 
   return {
     element: h("div", { class: "cluster-part" }, graphs, kinds),
-    setMember(name) {
-      title.textContent = `Load on ${name}`;
+    setMembers(latest) {
+      members = latest;
+      showTitle();
     },
     /** Renders the latest measurements, or the error if the scrape failed. */
     update(series, error) {
+      showTitle();
       update(notice, error ? errorText(error) : "Hover over a graph to see earlier values.");
-      const labels = [...(timeline.points.at(-1)?.values.keys() ?? [])].join();
+      // The graphs of a mailbox depend on its capacity, which a reload can change.
+      const labels = series
+        ? [...timeline.points.at(-1).values.keys(), ...series.capacities].join()
+        : renderedLabels;
       if (labels !== renderedLabels || !graphs.hasChildNodes()) {
         timeline.graphs.clear();
         const stats = series?.stats.map((stat) => renderStat(stat, timeline));
@@ -41,7 +51,11 @@ export function createLoadSection(timeline) {
             timeline,
           ),
           graphTable(
-            panelHead("mailboxes", "Actor mailboxes", "a full mailbox rejects requests"),
+            panelHead(
+              "mailboxes",
+              "Actor mailboxes",
+              "recent history, on the same member as the load above",
+            ),
             series.mailboxes,
             timeline,
           ),

@@ -19,6 +19,11 @@ export class Metrics {
     }
   }
 
+  /** The ID of the member that was scraped. */
+  get memberId() {
+    return this.samples("etcd_server_id")[0]?.labels.server_id;
+  }
+
   /** Returns whether a metric exists. */
   has(name) {
     return this.lines.has(name);
@@ -91,8 +96,9 @@ export class Metrics {
     return count > 0 ? this.value(`${name}_sum`, selector) / count : null;
   }
 
-  /** Returns the delta since the scrape `earlier`, or `null` if the member has restarted. */
+  /** Returns the delta since the scrape `earlier`, or `null` if that is of another process. */
   since(earlier) {
+    if (this.memberId !== earlier.memberId) return null;
     const start = "process_start_time_seconds";
     if (this.value(start) !== earlier.value(start)) return null;
     const delta = new Metrics("");

@@ -9,16 +9,7 @@ import {
   formatRate,
   formatSize,
 } from "../../util/format.js";
-
-/** The actors' mailboxes, and what each one queues. */
-const MAILBOXES = {
-  "raft-node": "Proposals and linearizable reads",
-  "wal-writer": "Entries to append to the WAL",
-  store: "New watches and lease requests",
-  snapshotter: "Snapshots to save so that the WAL can be truncated",
-  peer: "Messages to other members",
-  "peer-inbox": "Messages from other members",
-};
+import { MAILBOXES, conditionOf, overflowCounter } from "./mailboxes.js";
 
 /** The request classes, which span all APIs, and what their latency covers. */
 const CLASSES = {
@@ -106,7 +97,7 @@ const PEER_ROUND_TRIP = {
 
 /**
  * Returns the series for a member: the headline `stats`, and table rows of series for each request
- * class and each mailbox.
+ * class and each mailbox. `capacities` lists the mailboxes' capacities.
  */
 export function seriesOf(now) {
   const rows = (descriptions, metric, label, columns) => {
@@ -123,25 +114,33 @@ export function seriesOf(now) {
     "Median latency": latency("callboard_request_seconds", selector, 0.5),
     "p99 latency": latency("callboard_request_seconds", selector),
   }));
-  const mailboxes = rows(MAILBOXES, "callboard_mailbox_depth", "mailbox", (selector) => {
+  const contents = Object.fromEntries(
+    Object.entries(MAILBOXES).map(([name, { holds }]) => [name, holds]),
+  );
+  const mailboxes = rows(contents, "callboard_mailbox_depth", "mailbox", (selector) => {
     const capacity = now.value("callboard_mailbox_capacity", selector);
     const format = (number) => `${formatNumber(number)} of ${formatNumber(capacity)}`;
+    const levelOf = (load) => conditionOf({ ...selector, capacity, ...load })?.level ?? "";
     return {
       Depth: {
         ...value("callboard_mailbox_depth", selector),
         format,
         scaleMin: Math.min(capacity, Math.max(capacity / 20, 8)),
-        levelOf: isAbove(capacity * 0.9, capacity / 2),
+        levelOf: (depth) => levelOf({ depth }),
       },
       "p99 queue time": latency("callboard_mailbox_queue_seconds", selector),
-      Rejected: { ...rate(["callboard_mailbox_rejected_total"], selector), levelOf: isAbove(0) },
+      Overflows: {
+        ...rate([overflowCounter(now)], selector),
+        levelOf: (perSecond) => levelOf({ overflows_per_second: perSecond }),
+      },
     };
   });
   for (const { name, series } of [...requests, ...mailboxes]) {
     for (const [column, entry] of Object.entries(series)) entry.label = `${name}: ${column}`;
   }
   const hasPeers = now.has("etcd_network_peer_round_trip_time_seconds_bucket");
-  return { stats: hasPeers ? [...STATS, PEER_ROUND_TRIP] : STATS, requests, mailboxes };
+  const capacities = now.samples("callboard_mailbox_capacity").map(({ value }) => value);
+  return { stats: hasPeers ? [...STATS, PEER_ROUND_TRIP] : STATS, requests, mailboxes, capacities };
 }
 
 /** Evaluates every series and returns a `Map` from label to value. */

@@ -1,0 +1,62 @@
+// Describes the actors' mailboxes, and judges the load on each.
+
+/** The fraction of its capacity above which a mailbox is nearly full, as in `callboard doctor`. */
+const NEARLY_FULL = 0.8;
+
+/** What each mailbox holds, and what happens when it is full. `level` defaults to `bad`. */
+export const MAILBOXES = {
+  "raft-node": { holds: "Writes and linearizable reads", whenFull: "requests are rejected" },
+  "wal-writer": {
+    holds: "Batches to append to the WAL",
+    whenFull: "writes wait for the disk",
+    level: "warning",
+  },
+  store: {
+    holds: "New watches and lease requests",
+    whenFull: "new watches wait and lease requests are rejected",
+  },
+  snapshotter: { holds: "Snapshot requests", whenFull: "snapshots are delayed" },
+  watch: {
+    holds: "Revisions for the fullest watch stream",
+    whenFull: "the watcher catches up from history",
+    level: "",
+  },
+  "large-reads": {
+    holds: "Large reads awaiting their turn",
+    whenFull: "large reads are rejected",
+  },
+  peer: { holds: "Batches to other members", whenFull: "batches are dropped and resent" },
+  "peer-inbox": { holds: "Batches from other members", whenFull: "batches are dropped and resent" },
+  dns: { holds: "DNS queries", whenFull: "queries get SERVFAIL" },
+};
+
+/** Returns the name of the counter of overflows. Members before 0.5.0 count only rejections. */
+export function overflowCounter(metrics) {
+  const name = "callboard_mailbox_overflows_total";
+  return metrics.has(name) ? name : "callboard_mailbox_rejected_total";
+}
+
+/** Returns the load on each mailbox of a scrape, in the form in which `/cluster` reports it. */
+export function mailboxesOf({ now, delta, seconds }) {
+  return [...now.byLabel("callboard_mailbox_depth", "mailbox")].map(([mailbox, depth]) => ({
+    mailbox,
+    depth,
+    peak: now.value("callboard_mailbox_peak", { mailbox }),
+    capacity: now.value("callboard_mailbox_capacity", { mailbox }),
+    overflows: now.value(overflowCounter(now), { mailbox }),
+    overflows_per_second: delta && delta.value(overflowCounter(now), { mailbox }) / seconds,
+    waited_seconds: delta?.quantile("callboard_mailbox_queue_seconds", 0.99, { mailbox }),
+  }));
+}
+
+/** Returns `{ text, level, isFull }` for a mailbox that is running out of room, or `null`. */
+export function conditionOf({ mailbox, depth, capacity, overflows_per_second }) {
+  const isOverflowing = overflows_per_second > 0;
+  const level = MAILBOXES[mailbox]?.level ?? "bad";
+  if (!level) {
+    return isOverflowing ? { text: "catching up", level } : null;
+  }
+  if (isOverflowing) return { text: "overflowing", level, isFull: true };
+  if (depth >= capacity) return { text: "full", level, isFull: true };
+  return depth > capacity * NEARLY_FULL ? { text: "nearly full", level: "warning" } : null;
+}
