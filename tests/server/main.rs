@@ -8,6 +8,7 @@ mod config_errors;
 mod crash_loop;
 mod etcd_db;
 mod etcd_v2;
+mod examples;
 mod gateway;
 mod memory;
 mod proxy;
