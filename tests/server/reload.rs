@@ -237,3 +237,46 @@ fn check_config_validates_without_starting() {
         assert!(!Path::exists(&data_dir), "{options}");
     }
 }
+
+#[test]
+fn error_401_and_doctor_name_the_option_that_a_reload_sets() {
+    const OPTION: &str = "v2-poll-first-event-only";
+    let member = Member::start("");
+    let next_event = || member.get("/v2/keys/db?wait=true&recursive=true&waitIndex=2");
+    crate::v2_watchers::put_together(member.server.client_addr(), &["/db/a", "/db/b"]);
+    assert!(!member.run(&["doctor"]).1.contains(OPTION));
+    assert!(next_event().contains(OPTION));
+    assert!(member.run(&["doctor"]).1.contains(OPTION));
+    member.reload(&format!("{OPTION} = true\n"));
+    assert!(next_event().contains(r#""modifiedIndex":2"#));
+    assert!(!member.run(&["doctor"]).1.contains(OPTION));
+}
+
+#[test]
+fn mailboxes_that_only_delay_report_their_peak_and_overflows() {
+    let member = Member::start("");
+    let metric = |name: &str, mailbox: &str| -> u64 {
+        let series = format!("callboard_mailbox_{name}{{mailbox=\"{mailbox}\"}} ");
+        let page = member.get("/metrics");
+        page.lines().find_map(|line| line.strip_prefix(&series)).expect(&series).parse().unwrap()
+    };
+    let mut watch = member.connect();
+    let request = "GET /v2/keys/?wait=true&recursive=true&stream=true HTTP/1.1\r\nHost: localhost";
+    write!(watch, "{request}\r\n\r\n").unwrap();
+    watch.read_exact(&mut [0]).unwrap();
+    // The new size applies to the open watch.
+    member.reload("[mailbox]\nwatch = 1\nwal-writer = 1\n");
+    member.under_load(|| {
+        let overflows = || ["watch", "wal-writer"].map(|name| metric("overflows_total", name));
+        // Writes that arrive one by one find the WAL writer busy.
+        let check = || {
+            member.server.client().put("/k", &[("value", "v")]).unwrap();
+            (!overflows().contains(&0)).then_some(())
+        };
+        poll(WAIT, check).unwrap_or_else(|| panic!("{:?}", overflows()));
+    });
+    assert_eq!(["capacity", "peak", "rejected_total"].map(|name| metric(name, "watch")), [1, 1, 0]);
+    assert_eq!(metric("rejected_total", "wal-writer"), 0);
+    assert!(metric("peak", "raft-node") > 0);
+    assert!(!member.server.log().contains("rejecting load"));
+}

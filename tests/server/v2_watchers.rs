@@ -1,0 +1,96 @@
+//! v2 clients keep watching when several keys change together.
+
+use std::{net::SocketAddr, os::unix::process::CommandExt as _, process::Command, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+use test_support::{
+    clock::{now, poll},
+    cluster::Cluster,
+    http::{Client, Request, TIMEOUT},
+    process::Process,
+    programs::{callboard, require},
+    server::Server,
+};
+
+/// Writes keys in one revision.
+pub fn put_together(addr: SocketAddr, keys: &[&str]) {
+    let puts = keys.iter().map(|key| json!({"request_put": {"key": STANDARD.encode(key)}}));
+    let body = json!({"success": puts.collect::<Vec<_>>()}).to_string();
+    let response = Client::new(addr).send(&Request::new("POST", "/v3/kv/txn").body(body)).unwrap();
+    assert_eq!(response.status(), 200, "{}", response.text());
+}
+
+fn has_watcher(mut client: Client) -> bool {
+    client.get("/v2/stats/store").unwrap().text().contains(r#""watchers":1"#)
+}
+
+/// Starts an `exec-watch` that prints the index and the key of each change to `/db`.
+fn exec_watch(endpoint: &str) -> Process {
+    let mut command = Command::new(callboard());
+    command.arg0("etcdctl").env("ETCDCTL_API", "2").args(["--endpoints", endpoint]);
+    command.args(["exec-watch", "--recursive", "--after-index=1", "/db", "--", "sh", "-c"]);
+    Process::spawn_piped(command.arg("echo $ETCD_WATCH_MODIFIED_INDEX $ETCD_WATCH_KEY"))
+}
+
+#[track_caller]
+fn assert_prints(watch: &Process, expected: &[&str]) {
+    let mut lines: Vec<_> = expected.iter().filter_map(|_| watch.next_line(TIMEOUT)).collect();
+    lines.sort(); // the commands run concurrently
+    assert_eq!(lines, expected);
+}
+
+#[test]
+fn exec_watch_gets_every_key_once_also_across_a_shutdown() {
+    for (is_first_only, is_waiting) in [(false, true), (false, false), (true, true)] {
+        let flags: &[&str] = if is_first_only { &["--v2-poll-first-event-only"] } else { &[] };
+        let mut cluster = Cluster::start(3, flags);
+        let (addr, endpoint) = (cluster.member(0).client_addr(), cluster.member(0).endpoint());
+        let watched = |cluster: &Cluster| {
+            poll(TIMEOUT, || (0..3).find(|&n| has_watcher(cluster.client(n)))).unwrap()
+        };
+        let waiting = is_waiting.then(|| (exec_watch(&endpoint), watched(&cluster)));
+        put_together(addr, &["/db/a", "/db/b", "/db/c"]);
+        let watch = waiting.map_or_else(|| exec_watch(&endpoint), |it| it.0);
+        assert_prints(&watch, &["2 /db/a", "2 /db/b", "2 /db/c"]);
+
+        let used = watched(&cluster);
+        assert!(cluster.member(used).terminate().success());
+        put_together(cluster.member((used + 1) % 3).client_addr(), &["/db/a", "/db/d"]);
+        assert_prints(&watch, &["3 /db/a", "3 /db/d"]);
+    }
+}
+
+#[test]
+fn the_etcdctl_of_etcd_continues_with_the_first_event_only() {
+    let Some(etcdctl) = require("etcdctl") else { return };
+    let server = Server::start(&["--v2-poll-first-event-only"]);
+    put_together(server.client_addr(), &["/db/a", "/db/b"]);
+    let mut command = Command::new(etcdctl);
+    command.env("ETCDCTL_API", "2").args([
+        "--endpoints",
+        &format!("http://{}", server.endpoint()),
+        "watch",
+    ]);
+    let watch = Process::spawn_piped(command.args(["-f", "-r", "--after-index=1", "/db"]));
+    watch.wait_for_line("/db/a");
+    poll(TIMEOUT, || has_watcher(server.client()).then_some(())).unwrap();
+    put_together(server.client_addr(), &["/db/c", "/db/d"]);
+    put_together(server.client_addr(), &["/db/e"]);
+    watch.wait_for_line("/db/c");
+    watch.wait_for_line("/db/e");
+}
+
+#[test]
+fn a_client_that_resumes_at_the_index_of_error_401_does_not_spin() {
+    let server = Server::start(&[]);
+    put_together(server.client_addr(), &["/db/a", "/db/b"]);
+    let (mut client, start, mut polls) = (server.client(), now(), 0);
+    while now() - start < Duration::from_secs(2) {
+        let response = client.get("/v2/keys/db?wait=true&recursive=true&waitIndex=2").unwrap();
+        let error: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!((&error["errorCode"], &error["index"]), (&json!(401), &json!(2)));
+        polls += 1;
+    }
+    assert!(polls <= 10, "{polls}");
+}
