@@ -15,6 +15,7 @@ use crate::http::{
     body,
     connection::{ConnectionState, end_with_connection},
     gateway::websocket,
+    v2,
 };
 
 /// Keeps the body for [`body::RequestBody`], and adapts the response to the connection.
@@ -22,8 +23,9 @@ pub async fn deliver(
     mut request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> Result<ServiceResponse, Error> {
-    if request.query_string().contains("wait") {
+    if request.query_string().contains("wait") && !request.path().starts_with(v2::keys::SCOPE) {
         // The request lives as long as its poll, and actix-web reserves 6 kB for the headers.
+        // A v2 poll waits in its response body, without the request.
         let headers = &mut request.head_mut().headers;
         *headers = mem::take(headers).into_iter().collect();
     }

@@ -14,6 +14,7 @@ use actix_web::{
 };
 use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
+use futures_util::future::OptionFuture;
 use futures_util::stream;
 
 use self::{
@@ -106,7 +107,7 @@ impl ServicesRequest {
         self.poll.read(api, pin!(read)).await?;
         api.require_data()?;
 
-        let mut auth_changes = api.published.auth_stamp.subscribe();
+        let mut auth_change = query.waits.then(|| api.next_auth_change());
         let mut shared = self.shared_view()?;
         let mut view = shared.view(false).await?;
         let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
@@ -136,11 +137,12 @@ impl ServicesRequest {
             let change = async {
                 tokio::select! {
                     biased;
-                    _ = auth_changes.changed() => Ok(None),
+                    Some(()) = OptionFuture::from(auth_change.as_mut()) => Ok(None),
                     next = shared.next_view(&view) => next.map(Some),
                 }
             };
             let woken = self.poll.wait(api, pin!(change)).await?;
+            auth_change = Some(api.next_auth_change());
             let (is_timed_out, permitted) = (woken.is_none(), self.shared_view()?);
             view = match woken.flatten() {
                 Some(next) if Rc::ptr_eq(&shared, &permitted) && next.revision > view.revision => {

@@ -56,6 +56,20 @@ thread_local! {
     /// The subscriptions, by the address of the member's context and the topic.
     static SUBSCRIPTIONS: PendingFutures<(usize, Topic), Wakeup> =
         const { RefCell::new(BTreeMap::new()) };
+    /// The waits for a change to users or roles, by the address of the member's context.
+    static AUTH_CHANGES: PendingFutures<usize, ()> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl ApiContext {
+    /// Completes when users or roles change after this call, and possibly earlier. The polls of a
+    /// thread share the wait, so that Store does not wake each of them.
+    pub fn next_auth_change(&self) -> SharedFuture<()> {
+        shared_future::join(&AUTH_CHANGES, &std::ptr::from_ref(self).addr(), || {
+            let mut stamps = self.published.auth_stamp.subscribe();
+            // The sender outlives all requests.
+            async move { _ = stamps.changed().await }
+        })
+    }
 }
 
 /// One poll's wait for a change.
@@ -91,14 +105,15 @@ impl ChangePoll {
         api: &Arc<ApiContext>,
         authorize: impl Fn() -> Result<(), E>,
     ) -> Result<Rc<PolledChange>, E> {
-        let mut auth_changes = api.published.auth_stamp.subscribe();
+        let mut auth_change = api.next_auth_change();
         loop {
             let change = if let Some(subscription) = &mut self.subscription {
                 let wakeup = tokio::select! {
                     biased;
                     wakeup = subscription => wakeup,
                     // It stays subscribed, because the history since the cursor may be gone.
-                    Ok(()) = auth_changes.changed() => {
+                    () = &mut auth_change => {
+                        auth_change = api.next_auth_change();
                         authorize()?;
                         continue;
                     }
