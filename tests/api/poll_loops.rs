@@ -120,3 +120,19 @@ fn a_token_in_use_stays_valid_on_all_members_and_an_unused_one_expires() {
     poll(SETTLE, keep_using).unwrap();
     assert_eq!([&used, &unused].map(|request| send(second, request).status()), [404, 401]);
 }
+
+#[test]
+fn polls_from_every_revision_find_the_next_change_between_unrelated_writes() {
+    let server = Server::start(&["--http-workers=1"]);
+    let addr = server.client_addr();
+    for revision in 2..=60 {
+        put(addr, if revision % 20 == 0 { "/kv/rare" } else { "/kv/often" }, "v");
+    }
+    // Each poll can use what the earlier ones have found.
+    for after in (1..60).rev().chain(1..60) {
+        let expected = (after / 20 + 1) * 20;
+        let v2 = json_of(&get(addr, &format!("/v2/keys/rare?wait=true&waitIndex={}", after + 1)));
+        let kv = json_of(&get(addr, &format!("/kv/rare?wait&since={after}")));
+        assert_eq!([&v2["node"]["modifiedIndex"], &kv["revision"]], [expected; 2], "{after}");
+    }
+}

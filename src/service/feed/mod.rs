@@ -10,6 +10,7 @@
 
 mod cursor;
 mod poll;
+mod quiet_spans;
 mod subscription;
 
 use std::sync::Arc;

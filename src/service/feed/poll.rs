@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{
     cursor::{Cursor, FeedError},
+    quiet_spans::QuietSpans,
     subscription::{LiveChanges, delay_if_busy},
 };
 use crate::{
@@ -53,6 +54,8 @@ impl PolledChange {
 type Wakeup = Result<Option<Rc<PolledChange>>, FeedError>;
 
 thread_local! {
+    /// What the polls have found in the history. A worker thread serves only one member.
+    static QUIET_SPANS: RefCell<QuietSpans> = RefCell::default();
     /// The subscriptions, by the address of the member's context and the topic.
     static SUBSCRIPTIONS: PendingFutures<(usize, Topic), Wakeup> =
         const { RefCell::new(BTreeMap::new()) };
@@ -91,9 +94,21 @@ impl ChangePoll {
 
     /// Returns the change if it has been published. Cancel safe.
     pub async fn try_next(&mut self, api: &ApiContext) -> Wakeup {
-        let Some(change) = self.cursor.read(api).await? else { return Ok(None) };
-        // The poll may time out before its turn, and must not skip the change then.
-        self.cursor.after = Revision(change.record.revision.0 - 1);
+        let cursor = &mut self.cursor;
+        let start = cursor.after;
+        // Whether a poll fails after a compaction must not depend on other polls.
+        if start < cursor.started && start >= api.published.state.load().compacted {
+            cursor.after = QUIET_SPANS.with_borrow(|spans| spans.skip(&cursor.topic, start));
+        }
+        let change = cursor.read(api).await?;
+        if let Some(change) = &change {
+            // The poll may time out before its turn, and must not skip the change then.
+            cursor.after = Revision(change.record.revision.0 - 1);
+        }
+        // Later revisions were read as live ones, which have fewer events than in a replay.
+        let replayed = start..cursor.after.min(cursor.started);
+        QUIET_SPANS.with_borrow_mut(|spans| spans.record(&cursor.topic, replayed));
+        let Some(change) = change else { return Ok(None) };
         Box::pin(pacing::take_turn()).await; // boxing keeps waiting futures small
         Ok(Some(PolledChange::new(change)))
     }
