@@ -1,6 +1,8 @@
 //! v2 clients keep watching when several keys change together.
 
-use std::{net::SocketAddr, os::unix::process::CommandExt as _, process::Command, time::Duration};
+use std::{
+    net::SocketAddr, os::unix::process::CommandExt as _, process::Command, thread, time::Duration,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -55,6 +57,10 @@ fn exec_watch_gets_every_key_once_also_across_a_shutdown() {
         assert_prints(&watch, &["2 /db/a", "2 /db/b", "2 /db/c"]);
 
         let used = watched(&cluster);
+        let report = cluster.client(0).get("/watchers?key=/db/c&revision=2").unwrap();
+        let report: Value = serde_json::from_slice(&report.body).unwrap();
+        assert_eq!([&report["total"], &report["behind"]], [1, 0], "{report}");
+        assert!(cluster.command(&[0], &["compaction", "2"]).status.success());
         assert!(cluster.member(used).terminate().success());
         put_together(cluster.member((used + 1) % 3).client_addr(), &["/db/a", "/db/d"]);
         assert_prints(&watch, &["3 /db/a", "3 /db/d"]);
@@ -93,4 +99,36 @@ fn a_client_that_resumes_at_the_index_of_error_401_does_not_spin() {
         polls += 1;
     }
     assert!(polls <= 10, "{polls}");
+
+    // Writes during the delay are not skipped.
+    let delayed = format!("callboard_v2_poll_rereads_total {}\n", polls + 1);
+    let error =
+        thread::spawn(move || client.get("/v2/keys/db?wait=true&recursive=true&waitIndex=2"));
+    let is_delayed = || server.client().get("/metrics").unwrap().text().contains(&delayed);
+    poll(TIMEOUT, || is_delayed().then_some(())).unwrap();
+    for key in ["/db/c", "/db/d"] {
+        put_together(server.client_addr(), &[key]);
+    }
+    let error: Value = serde_json::from_slice(&error.join().unwrap().unwrap().body).unwrap();
+    assert!(error["index"].as_u64().unwrap() <= 3, "{error}");
+}
+
+#[test]
+fn a_position_applies_only_to_its_revision_and_an_invalid_one_skips_nothing() {
+    let server = Server::start(&[]);
+    put_together(server.client_addr(), &["/other"]);
+    put_together(server.client_addr(), &["/a", "/db/a", "/db/b", "/e"]);
+    for (index, position, key, next) in [
+        (3, 0, "/db/a", Some(2)),
+        (3, 2, "/db/b", None),
+        (2, 2, "/db/a", Some(2)),
+        (3, 3, "/db/a", Some(2)),
+        (3, u64::MAX, "/db/a", Some(2)),
+    ] {
+        let query = format!("wait=true&recursive=true&waitIndex={index}&nextEvent={position}");
+        let response = server.client().get(&format!("/v2/keys/db?{query}")).unwrap();
+        let event: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!((event["node"]["key"].as_str(), event["nextEvent"].as_u64()), (Some(key), next));
+        assert_eq!(event["node"]["modifiedIndex"], 3);
+    }
 }

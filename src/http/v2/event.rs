@@ -121,17 +121,13 @@ pub fn shared_event_json(shared: &SharedRecord, part: EventSelector) -> Bytes {
 }
 
 /// Returns the JSON of an event that a long poll gets although its revision has more for it. The
-/// node has `index` as its `modifiedIndex`, and the additional field `revision` has the revision.
-pub fn first_of_several_json(
-    record: &RevisionRecord,
-    part: EventSelector,
-    index: Revision,
-) -> Bytes {
-    let (revision, mut first) = (record.revision, V2Event::from_record(record, part));
-    first.node.modified = index;
-    let mut out = event_json(&first);
+/// node has `index` as its `modifiedIndex`, and `revision` and `nextEvent` locate the next event.
+pub fn one_of_several_json(record: &RevisionRecord, at: usize, index: Revision) -> Bytes {
+    let mut event = V2Event::from_record(record, EventSelector::Change(at));
+    event.node.modified = index;
+    let (mut out, revision, next) = (event_json(&event), record.revision, at + 1);
     out.truncate(out.len() - b"}\n".len());
-    out.extend_from_slice(format!(",\"revision\":{revision}}}\n").as_bytes());
+    out.extend_from_slice(format!(",\"revision\":{revision},\"nextEvent\":{next}}}\n").as_bytes());
     Bytes::from(out)
 }
 

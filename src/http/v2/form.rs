@@ -42,6 +42,7 @@ fields! {
     Dir = "dir",
     Wait = "wait",
     WaitIndex = "waitIndex",
+    NextEvent = "nextEvent",
     Recursive = "recursive",
     Sorted = "sorted",
     Quorum = "quorum",

@@ -183,7 +183,7 @@ async fn form_body(
 enum GetRequest {
     Read { recursive: bool },
     QuorumRead { recursive: bool },
-    Watch { recursive: bool, wait_index: u64, stream: bool },
+    Watch { recursive: bool, wait_index: u64, next_event: Option<u64>, stream: bool },
 }
 
 impl GetRequest {
@@ -193,8 +193,8 @@ impl GetRequest {
             return GetRequest::QuorumRead { recursive }; // `quorum` overrides `wait`
         }
         if params.wait {
-            let (wait_index, stream) = (params.wait_index, params.stream);
-            return GetRequest::Watch { recursive, wait_index, stream };
+            let Params { wait_index, next_event, stream, .. } = *params;
+            return GetRequest::Watch { recursive, wait_index, next_event, stream };
         }
         GetRequest::Read { recursive }
     }
@@ -213,9 +213,9 @@ impl GetRequest {
                 Ok(()) => read(api, key, recursive, grant).await,
                 Err(error) => error_response(&api, &error.into()),
             },
-            GetRequest::Watch { recursive, wait_index, stream } => {
+            GetRequest::Watch { recursive, wait_index, next_event, stream } => {
                 let watch_request =
-                    watch::V2WatchRequest { key, recursive, wait_index, stream, grant };
+                    watch::V2WatchRequest { key, recursive, wait_index, next_event, stream, grant };
                 match watch::watch(&api, watch_request).await {
                     Ok(response) => count(&api, V2RequestKind::Watch, response),
                     Err(error) => error_response(&api, &error),

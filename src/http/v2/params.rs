@@ -26,6 +26,8 @@ pub struct Params<'a> {
     pub wait: bool,
     /// `waitIndex`; 0 if it is missing.
     pub wait_index: u64,
+    /// `nextEvent`, which etcd does not have.
+    pub next_event: Option<u64>,
     /// `recursive`
     pub recursive: bool,
     /// `quorum`
@@ -56,6 +58,8 @@ impl<'a> Params<'a> {
     fn check(mut form: Form<'a>, is_get: bool) -> Result<Params<'a>, V2Error> {
         let prev_index = index(&form, Field::PrevIndex)?;
         let wait_index = index(&form, Field::WaitIndex)?;
+        let next_event =
+            form.get(Field::NextEvent).map(|_| index(&form, Field::NextEvent)).transpose()?;
         let recursive = flag(&form, Field::Recursive)?;
         flag(&form, Field::Sorted)?; // listings are always sorted
         let wait = flag(&form, Field::Wait)?;
@@ -100,6 +104,7 @@ impl<'a> Params<'a> {
             dir,
             wait,
             wait_index,
+            next_event,
             recursive,
             quorum,
             stream,

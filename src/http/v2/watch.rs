@@ -13,9 +13,9 @@
 //!
 //! With `v2-poll-first-event-only`, both polls get the first event instead, and skip the others.
 //!
-//! Successive polls cannot safely get successive events. A position that the member remembers gets
-//! mixed up between clients that share pooled connections. A position that is encoded in
-//! `modifiedIndex` breaks the clients that compare indexes.
+//! Successive polls get successive events only if the client sends its position in `nextEvent`. A
+//! position that the member remembers would get mixed up between clients that share pooled
+//! connections, and one that is encoded in `modifiedIndex` would break clients that compare indexes.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -68,6 +68,8 @@ pub struct V2WatchRequest {
     pub recursive: bool,
     /// The first revision to report; 0 for the next one.
     pub wait_index: u64,
+    /// The position within that revision, for a poll whose client keeps it.
+    pub next_event: Option<u64>,
     /// Whether to send every event instead of one.
     pub stream: bool,
     /// The client's permission to read the path. Checked before each event, and when users or roles
@@ -95,6 +97,7 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         listing: api.monitoring.activity.watchers.register(interest, since, index),
         pattern,
         grant: request.grant,
+        position: request.next_event.map(|at| (Revision(request.wait_index), at as usize)),
         _permit: permit,
     };
     let body = if request.stream {
@@ -121,9 +124,10 @@ fn interest(pattern: &WatchPattern, is_long_poll: bool) -> Interest {
 fn feed_error(api: &ApiContext, error: FeedError, after: Revision) -> V2Error {
     match error {
         FeedError::Compacted => {
-            let (oldest, requested) = (api.published.state.load().oldest_revision(), after.next());
+            let state = api.published.state.load();
+            let (oldest, requested) = (state.oldest_revision(), after.next());
             must_reread(
-                api,
+                state.revision,
                 format!("the requested history has been cleared [{oldest}/{requested}]"),
             )
         }
@@ -133,8 +137,8 @@ fn feed_error(api: &ApiContext, error: FeedError, after: Revision) -> V2Error {
 }
 
 /// Returns error 401, after which a client reads the keys again.
-fn must_reread(api: &ApiContext, cause: String) -> V2Error {
-    let (code, index) = (V2Code::EventIndexCleared, api.published.state.load().revision);
+fn must_reread(index: Revision, cause: String) -> V2Error {
+    let code = V2Code::EventIndexCleared;
     V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index })
 }
 
@@ -145,13 +149,16 @@ fn must_reread(api: &ApiContext, cause: String) -> V2Error {
 /// ask only once almost nothing.
 async fn several_keys_error(api: &ApiContext, record: &RevisionRecord) -> V2Error {
     api.monitoring.metrics.v2_poll_rereads.inc();
-    let index = record.revision;
-    if index == api.published.state.load().revision {
+    let (revision, mut index) = (record.revision, api.published.state.load().revision);
+    if index == revision {
         let age = Duration::from_nanos(wall_clock().0.abs_diff(record.time.0));
-        tokio::time::sleep(age.clamp(REREAD_DELAY_MIN, REREAD_DELAY_MAX)).await;
+        let delay = age.clamp(REREAD_DELAY_MIN, REREAD_DELAY_MAX);
+        if tokio::time::timeout(delay, api.revision_after(revision)).await.is_ok() {
+            index = revision.next(); // a later index would make node-etcd skip writes
+        }
     }
     let remedy = "read them again, or set v2-poll-first-event-only on the members";
-    must_reread(api, format!("several keys changed at index {index}; {remedy}"))
+    must_reread(index, format!("several keys changed at index {revision}; {remedy}"))
 }
 
 /// Why a body ends without a further event. It is too late to send an error.
@@ -185,6 +192,8 @@ struct Watcher {
     listing: WatcherGuard,
     pattern: WatchPattern,
     grant: ReadGrant,
+    /// `waitIndex` and `nextEvent`, if the client has sent the latter.
+    position: Option<(Revision, usize)>,
     _permit: Permit,
 }
 
@@ -213,6 +222,14 @@ impl Watcher {
         (events.next().expect("the feed has matched an event"), events.next().is_none())
     }
 
+    /// Returns the last event of `record` that the client has. A position that is followed by no event
+    /// was not issued by a member, and restarts the revision, so that nothing is missed.
+    fn received(&self, cursor: &Cursor, record: &RevisionRecord) -> Option<EventSelector> {
+        let (_, next) = self.position.filter(|(revision, _)| *revision == record.revision)?;
+        let last = Some(EventSelector::Change(next.checked_sub(1)?));
+        self.pattern.events(record, last, cursor.mode(record.revision)).next().and(last)
+    }
+
     /// Returns a body with the next event, from history or as soon as it happens.
     async fn long_poll(
         mut self,
@@ -224,6 +241,7 @@ impl Watcher {
             self.authorize().map_err(|_| V2Error::Unauthorized)?;
             let record = &change.shared.record;
             if let (_, false) = self.event(poll.cursor(), record, None)
+                && self.position.is_none()
                 && !self.api.limits.is_v2_poll_first_event_only()
             {
                 self.listing.complete();
@@ -247,18 +265,22 @@ impl Watcher {
         PolledChange { shared, bodies }: &PolledChange,
     ) -> Bytes {
         self.listing.complete();
-        let (part, is_last) = self.event(cursor, &shared.record, None);
-        let revision = shared.record.revision;
-        let skips_others = self.api.limits.is_v2_poll_first_event_only();
+        let (revision, received) = (shared.record.revision, self.received(cursor, &shared.record));
+        let (part, is_last) = self.event(cursor, &shared.record, received);
+        let skips_others = self.position.is_none() && self.api.limits.is_v2_poll_first_event_only();
         if is_last || skips_others {
             trace::attach(self.listing.receipt(revision));
         }
-        if is_last {
+        let (EventSelector::Change(at), false) = (part, is_last) else {
             return event::shared_event_json(shared, part);
+        };
+        let must_reread = self.position.is_none() && !skips_others;
+        let index = Revision(revision.0 - u64::from(must_reread));
+        let encode = || event::one_of_several_json(&shared.record, at, index);
+        match received {
+            None => bodies[usize::from(must_reread)].get_or_init(encode).clone(),
+            Some(_) => encode(),
         }
-        let index = if skips_others { revision } else { Revision(revision.0 - 1) };
-        let encode = || event::first_of_several_json(&shared.record, part, index);
-        bodies[usize::from(skips_others)].get_or_init(encode).clone()
     }
 
     /// Returns a body with all events.

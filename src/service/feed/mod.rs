@@ -11,6 +11,7 @@
 mod cursor;
 mod poll;
 mod quiet_spans;
+mod signals;
 mod subscription;
 
 use std::sync::Arc;

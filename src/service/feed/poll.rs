@@ -59,20 +59,6 @@ thread_local! {
     /// The subscriptions, by the address of the member's context and the topic.
     static SUBSCRIPTIONS: PendingFutures<(usize, Topic), Wakeup> =
         const { RefCell::new(BTreeMap::new()) };
-    /// The waits for a change to users or roles, by the address of the member's context.
-    static AUTH_CHANGES: PendingFutures<usize, ()> = const { RefCell::new(BTreeMap::new()) };
-}
-
-impl ApiContext {
-    /// Completes when users or roles change after this call, and possibly earlier. The polls of a
-    /// thread share the wait, so that Store does not wake each of them.
-    pub fn next_auth_change(&self) -> SharedFuture<()> {
-        shared_future::join(&AUTH_CHANGES, &std::ptr::from_ref(self).addr(), || {
-            let mut stamps = self.published.auth_stamp.subscribe();
-            // The sender outlives all requests.
-            async move { _ = stamps.changed().await }
-        })
-    }
 }
 
 /// One poll's wait for a change.

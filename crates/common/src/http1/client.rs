@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client with timeouts and connection reuse.
+//! An HTTP/1.1 client that reads whole responses.
 
 use std::{cell::RefCell, fmt, io, sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{BodyLines, Connection, upgraded_stream};
+use super::{Connection, upgraded_stream};
 use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
 
 /// The maximum size of a response body in [`HttpClient::fetch`].
@@ -176,9 +176,12 @@ impl HttpClient {
     pub async fn send(
         &self,
         server: &PeerAddress,
-        request: Request<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
         head_timeout: Option<Duration>,
     ) -> Result<Response<Bytes>, HttpError> {
+        let host = HeaderValue::from_str(&server.host_header());
+        let host = host.map_err(|_| HttpError::Url(server.host_header()))?;
+        request.headers_mut().insert(header::HOST, host);
         let begun = self.begin(server, request);
         let (connection, response) = match head_timeout {
             None => begun.await?,
@@ -189,25 +192,12 @@ impl HttpClient {
         Ok(response)
     }
 
-    /// Like [`Self::send`], for a response that is a stream of lines.
-    pub async fn open_stream(
-        &self,
-        server: &PeerAddress,
-        request: Request<Full<Bytes>>,
-    ) -> Result<Response<BodyLines>, HttpError> {
-        let (connection, response) = self.begin(server, request).await?;
-        Ok(response.map(|body| BodyLines::new(body, connection)))
-    }
-
     /// Sends a request. Returns the response, with its body unread, and its connection.
     async fn begin(
         &self,
         server: &PeerAddress,
         mut request: Request<Full<Bytes>>,
     ) -> Result<(Connection<Full<Bytes>>, Response<Incoming>), HttpError> {
-        let host = HeaderValue::from_str(&server.host_header());
-        let host = host.map_err(|_| HttpError::Url(server.host_header()))?;
-        request.headers_mut().insert(header::HOST, host);
         if let Some(mut connection) = self.take_idle(server)
             && connection.ready().await.is_ok()
         {

@@ -1,12 +1,10 @@
 //! The HTTP/1.1 client side, on top of hyper.
 //!
 //! Every outgoing HTTP/1.1 connection is a [`Connection`]. [`HttpClient`] adds dialing, timeouts
-//! and connection reuse.
+//! and connection reuse for requests whose responses are read into memory.
 
 mod client;
 mod connection;
-mod lines;
 
 pub use client::{FetchError, HttpClient, HttpError, Upload};
 pub use connection::{Connection, upgraded_stream};
-pub use lines::BodyLines;

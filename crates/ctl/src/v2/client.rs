@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::{
-    http1::{BodyLines, HttpClient, HttpError},
+    http1::{HttpClient, HttpError},
     tls::{PeerAddress, is_plain_text, is_tls_error},
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -164,25 +164,6 @@ impl Client {
         action: &Action,
         deadline: Option<Instant>,
     ) -> Result<Response<Bytes>, ClientError> {
-        let limit = self.endpoint_timeout.filter(|_| !action.is_watch);
-        let send =
-            async |server: &PeerAddress, request| self.http.send(server, request, limit).await;
-        self.send_with(action, deadline, &send).await
-    }
-
-    /// Like [`Self::send`], for a watch with `stream=true`.
-    pub async fn open_stream(&self, action: &Action) -> Result<Response<BodyLines>, ClientError> {
-        let send =
-            async |server: &PeerAddress, request| self.http.open_stream(server, request).await;
-        self.send_with(action, None, &send).await
-    }
-
-    async fn send_with<B>(
-        &self,
-        action: &Action,
-        deadline: Option<Instant>,
-        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
-    ) -> Result<Response<B>, ClientError> {
         let endpoints = self.endpoints.borrow().clone();
         if endpoints.is_empty() {
             return Err(ClientError::NoEndpoints);
@@ -190,7 +171,7 @@ impl Client {
         let first = self.current.get();
         let mut errors = Vec::new();
         for index in (first..first + endpoints.len()).map(|index| index % endpoints.len()) {
-            let sent = self.send_to(&endpoints[index], action, send);
+            let sent = self.send_to(&endpoints[index], action);
             let result = match deadline {
                 None => sent.await,
                 Some(deadline) => tokio::time::timeout_at(deadline.into(), sent)
@@ -209,17 +190,16 @@ impl Client {
         Err(ClientError::Cluster(errors))
     }
 
-    async fn send_to<B>(
+    async fn send_to(
         &self,
         endpoint: &Endpoint,
         action: &Action,
-        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
-    ) -> Result<Response<B>, EndpointError> {
+    ) -> Result<Response<Bytes>, EndpointError> {
         let mut target = endpoint.clone();
         let query = if action.query.is_empty() { "" } else { "?" };
         let mut path = format!("{}{}{query}{}", endpoint.path, action.path, action.query);
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.exchange(&target, &path, action, send).await?;
+            let response = self.exchange(&target, &path, action).await?;
             let status = response.status();
             if status.is_redirection() {
                 (target, path) = redirected(&target, &response)?;
@@ -242,13 +222,12 @@ impl Client {
         Err(EndpointError::new("client: too many redirects"))
     }
 
-    async fn exchange<B>(
+    async fn exchange(
         &self,
         endpoint: &Endpoint,
         path: &str,
         action: &Action,
-        send: &impl AsyncFn(&PeerAddress, Request<Full<Bytes>>) -> Result<Response<B>, HttpError>,
-    ) -> Result<Response<B>, EndpointError> {
+    ) -> Result<Response<Bytes>, EndpointError> {
         if self.is_debug {
             let body = action.body.as_ref().map(|(_, body)| go_quoted(body.as_bytes()));
             let body = body.map(|body| format!(" -d {body}")).unwrap_or_default();
@@ -267,7 +246,8 @@ impl Client {
         }
         let request = request.body(Full::from(body));
         let request = request.map_err(|error| EndpointError::new(error.to_string()))?;
-        let response = send(&endpoint.address, request).await;
+        let limit = self.endpoint_timeout.filter(|_| !action.is_watch);
+        let response = self.http.send(&endpoint.address, request, limit).await;
         response.map_err(|error| match error {
             HttpError::Timeout(_) => EndpointError::new(format!(
                 "client: endpoint {} exceeded header timeout",
@@ -279,9 +259,9 @@ impl Client {
 }
 
 /// Returns the target of a redirect.
-fn redirected<B>(
+fn redirected(
     from: &Endpoint,
-    response: &Response<B>,
+    response: &Response<Bytes>,
 ) -> Result<(Endpoint, String), EndpointError> {
     let location = response.headers().get(header::LOCATION);
     let location = location.ok_or_else(|| EndpointError::new("location header not set"))?;

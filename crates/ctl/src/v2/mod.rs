@@ -15,7 +15,6 @@ pub(crate) mod node;
 mod response;
 pub(crate) mod url;
 mod watch;
-mod watcher;
 
 use std::{
     collections::HashMap,

@@ -25,9 +25,9 @@ pub struct Response {
     pub node: Node,
     /// The key before the change.
     pub prev_node: Option<Node>,
-    /// Set by Callboard if further watched keys changed in this revision.
+    /// The position from which Callboard has further events in this revision.
     #[serde(skip_serializing)]
-    pub revision: Option<u64>,
+    pub next_event: Option<u64>,
     /// The index of the last change in the cluster.
     #[serde(skip)]
     pub index: u64,
@@ -68,13 +68,6 @@ struct KeysError {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-/// Whether a response is Callboard's error for a poll whose next revision has several events.
-pub fn has_several_events(response: &HttpResponse<Bytes>) -> bool {
-    response.status() == StatusCode::BAD_REQUEST
-        && serde_json::from_slice::<KeysError>(response.body())
-            .is_ok_and(|error| error.cause.starts_with("several keys changed"))
 }
 
 /// Reads a response of `/v2/keys`.

@@ -5,37 +5,98 @@ use std::{
     io,
     os::unix::ffi::OsStrExt as _,
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
+use http::Method;
+
 use super::{
-    client::{ClientError, go_text},
+    client::{Action, Client, go_text},
     context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     keys::{key_of, path_of},
-    node,
-    watcher::V2Watcher,
+    node::{self, Response},
+    url::encode_form,
 };
 use crate::output::go_quoted;
 
-async fn watcher(
-    context: &V2Context,
-    key: &OsStr,
-    args: &Parsed,
-) -> Result<V2Watcher, V2CommandError> {
-    let after = args.number("after-index").cast_unsigned();
-    Ok(V2Watcher::new(context.client().await?, path_of(key), args.is_on("recursive"), after))
+/// The delay before a poll that the server has broken off is sent again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Yields successive changes to a key.
+struct V2Watcher {
+    client: Client,
+    path: String,
+    is_recursive: bool,
+    /// The index of the next change, or 0 to start from now.
+    next_index: u64,
+    /// The position within that revision, which etcd ignores. `None` for a single change: a script
+    /// that keeps only the index needs error 401 in order to miss no key.
+    next_event: Option<u64>,
 }
 
-fn watch_failed(error: ClientError) -> V2CommandError {
-    V2CommandError::with_detail(SERVER_ERROR, &error)
+impl V2Watcher {
+    async fn new(
+        context: &V2Context,
+        key: &OsStr,
+        args: &Parsed,
+        is_endless: bool,
+    ) -> Result<V2Watcher, V2CommandError> {
+        let after = args.number("after-index").cast_unsigned();
+        Ok(V2Watcher {
+            client: context.client().await?,
+            path: path_of(key),
+            is_recursive: args.is_on("recursive"),
+            next_index: if after == 0 { 0 } else { after.wrapping_add(1) },
+            next_event: (is_endless && args.is_on("recursive")).then_some(0),
+        })
+    }
+
+    async fn next(&mut self) -> Result<Response, V2CommandError> {
+        loop {
+            let recursive: &[u8] = if self.is_recursive { b"true" } else { b"false" };
+            let index = self.next_index.to_string();
+            let position = self.next_event.map(|position| position.to_string());
+            let mut parameters: Vec<_> =
+                position.iter().map(|it| ("nextEvent", it.as_bytes())).collect();
+            parameters.extend([
+                ("recursive", recursive),
+                ("wait", b"true"),
+                ("waitIndex", index.as_bytes()),
+            ]);
+            let action = Action {
+                query: encode_form(&parameters),
+                is_watch: true,
+                ..Action::new(Method::GET, &self.path)
+            };
+            let response = match self.client.send(&action, None).await {
+                // The server is shutting down or limits request duration.
+                Ok(response) if response.status().is_success() && response.body().is_empty() => {
+                    continue;
+                }
+                // The endpoint may be a load balancer that has other members.
+                Err(error) if error.is_interrupted() => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                response => response.and_then(|response| node::read_response(&response)),
+            };
+            let response =
+                response.map_err(|error| V2CommandError::with_detail(SERVER_ERROR, &error))?;
+            self.next_index = response.node.modified_index + 1;
+            if let Some(position) = &mut self.next_event {
+                *position = response.next_event.unwrap_or(0);
+                self.next_index -= u64::from(response.next_event.is_some());
+            }
+            return Ok(response);
+        }
+    }
 }
 
 pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
-    let mut watcher = watcher(context, key_of(args)?, args).await?;
+    let mut watcher = V2Watcher::new(context, key_of(args)?, args, args.is_on("forever")).await?;
     loop {
-        let response =
-            if args.is_on("forever") { watcher.next().await } else { watcher.poll().await };
-        let response = response.map_err(watch_failed)?;
+        let response = watcher.next().await?;
         if response.node.dir {
             continue;
         }
@@ -54,10 +115,10 @@ pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandEr
 pub async fn exec_watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let (key, command) = key_and_command(args)
         .ok_or_else(|| V2CommandError::arguments("key and command to exec required"))?;
-    let mut watcher = watcher(context, key, args).await?;
+    let mut watcher = V2Watcher::new(context, key, args, true).await?;
     let mut running: Vec<Child> = Vec::new();
     loop {
-        let response = watcher.next().await.map_err(watch_failed)?;
+        let response = watcher.next().await?;
         running.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         let node = &response.node;
         if node.dir {
