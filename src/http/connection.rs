@@ -14,8 +14,8 @@ use std::{
 use actix_web::{
     HttpMessage as _, HttpRequest, HttpResponse,
     body::{BodySize, MessageBody as _},
-    dev::ResponseHead,
-    http::{ConnectionType, StatusCode},
+    dev::{RequestHead, ResponseHead},
+    http::{ConnectionType, StatusCode, header::USER_AGENT},
 };
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +33,13 @@ pub const NO_EVENT: &str = "no event occurred before the client half-closed the 
 pub fn end_with_connection(head: &mut ResponseHead) {
     head.no_chunking(true);
     head.set_connection_type(ConnectionType::Close);
+}
+
+/// Whether an interrupted watch must end with a complete response instead of a broken connection.
+/// etcd's Go client polls again after an empty response. After a broken connection it tries only its
+/// other endpoints, and behind a load balancer it has none.
+pub fn needs_clean_end(request: &RequestHead) -> bool {
+    request.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Go-http-client/"))
 }
 
 /// Marks a request that has waited for an event, and so is never slow.

@@ -41,7 +41,7 @@ use crate::{
     http::stall::StallTimer,
     http::{
         body::{self, BodyError},
-        connection::{ConnectionState, NO_EVENT, end_with_connection},
+        connection::{ConnectionState, NO_EVENT, end_with_connection, needs_clean_end},
         cors::{HasCertificate, is_from_browser},
         gateway,
         server::{
@@ -50,6 +50,7 @@ use crate::{
             rejections::Rejections,
             stream::ClientStream,
         },
+        v2,
     },
     net::{BoundSocket, bind_all},
     tls::{
@@ -413,8 +414,9 @@ fn with_headers(mut response: ProxyResponse, headers: &hyper::HeaderMap) -> Prox
 fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
     let (proxy, connection) =
         (Arc::clone(proxy), request.conn_data::<Rc<ConnectionState>>().cloned());
-    // A v2 client takes a complete response for an event, and fails over only if the connection breaks.
-    let is_v2 = request.path().starts_with(crate::http::v2::keys::SCOPE);
+    // Most v2 clients take a complete response for an event, and fail over only if the connection breaks.
+    let must_break =
+        request.path().starts_with(v2::keys::SCOPE) && !needs_clean_end(request.head());
     Box::pin(async move {
         let half_closed = async {
             match connection {
@@ -424,7 +426,7 @@ fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
         };
         tokio::select! {
             () = proxy.shutdown.triggered() => {
-                is_v2.then(|| BodyInterrupted("the proxy is shutting down".to_owned()))
+                must_break.then(|| BodyInterrupted("the proxy is shutting down".to_owned()))
             }
             _ = half_closed => None,
         }

@@ -1,4 +1,4 @@
-//! v2 clients keep watching when several keys change together.
+//! v2 clients keep watching when several keys change together, and when their server stops.
 
 use std::{
     net::SocketAddr, os::unix::process::CommandExt as _, process::Command, thread, time::Duration,
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use test_support::{
     clock::{now, poll},
     cluster::Cluster,
-    http::{Client, Request, TIMEOUT},
-    process::Process,
+    http::{Client, Request, StreamingResponse, TIMEOUT},
+    process::{Process, free_addr},
     programs::{callboard, require},
     server::Server,
 };
@@ -130,5 +130,21 @@ fn a_position_applies_only_to_its_revision_and_an_invalid_one_skips_nothing() {
         let event: Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!((event["node"]["key"].as_str(), event["nextEvent"].as_u64()), (Some(key), next));
         assert_eq!(event["node"]["modifiedIndex"], 3);
+    }
+}
+
+#[test]
+fn a_shutdown_ends_the_poll_of_a_go_client_with_the_empty_response_that_it_retries() {
+    let (mut server, proxy_addr) = (Server::start(&[]), free_addr());
+    let listen = format!("--listen-client-urls=http://{proxy_addr}");
+    let mut proxy =
+        Process::callboard(server.dir(), &["proxy", "--endpoints", &server.endpoint(), &listen]);
+    proxy.wait_listening(proxy_addr);
+    let request =
+        Request::new("GET", "/v2/keys/db?wait=true").header("User-Agent", "Go-http-client/1.1");
+    for addr in [proxy_addr, server.client_addr()] {
+        let mut watch = StreamingResponse::open(addr, &request, TIMEOUT).unwrap();
+        assert!(if addr == proxy_addr { proxy.terminate() } else { server.terminate() }.success());
+        assert_eq!(watch.read_rest(TIMEOUT).unwrap(), b"");
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     http::{
         body::{BodyError, RequestBody},
         chunked::EncodedResponse,
-        connection::{AwaitedEvent, stream_events},
+        connection::{AwaitedEvent, needs_clean_end, stream_events},
         path::{COMPONENTS_MAX, is_too_deep},
         response::{self, ApiResponse},
         routing::{api_of, path_tail},
@@ -132,7 +132,7 @@ async fn dispatch(
     let scope = get.scope(Bytes::copy_from_slice(key), has_slash);
     Box::pin(async move {
         let grant = credentials.authorize(api, scope.clone()).await?;
-        Ok(get.handle(Arc::clone(api), scope.path, grant).await)
+        Ok(get.handle(Arc::clone(api), request, scope.path, grant).await)
     })
     .await
 }
@@ -206,7 +206,13 @@ impl GetRequest {
         ReadScope { path, has_slash, recursive: *recursive }
     }
 
-    async fn handle(self, api: Arc<ApiContext>, key: Bytes, grant: ReadGrant) -> ApiResponse {
+    async fn handle(
+        self,
+        api: Arc<ApiContext>,
+        request: &HttpRequest,
+        key: Bytes,
+        grant: ReadGrant,
+    ) -> ApiResponse {
         match self {
             GetRequest::Read { recursive } => read(api, key, recursive, grant).await,
             GetRequest::QuorumRead { recursive } => match api.read_index().await {
@@ -214,8 +220,15 @@ impl GetRequest {
                 Err(error) => error_response(&api, &error.into()),
             },
             GetRequest::Watch { recursive, wait_index, next_event, stream } => {
-                let watch_request =
-                    watch::V2WatchRequest { key, recursive, wait_index, next_event, stream, grant };
+                let watch_request = watch::V2WatchRequest {
+                    key,
+                    recursive,
+                    wait_index,
+                    next_event,
+                    stream,
+                    needs_clean_end: needs_clean_end(request.head()),
+                    grant,
+                };
                 match watch::watch(&api, watch_request).await {
                     Ok(response) => count(&api, V2RequestKind::Watch, response),
                     Err(error) => error_response(&api, &error),

@@ -72,6 +72,8 @@ pub struct V2WatchRequest {
     pub next_event: Option<u64>,
     /// Whether to send every event instead of one.
     pub stream: bool,
+    /// See [`crate::http::connection::needs_clean_end`].
+    pub needs_clean_end: bool,
     /// The client's permission to read the path. Checked before each event, and when users or roles
     /// change.
     pub grant: ReadGrant,
@@ -97,6 +99,7 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         listing: api.monitoring.activity.watchers.register(interest, since, index),
         pattern,
         grant: request.grant,
+        needs_clean_end: request.needs_clean_end,
         position: request.next_event.map(|at| (Revision(request.wait_index), at as usize)),
         _permit: permit,
     };
@@ -169,13 +172,6 @@ enum Ended {
     Unavailable,
 }
 
-impl Ended {
-    /// Returns the end of the body. Clients move to another member only if the connection breaks.
-    fn last_chunk(self) -> Option<Chunk> {
-        matches!(self, Ended::Unavailable).then_some(Err(Interrupted))
-    }
-}
-
 impl From<FeedError> for Ended {
     fn from(error: FeedError) -> Ended {
         match error {
@@ -192,6 +188,7 @@ struct Watcher {
     listing: WatcherGuard,
     pattern: WatchPattern,
     grant: ReadGrant,
+    needs_clean_end: bool,
     /// `waitIndex` and `nextEvent`, if the client has sent the latter.
     position: Option<(Revision, usize)>,
     _permit: Permit,
@@ -204,6 +201,11 @@ impl Drop for Watcher {
 }
 
 impl Watcher {
+    /// Returns the end of the body. Most clients move to another member only if the connection breaks.
+    fn last_chunk(&self, ended: Ended) -> Option<Chunk> {
+        (matches!(ended, Ended::Unavailable) && !self.needs_clean_end).then_some(Err(Interrupted))
+    }
+
     fn authorize(&self) -> Result<(), Ended> {
         self.grant
             .is_still_valid(&self.api.published.state.load())
@@ -253,7 +255,7 @@ impl Watcher {
         Ok(ApiBody::Once(Some(Box::pin(async move {
             match poll.next(&self.api, || self.authorize()).await {
                 Ok(change) => Some(Ok(self.poll_body(poll.cursor(), &change))),
-                Err(ended) => ended.last_chunk(),
+                Err(ended) => self.last_chunk(ended),
             }
         }))))
     }
@@ -291,7 +293,7 @@ impl Watcher {
         events.handle(first);
         let events = stream::unfold(events, async |mut events| match events.next().await {
             Ok(event) => Some((Ok(event), events)),
-            Err(ended) => Some((ended.last_chunk()?, events)),
+            Err(ended) => Some((events.watcher.last_chunk(ended)?, events)),
         });
         Ok(ApiBody::Stream(Box::pin(events)))
     }
