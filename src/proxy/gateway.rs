@@ -385,7 +385,7 @@ mod tests {
     use crate::{clock::unix_seconds, tls};
 
     /// Endpoints need a certificate that the CA has signed for the domain.
-    #[actix_rt::test]
+    #[actix::test]
     async fn only_verified_endpoints_are_used() {
         let folder = tempfile::tempdir().unwrap();
         let mut all = Vec::new();

@@ -47,7 +47,7 @@ impl ShutdownSignal {
 mod tests {
     use super::*;
 
-    #[actix_rt::test]
+    #[actix::test]
     async fn waiters_before_and_after_the_trigger_complete() {
         let signal = ShutdownSignal::default();
         let early = signal.triggered();
@@ -56,7 +56,7 @@ mod tests {
         signal.triggered().await;
     }
 
-    #[actix_rt::test]
+    #[actix::test]
     async fn the_task_that_polled_last_is_woken() {
         let signal = std::rc::Rc::new(ShutdownSignal::default());
         let shared = signal.clone();

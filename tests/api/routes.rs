@@ -7,7 +7,7 @@ use callboard::http::app::{Parts, routes};
 pub fn paths() -> Vec<String> {
     let all = Parts { v2: true, plain: true, gateway: true, log_level: true, dashboard: true };
     // The map can only be printed.
-    let map = actix_rt::System::new().block_on(async {
+    let map = actix::System::new().block_on(async {
         let app = test::init_service(App::new().configure(|config| routes(config, all))).await;
         let response =
             test::call_service(&app, test::TestRequest::with_uri("/none").to_request()).await;

@@ -240,7 +240,7 @@ async fn raft_messages(member: &mut TestMember) -> Vec<Message> {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn many_messages_arrive_in_order_in_both_directions() {
     const TURNS: u64 = 20_000;
     let (mut a, mut b) = pair(4096);
@@ -270,7 +270,7 @@ async fn many_messages_arrive_in_order_in_both_directions() {
     assert!(status.received_bytes.load(Ordering::Relaxed) > 2 * TURNS);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn lease_requests_and_responses_reach_the_other_member() {
     let (mut a, mut b) = pair(4096);
     wait_until_connected(&a, 2).await;
@@ -287,7 +287,7 @@ async fn lease_requests_and_responses_reach_the_other_member() {
     assert_eq!((from, responses), (MemberId(2), expected));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_restarted_peer_is_connected_again() {
     let (mut a, b) = pair(4096);
     wait_until_connected(&a, 2).await;
@@ -344,7 +344,7 @@ fn hello(from: u64, to: u64) -> Hello {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn handshakes_of_unknown_members_are_rejected() {
     let own = listener(None);
     let addresses = [(1, "127.0.0.1:1".parse().unwrap()), (2, own.local_addr().unwrap())];
@@ -364,7 +364,7 @@ async fn handshakes_of_unknown_members_are_rejected() {
     assert_eq!(member.id, MemberId(2));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_removed_member_learns_that_it_was_removed() {
     let (a, b) = (listener(None), listener(None));
     let addresses = [(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())];
@@ -374,7 +374,7 @@ async fn a_removed_member_learns_that_it_was_removed() {
     assert_eq!(timeout(TIMEOUT, a.removed.recv()).await.unwrap(), Some(MemberId(2)));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn invalid_frames_close_only_their_own_stream() {
     let addresses = [(1, "127.0.0.1:1".parse().unwrap()), (3, "127.0.0.1:2".parse().unwrap())];
     let own = listener(None);
@@ -420,7 +420,7 @@ async fn invalid_frames_close_only_their_own_stream() {
     assert_eq!(from, MemberId(3));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_new_stream_replaces_the_previous_one() {
     let (mut a, b) = pair(4096);
     wait_until_connected(&a, 2).await;
@@ -431,7 +431,7 @@ async fn a_new_stream_replaces_the_previous_one() {
     wait_until_connected(&a, 2).await;
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_full_inbox_drops_messages_but_keeps_reading() {
     let (mut a, b) = pair(3); // the recorder never frees a permit
     wait_until_connected(&a, 2).await;
@@ -453,7 +453,7 @@ async fn a_full_inbox_drops_messages_but_keeps_reading() {
     assert!(b.api.mailbox_limiter.rejected() > 0);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_peer_that_does_not_read_does_not_block_others() {
     // Completes the handshake and then stops reading.
     let stalled_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -479,7 +479,7 @@ async fn a_peer_that_does_not_read_does_not_block_others() {
     timeout(TIMEOUT, stalled_peer.accept()).await.expect("a new connection").unwrap();
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn the_peer_port_serves_its_http_routes() {
     let member = start_member(2, listener(None), &[(2, "127.0.0.1:1".parse().unwrap())], &[], 4096);
     for (path, status, part) in [
@@ -517,7 +517,7 @@ fn receiver(published: &Arc<PublishedState>) -> SnapshotReceiverHandle {
 
 /// A server that is no member may listen at a peer's address. Its "410 Gone" must not make a member
 /// shut down.
-#[actix_rt::test]
+#[actix::test]
 async fn a_410_response_of_another_server_is_ignored() {
     let other_server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = listener(None);
@@ -534,7 +534,7 @@ async fn a_410_response_of_another_server_is_ignored() {
     assert!(a.removed.try_recv().is_err());
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn snapshots_to_a_removed_peer_are_cancelled() {
     let unused_address = "127.0.0.1:9".parse().unwrap();
     let addresses = [(1, unused_address), (2, unused_address), (3, unused_address)];
@@ -551,7 +551,7 @@ async fn snapshots_to_a_removed_peer_are_cancelled() {
 
 /// Messages that wait for a peer are limited in bytes as well as in number; further ones are
 /// dropped.
-#[actix_rt::test]
+#[actix::test]
 async fn waiting_messages_are_limited_in_bytes() {
     let unused_address = "127.0.0.1:9".parse().unwrap();
     let addresses = [(1, unused_address), (2, unused_address)];

@@ -427,7 +427,7 @@ mod tests {
     use super::*;
 
     /// TLS may buffer writes. They must be sent even if nothing is written afterwards.
-    #[actix_rt::test]
+    #[actix::test]
     async fn written_bytes_are_flushed() {
         let (near, mut far) = tokio::io::duplex(64);
         let mut io = BufWriter::new(near); // buffers everything until it is flushed

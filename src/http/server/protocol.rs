@@ -123,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    #[actix_rt::test]
+    #[actix::test]
     async fn the_protocol_is_detected_and_all_bytes_are_replayed() {
         let http2 = [PREFACE, b"more"].concat();
         for (bytes, expected) in [
@@ -157,7 +157,7 @@ mod tests {
         }
     }
 
-    #[actix_rt::test]
+    #[actix::test]
     async fn a_connection_without_data_is_an_error() {
         let (client, server) = tokio::io::duplex(64);
         drop(client);

@@ -335,7 +335,7 @@ mod tests {
         }
     }
 
-    #[actix_rt::test]
+    #[actix::test]
     async fn eof_is_reported_after_the_last_response() {
         let (mut client, server) = duplex(1024);
         client.write_all(&PUT.repeat(2)).await.unwrap();

@@ -13,7 +13,6 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use rand::Rng as _;
 use tokio::time::Instant;
 
 use super::{
@@ -231,7 +230,7 @@ impl Services {
 fn next_id() -> i64 {
     /// Starts at a random value, because a member does not know which IDs other members choose.
     static NEXT: LazyLock<AtomicI64> =
-        LazyLock::new(|| AtomicI64::new(rand::rng().random_range(1..1 << 61)));
+        LazyLock::new(|| AtomicI64::new(rand::random_range(1..1 << 61)));
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 

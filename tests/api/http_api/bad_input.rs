@@ -6,7 +6,7 @@ use super::{
     websocket::handshake,
 };
 
-#[actix_rt::test]
+#[actix::test]
 async fn malformed_requests_do_no_harm() {
     let member = Member::start(Limits::default()).await;
     let long = "x".repeat(200_000);
@@ -36,7 +36,7 @@ async fn malformed_requests_do_no_harm() {
     assert_eq!(response.header("X-Etcd-Index"), Some("1"), "nothing was written");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn several_requests_may_arrive_in_one_packet() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -48,7 +48,7 @@ async fn several_requests_may_arrive_in_one_packet() {
     assert_eq!(client.read_response("GET").await.status, 200);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn an_unexpected_body_does_not_close_the_connection() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -60,7 +60,7 @@ async fn an_unexpected_body_does_not_close_the_connection() {
 
 /// The handshake of a `WebSocket` has no end of body to wait for, so routes without `WebSocket`
 /// support must respond immediately.
-#[actix_rt::test]
+#[actix::test]
 async fn a_websocket_handshake_elsewhere_gets_a_response_at_once() {
     let member = Member::start(Limits::default()).await;
     for (target, status) in [("/version", 200), ("/v2/keys", 200), ("/v3/none", 404)] {

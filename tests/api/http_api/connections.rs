@@ -27,7 +27,7 @@ fn with_body(line: &str, headers: &str, body: &str) -> String {
     format!("{line} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn an_upgrade_offer_is_ignored() {
     let member = Member::start(Limits::default()).await;
     for offer in UPGRADE_OFFERS {
@@ -49,7 +49,7 @@ async fn an_upgrade_offer_is_ignored() {
 }
 
 /// Scripts that use `nc` or socat close their sending side after the last request.
-#[actix_rt::test]
+#[actix::test]
 async fn a_half_closed_connection_gets_all_responses() {
     let member = Member::start(Limits::default()).await;
     let mut writer = Client::connect(member.clients).await;
@@ -87,7 +87,7 @@ async fn a_half_closed_connection_gets_all_responses() {
 
 /// A half-closed connection looks like one whose client is gone, so requests that wait for events
 /// must end.
-#[actix_rt::test]
+#[actix::test]
 async fn watches_end_when_the_client_half_closes() {
     let member = Member::start(Limits::default()).await;
     let mut writer = Client::connect(member.clients).await;
@@ -130,7 +130,7 @@ async fn watches_end_when_the_client_half_closes() {
     member.wait_for_watchers(0).await;
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn http_1_0_clients_get_unchunked_bodies() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -161,7 +161,7 @@ async fn http_1_0_clients_get_unchunked_bodies() {
 }
 
 /// nginx buffers a response unless a header forbids it.
-#[actix_rt::test]
+#[actix::test]
 async fn streams_forbid_proxies_to_buffer_them() {
     let member = Member::start(Limits::default()).await;
     // A member without data rejects event streams.
@@ -182,7 +182,7 @@ async fn streams_forbid_proxies_to_buffer_them() {
 
 /// Each request is sent twice on one connection. The statuses are those of etcd 3.4, except for
 /// empty lines before a request, which etcd accepts only sometimes.
-#[actix_rt::test]
+#[actix::test]
 async fn unusual_requests_get_a_response() {
     let member = Member::start(Limits::default()).await;
     for (request, status) in [
@@ -205,7 +205,7 @@ async fn unusual_requests_get_a_response() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn different_requests_may_arrive_in_one_packet() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -236,7 +236,7 @@ async fn different_requests_may_arrive_in_one_packet() {
 }
 
 /// An unused body is read only up to the request size limit.
-#[actix_rt::test]
+#[actix::test]
 async fn an_endless_body_closes_the_connection() {
     const MIB: usize = 1 << 20;
     let member = Member::start(Limits::default()).await;
@@ -255,7 +255,7 @@ async fn an_endless_body_closes_the_connection() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn an_announced_body_that_is_too_long_is_rejected_at_once() {
     let member = Member::start(Limits::default()).await;
     for (line, status) in [("GET /version", 200), ("PUT /v2/keys/a", 400), ("PUT /kv/a", 413)] {

@@ -183,7 +183,7 @@ const CONVERSATION: &[Exchange] = &[
     ),
 ];
 
-#[actix_rt::test]
+#[actix::test]
 async fn responses_match_etcd() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -200,7 +200,7 @@ async fn responses_match_etcd() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn head_responds_like_get_without_the_body() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -212,7 +212,7 @@ async fn head_responds_like_get_without_the_body() {
     assert_eq!(client.request("HEAD", "/v2/keys/a?wait=true", "").await.status, 400);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn only_form_bodies_are_read_as_parameters() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -230,7 +230,7 @@ async fn only_form_bodies_are_read_as_parameters() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_body_above_the_limit_is_rejected() {
     let limits = Limits { request_bytes: 100, ..Limits::default() };
     let member = Member::start(limits).await;
@@ -253,7 +253,7 @@ async fn a_body_above_the_limit_is_rejected() {
     assert_eq!(client.request("PUT", "/v2/keys/k", &value).await.status, 201);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_full_mailbox_gives_an_error_at_once() {
     let limits = Limits { propose_capacity: 1, ..Limits::default() };
     let member = Member::start(limits).await;
@@ -276,7 +276,7 @@ async fn a_full_mailbox_gives_an_error_at_once() {
     assert_eq!((response.status, response.body.trim()), (500, expected));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_path_that_is_too_deep_is_rejected() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;

@@ -68,7 +68,7 @@ fn set_peer_status(member: &Member, id: u64) -> Arc<PeerStatus> {
     status
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_member_is_added_updated_and_removed() {
     let member = Member::start(Limits::default()).await;
     let urls = r#"{"peerURLs":["http://127.0.0.1:2","http://127.0.0.1:1"],"name":"x"}"#;
@@ -111,7 +111,7 @@ async fn a_member_is_added_updated_and_removed() {
     assert!(!get(&member, "/v2/members").await.body.contains(&id));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn changes_wait_until_all_peers_have_been_connected_for_a_while() {
     let member = Member::start(Limits::default()).await;
     add_second_member(&member).await;
@@ -144,7 +144,7 @@ async fn changes_wait_until_all_peers_have_been_connected_for_a_while() {
     assert_eq!(get(&member, "/v2/members/leader").await.status, 200);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn learners_are_added_and_listed() {
     let member = Member::start(Limits::default()).await;
     let learner =
@@ -160,7 +160,7 @@ async fn learners_are_added_and_listed() {
     assert_eq!(get(&member, "/readyz/non_learner").await.status, 200);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_learner_is_not_ready() {
     let member = Member::start(Limits { learner: true, ..Limits::default() }).await;
     let response = get(&member, "/readyz/non_learner").await;
@@ -175,7 +175,7 @@ fn alarm(member: u64, kind: AlarmKind, raised: bool) -> Command {
     Command::Alarm { member: MemberId(member), kind, raised }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn health_checks_report_alarms_unless_excluded() {
     let member = Member::start(Limits::default()).await;
     add_second_member(&member).await;
@@ -204,7 +204,7 @@ async fn health_checks_report_alarms_unless_excluded() {
     assert_eq!(get(&member, "/v2/keys").await.status, 200);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_corrupt_member_serves_no_keys() {
     let member = Member::start(Limits::default()).await;
     let mut watches = Vec::new();
@@ -238,7 +238,7 @@ async fn a_corrupt_member_serves_no_keys() {
     assert_eq!(client.request("PUT", "/v2/keys/a", "value=1").await.status, 201);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn peers_appear_in_statistics_and_metrics() {
     let documented = include_str!("../../../docs/metrics.md");
     let member = Member::start(Limits::default()).await;

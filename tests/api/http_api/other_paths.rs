@@ -106,7 +106,7 @@ const EXCHANGES: &[Exchange] = &[
     ("POST", "/readyz", 405, "Method Not Allowed\n", ("Allow", Some("GET"))),
 ];
 
-#[actix_rt::test]
+#[actix::test]
 async fn responses_match_etcd() {
     let member = Member::start(Limits::default()).await;
     for &(method, path, status, body, (header, value)) in EXCHANGES {
@@ -117,7 +117,7 @@ async fn responses_match_etcd() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn health_reports_a_missing_leader() {
     let member = Member::start(Limits::default()).await;
     member.api.published.raft.leader.store(0, Ordering::Release);
@@ -131,7 +131,7 @@ async fn health_reports_a_missing_leader() {
     assert_eq!(client.request("GET", "/v2/stats/leader", "").await.status, 403);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn grpc_health_reports_a_stopping_member_as_not_serving() {
     let member = Member::start(Limits::default()).await;
     let status = || {
@@ -143,7 +143,7 @@ async fn grpc_health_reports_a_stopping_member_as_not_serving() {
     assert_eq!(status(), 2, "not serving");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn metrics_are_in_the_prometheus_text_format() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -171,7 +171,7 @@ async fn metrics_are_in_the_prometheus_text_format() {
     assert_eq!(types.len(), all, "a metric family is listed twice");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn every_metric_is_documented() {
     let documented = include_str!("../../../docs/metrics.md");
     let member = Member::start(Limits::default()).await;
@@ -183,7 +183,7 @@ async fn every_metric_is_documented() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn the_metrics_listener_serves_no_keys() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.probes).await;

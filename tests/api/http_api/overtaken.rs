@@ -31,7 +31,7 @@ async fn prepare_revocation(member: &Member) -> Command {
     command(V3Op::Auth(AuthChange::Enable))
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_v2_write_fails_if_a_revocation_is_committed_before_it() {
     let member = Member::start(Limits::default()).await;
     let revocation = prepare_revocation(&member).await;
@@ -42,7 +42,7 @@ async fn a_v2_write_fails_if_a_revocation_is_committed_before_it() {
 }
 
 /// The stream waits for its client between the watches that share an event.
-#[actix_rt::test]
+#[actix::test]
 async fn a_revocation_stops_an_event_that_only_some_watches_have_received() {
     const WATCHES: usize = 40;
     let member = Member::start(Limits::default()).await;
@@ -71,7 +71,7 @@ async fn a_revocation_stops_an_event_that_only_some_watches_have_received() {
     assert!(events < WATCHES / 2, "{events} events are more than can have been buffered");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_poll_that_times_out_as_its_key_changes_does_not_skip_the_change() {
     let member = Member::start(Limits { overtakes_watches: true, ..Limits::default() }).await;
     let put = |key: &'static str| command(V3Op::Put(V3Put { key: key.into(), ..V3Put::default() }));

@@ -57,7 +57,7 @@ async fn run(mut client: Client) {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_slow_watch_sees_both_sides_of_the_end_of_every_chunk() {
     let limits = || Limits { watch_capacity: 4, ..Limits::default() };
     run(Client::new(&Member::start(limits()).await)).await;
@@ -66,7 +66,7 @@ async fn a_slow_watch_sees_both_sides_of_the_end_of_every_chunk() {
 
 /// When the channel overflows, its revisions are also read from the history. Each value fills a
 /// chunk, so every queued revision is the one that the watch has just read.
-#[actix_rt::test]
+#[actix::test]
 async fn a_queued_revision_that_was_read_from_the_history_is_not_repeated() {
     let member = Member::start(Limits { watch_capacity: 2, ..Limits::default() }).await;
     let mut client = Client::new(&member);

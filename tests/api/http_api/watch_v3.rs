@@ -77,7 +77,7 @@ impl Client {
         });
         let mut stream = watch(&services, Box::pin(receiver));
         let (connection, responses) = mpsc::channel(1);
-        actix_rt::spawn(async move {
+        actix::spawn(async move {
             while let Some(response) = stream.next().await {
                 if connection.send(response).await.is_err() {
                     break; // the client is gone
@@ -205,7 +205,7 @@ macro_rules! assert_responses {
     };
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_watch_is_created_gets_events_and_is_cancelled() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);
@@ -235,7 +235,7 @@ async fn a_watch_is_created_gets_events_and_is_cancelled() {
 }
 
 /// Watches of the same key share the encoding of events, but each still gets its own responses.
-#[actix_rt::test]
+#[actix::test]
 async fn watches_of_the_same_key_all_get_its_events() {
     const MANY: i64 = 200;
     let member = Member::start(Limits::default()).await;
@@ -280,7 +280,7 @@ async fn watches_of_the_same_key_all_get_its_events() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn watches_of_the_same_key_all_filter_out_deletions() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new_grpc(&member);
@@ -297,7 +297,7 @@ async fn watches_of_the_same_key_all_filter_out_deletions() {
 }
 
 /// Watches that share an encoding fall behind, and each continues from its own position.
-#[actix_rt::test]
+#[actix::test]
 async fn watches_of_the_same_key_catch_up_separately() {
     const PUTS: usize = 20;
     let member = Member::start(Limits { watch_capacity: 2, ..Limits::default() }).await;
@@ -326,7 +326,7 @@ async fn watches_of_the_same_key_catch_up_separately() {
     assert!(seen.values().all(|seen| *seen == revisions), "{seen:?}");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn watch_ids_and_errors_are_the_same_as_etcds() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);
@@ -358,7 +358,7 @@ async fn watch_ids_and_errors_are_the_same_as_etcds() {
     assert_responses!(client, ["-1 @1"]);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_watch_starts_from_the_history_until_it_is_compacted() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);
@@ -401,7 +401,7 @@ async fn a_watch_starts_from_the_history_until_it_is_compacted() {
     assert!(client.responses.recv().await.is_none());
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_large_revision_is_fragmented_on_request() {
     let member = Member::start(Limits { request_bytes: 1000, ..Limits::default() }).await;
     let mut client = Client::new(&member);
@@ -424,7 +424,7 @@ async fn a_large_revision_is_fragmented_on_request() {
     assert_eq!(parts[&0].iter().map(|(_, events)| events).sum::<usize>(), 1000);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn send_initial_returns_existing_keys_first() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);
@@ -476,7 +476,7 @@ async fn send_initial_returns_existing_keys_first() {
     assert_responses!(client, ["4 @2506 created", "4 @2506 initial-done"]);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn an_idle_watch_gets_progress_notifications() {
     let interval = Duration::from_millis(50);
     let limits = Limits { watch_progress_interval: interval, ..Limits::default() };
@@ -490,7 +490,7 @@ async fn an_idle_watch_gets_progress_notifications() {
 }
 
 /// A watch created after the last tick gets its progress at the next one.
-#[actix_rt::test]
+#[actix::test]
 async fn a_new_watch_gets_its_first_progress_at_the_next_tick() {
     let interval = Duration::from_secs(1);
     let limits = Limits { watch_progress_interval: interval, ..Limits::default() };
@@ -504,7 +504,7 @@ async fn a_new_watch_gets_its_first_progress_at_the_next_tick() {
 
 /// A client may continue from the revision in a progress response, so none may precede the watch's
 /// start revision.
-#[actix_rt::test]
+#[actix::test]
 async fn a_watch_with_a_future_revision_gets_no_progress_before_it() {
     let interval = Duration::from_millis(50);
     let limits = Limits { watch_progress_interval: interval, ..Limits::default() };
@@ -530,7 +530,7 @@ async fn a_watch_with_a_future_revision_gets_no_progress_before_it() {
 }
 
 /// The previous value of an event at the compacted revision is no longer available.
-#[actix_rt::test]
+#[actix::test]
 async fn events_at_the_compacted_revision_have_no_previous_value() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);
@@ -550,7 +550,7 @@ async fn events_at_the_compacted_revision_have_no_previous_value() {
 }
 
 /// v2 and v3 watch the same keys.
-#[actix_rt::test]
+#[actix::test]
 async fn v2_and_v3_watches_see_writes_of_both_apis() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::new(&member);

@@ -284,6 +284,6 @@ proptest! {
         capacity in 1..4_usize,
         is_grpc in any::<bool>(),
     ) {
-        actix_rt::System::new().block_on(Model::run(steps, capacity, is_grpc));
+        actix::System::new().block_on(Model::run(steps, capacity, is_grpc));
     }
 }

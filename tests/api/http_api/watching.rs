@@ -10,7 +10,7 @@ use super::{
 const EVENT_2: &str =
     r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":2,"createdIndex":2}}"#;
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_long_poll_sends_its_head_at_once_and_ends_after_one_event() {
     let member = Member::start(Limits::default()).await;
     let mut watcher = Client::connect(member.clients).await;
@@ -30,7 +30,7 @@ async fn a_long_poll_sends_its_head_at_once_and_ends_after_one_event() {
     assert_eq!(watcher.request("GET", "/v2/keys/a", "").await.status, 200);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_past_event_is_returned_at_once_until_it_is_compacted() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -51,7 +51,7 @@ async fn a_past_event_is_returned_at_once_until_it_is_compacted() {
     );
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_future_wait_index_skips_earlier_events() {
     let member = Member::start(Limits::default()).await;
     let mut watcher = Client::connect(member.clients).await;
@@ -65,7 +65,7 @@ async fn a_future_wait_index_skips_earlier_events() {
     assert!(event.contains(r#""value":"3","modifiedIndex":4"#), "{event}");
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn watches_of_disconnected_clients_are_removed() {
     let member = Member::start(Limits::default()).await;
     let mut watchers = Vec::new();
@@ -82,7 +82,7 @@ async fn watches_of_disconnected_clients_are_removed() {
 
 /// The Store's reply and the disconnect of the client race. Whichever comes first, the watch must
 /// be removed.
-#[actix_rt::test]
+#[actix::test]
 async fn a_client_that_disconnects_before_the_head_leaves_no_watch() {
     let member = Member::start(Limits::default()).await;
     for number in 0..200 {
@@ -96,7 +96,7 @@ async fn a_client_that_disconnects_before_the_head_leaves_no_watch() {
     member.wait_for_watchers(0).await;
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_slow_stream_continues_from_the_history() {
     const WRITES: usize = 300;
     let limits = Limits { watch_capacity: 2, ..Limits::default() };
@@ -122,7 +122,7 @@ async fn a_slow_stream_continues_from_the_history() {
     assert!(watcher.read_chunk().await.expect("an event").contains(r#""value":"last""#));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_shutdown_ends_open_watches_with_an_empty_body() {
     let member = Member::start(Limits::default()).await;
     let mut poll = Client::connect(member.clients).await;

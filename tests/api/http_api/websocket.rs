@@ -88,7 +88,7 @@ fn key(key: &str) -> Value {
     json!({ "key": STANDARD.encode(key) })
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_unary_call_gets_one_response_and_the_socket_closes() {
     let member = Member::start(Limits::default()).await;
     let mut socket = Socket::open(member.clients, "/v3/kv/put").await;
@@ -111,7 +111,7 @@ async fn a_unary_call_gets_one_response_and_the_socket_closes() {
     assert!(matches!(socket.next_frame().await, Frame::Close(Some(_))));
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_watch_accepts_requests_and_sends_events_until_it_is_closed() {
     let member = Member::start(Limits::default()).await;
     let mut socket = Socket::open(member.clients, "/v3/watch").await;
@@ -133,7 +133,7 @@ async fn a_watch_accepts_requests_and_sends_events_until_it_is_closed() {
     assert_eq!(ended.expect("no timeout").unwrap(), 0);
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn invalid_handshakes_and_frames_close_the_connection() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
@@ -149,7 +149,7 @@ async fn invalid_handshakes_and_frames_close_the_connection() {
     }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_long_response_is_one_message_in_fragments() {
     let member = Member::start(Limits::default()).await;
     let value = STANDARD.encode(vec![7; 50_000]);

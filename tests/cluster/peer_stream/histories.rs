@@ -22,7 +22,7 @@ fn with_roster(roster: &str) -> Hello {
     Hello { introduction: Some(introduction), ..hello(1, 2) }
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn nothing_that_follows_a_conflicting_roster_is_handled() {
     let own = listener(None);
     let addresses = [(1, "127.0.0.1:1".parse().unwrap()), (2, own.local_addr().unwrap())];
@@ -49,7 +49,7 @@ async fn nothing_that_follows_a_conflicting_roster_is_handled() {
     assert!(member.received.try_recv().is_err());
 }
 
-#[actix_rt::test]
+#[actix::test]
 async fn a_new_member_is_accepted_only_once_a_quorum_has_recorded_it() {
     let own = listener(None);
     let address = own.local_addr().unwrap();

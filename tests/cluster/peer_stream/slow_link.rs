@@ -4,7 +4,7 @@ use callboard::wire::{Decoder, peer_frame::PROGRESS_NONCE};
 
 use super::*;
 
-#[actix_rt::test]
+#[actix::test]
 async fn the_receiver_of_an_incomplete_frame_reports_progress() {
     let own = listener(None);
     let addresses = [(1, "127.0.0.1:1".parse().unwrap()), (2, own.local_addr().unwrap())];
