@@ -8,7 +8,6 @@ mod auth_v2;
 mod auth_v3;
 mod cross_origin;
 mod dashboard;
-mod etcd_client;
 mod gateway_v3;
 mod grpc_api;
 mod hostile_bytes;

@@ -1,9 +1,6 @@
-//! Poll loops miss no change: over several keys of one revision, many pages, and a failover.
+//! Poll loops miss no change: over several keys of one revision, unrelated writes, and a failover.
 
-use std::{
-    collections::BTreeSet, net::SocketAddr, os::unix::process::CommandExt as _, process::Command,
-    thread, time::Duration,
-};
+use std::{net::SocketAddr, thread, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -11,8 +8,6 @@ use test_support::{
     clock::{now, poll},
     cluster::{Cluster, SETTLE},
     http::{Request, StreamingResponse, TIMEOUT},
-    process::Process,
-    recipes::documented,
     server::Server,
 };
 
@@ -75,31 +70,6 @@ fn a_poll_of_a_folder_without_prefix_gets_a_hint() {
         let response = get(addr, &format!("/kv/app/?wait&{query}"));
         assert_eq!((response.status(), response.header("Callboard-Hint")), (status, None));
     }
-}
-
-#[test]
-fn the_documented_loop_prints_every_key_and_every_change_once() {
-    let server = Server::start(&["--max-txn-ops=2500"]);
-    let (addr, dir) = (server.client_addr(), tempfile::tempdir().unwrap());
-    put_together(addr, (0..2500).map(|number| format!("/app/{number}")));
-    let script = documented("page=$keys").replace("127.0.0.1:2379", &addr.to_string());
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).current_dir(&dir).process_group(0);
-    let shell = Process::spawn_piped(&mut shell);
-    let mut printed = Vec::new();
-    while printed.len() < 2502
-        && let Some(line) = shell.next_line(TIMEOUT)
-    {
-        if printed.is_empty() {
-            // These changes happen between the pages.
-            put(addr, "/kv/app/0", r#"],"next":"x"}"#);
-            put(addr, "/kv/app/new", "x");
-        }
-        let body: Value = serde_json::from_str(&line).unwrap_or_default();
-        let keys = ["keys", "events"].into_iter().filter_map(|name| body[name].as_array());
-        printed.extend(keys.flatten().map(|it| format!("{} {}", it["key"], it["mod_revision"])));
-    }
-    assert_eq!((printed.len(), printed.iter().collect::<BTreeSet<_>>().len()), (2502, 2502));
 }
 
 #[test]

@@ -44,11 +44,16 @@ struct Target {
 }
 
 impl Target {
+    /// Ignores `GOLDEN_ENDPOINT`, for tests of limits that etcd does not have.
+    fn start_callboard(flags: &[&str]) -> Self {
+        let server = Server::start(flags);
+        let addr = server.client_addr();
+        Self { _server: Some(server), addr, is_external: false }
+    }
+
     fn start(flags: &[&str]) -> Self {
         let Ok(endpoint) = env::var("GOLDEN_ENDPOINT") else {
-            let server = Server::start(flags);
-            let addr = server.client_addr();
-            return Self { _server: Some(server), addr, is_external: false };
+            return Self::start_callboard(flags);
         };
         let host = endpoint.trim_start_matches("http://").trim_end_matches('/');
         let addr = host.to_socket_addrs().unwrap().next().unwrap();
@@ -429,10 +434,7 @@ fn huge_bodies_are_rejected() {
 /// `--max-request-bytes` limits v2 too. etcd accepts forms of up to 10 MiB regardless.
 #[test]
 fn a_value_above_the_limit_is_rejected() {
-    let target = Target::start(&["--max-request-bytes=65536"]);
-    if target.is_external {
-        return;
-    }
+    let target = Target::start_callboard(&["--max-request-bytes=65536"]);
     let form = |len| put_form(format!("value={}", "x".repeat(len)));
     target.check_all(&[
         ("just above the limit", form(65_537), Outcome::Code(210)),
@@ -502,10 +504,7 @@ fn abandoned_watches_are_removed() {
 /// A key has at most 256 components, which bounds recursion. etcd has no such limit.
 #[test]
 fn keys_deeper_than_the_limit_are_rejected() {
-    let target = Target::start(&[]);
-    if target.is_external {
-        return;
-    }
+    let target = Target::start_callboard(&[]);
     let key = |components: usize| "/d".repeat(components);
     let put = |components| {
         let request = Request::new("PUT", &format!("/v2/keys{}", key(components)));

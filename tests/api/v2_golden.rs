@@ -88,10 +88,13 @@ fn v2_auth_responses_match_the_golden_files() {
 fn replay_on_own_servers(folder: &str, flags: &[&str]) {
     let update = env::var_os("UPDATE_GOLDEN").is_some();
     let endpoint = env::var("GOLDEN_ENDPOINT").ok();
-    if endpoint.is_some() && env::var_os("GOLDEN_FILES").is_none() {
-        return; // an external server can replay only one chosen file
-    }
-    for path in conversations(folder) {
+    let files = conversations(folder);
+    assert!(!files.is_empty(), "no golden files");
+    assert!(
+        endpoint.is_none() || env::var_os("GOLDEN_FILES").is_some(),
+        "an external server can replay only one of these files; select it with GOLDEN_FILES"
+    );
+    for path in files {
         let server = endpoint.is_none().then(|| Server::start(flags));
         let addr = match (&server, &endpoint) {
             (Some(server), _) => server.client_addr(),

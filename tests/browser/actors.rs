@@ -21,7 +21,7 @@ fn wait_for_figures(page: &Page, mailbox: &str, pattern: &str) {
 
 #[test]
 fn diagram_shows_the_mailbox_that_overflows_on_another_member() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let small = Server::named("n2").with(["--mailbox-raft-node=2"]);
     let members = [Server::named("n0"), Server::named("n1"), small];
     let mut cluster = Cluster::founded_by(members).started();
@@ -59,7 +59,7 @@ fn diagram_shows_the_mailbox_that_overflows_on_another_member() {
 
 #[test]
 fn every_mailbox_is_shown_with_its_current_capacity() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let [client, peer, dns] = free_addrs();
     let server = Server::of_flags(client, peer, |data_dir| {
         vec![format!("--config-file={}", data_dir.with_file_name("callboard.toml").display())]
@@ -106,7 +106,7 @@ fn edit_metrics(page: &Page, edit: &str) {
 
 #[test]
 fn watch_overflows_are_no_overload_and_missing_metrics_are_dashes() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url("#/cluster"));
     edit_metrics(
@@ -127,7 +127,7 @@ fn watch_overflows_are_no_overload_and_missing_metrics_are_dashes() {
 /// Behind a load balancer, `/metrics` and `/cluster` can reach different members.
 #[test]
 fn load_is_attributed_to_the_member_that_was_scraped() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let cluster = Cluster::start(2, &[]);
     let page = browser.open(&format!("http://{}/ui/#/cluster", cluster.client(0).addr()));
     page.wait_text("Load on n0");

@@ -16,7 +16,7 @@ const AGENT: &str = "<img src=x onerror=alert(1)>";
 
 #[test]
 fn watchers_and_clients_are_shown_as_text() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put("/app/mode", "slow");
     let page = browser.open(&dashboard.url("#/keys/app/mode"));
@@ -41,7 +41,7 @@ fn watchers_and_clients_are_shown_as_text() {
 
 #[test]
 fn local_data_is_shown_read_only_without_a_quorum() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut cluster = Cluster::start(3, &FAST);
     cluster.put(0, "/app/mode", "fast");
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
@@ -74,7 +74,7 @@ fn local_data_is_shown_read_only_without_a_quorum() {
 
 #[test]
 fn the_status_is_withdrawn_while_the_member_is_down() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url("#/cluster"));
     page.allow_problem("net::ERR_");
@@ -88,7 +88,7 @@ fn the_status_is_withdrawn_while_the_member_is_down() {
 
 #[test]
 fn services_show_what_is_missing_or_mistyped() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let register = Request::new("PUT", "/kv/services/web/a?ttl=500").body("10.0.0.1:80");
     Client::new(dashboard.server.client_addr()).send(&register).unwrap();

@@ -1,6 +1,6 @@
 //! Starts headless Chromium and controls it through the debugging protocol over two pipes.
 //!
-//! All tests in this binary share one browser process. It exits when its pipe closes, even if the
+//! All tests in a test process share one browser. It exits when its pipe closes, even if the
 //! test process is killed.
 
 use std::{
@@ -89,12 +89,10 @@ struct Shared {
 pub struct CommandError(pub String);
 
 impl Browser {
-    /// Returns the shared browser, starting it on first use. Returns `None` if Chromium is not
-    /// installed, in which case the caller skips its test.
-    pub fn shared() -> Option<&'static Browser> {
+    /// Returns the shared browser, starting it on first use.
+    pub fn shared() -> &'static Browser {
         static SHARED: OnceLock<Browser> = OnceLock::new();
-        let binary = find_binary()?;
-        Some(SHARED.get_or_init(|| Browser::start(&binary)))
+        SHARED.get_or_init(|| Browser::start(&find_binary()))
     }
 
     pub fn start(binary: &Path) -> Browser {
@@ -192,7 +190,6 @@ impl Shared {
 }
 
 /// Returns the browser binary that `CHROMIUM` names, or else the first one in `PATH`.
-/// `None` means that the test is to be skipped.
-pub fn find_binary() -> Option<PathBuf> {
+pub fn find_binary() -> PathBuf {
     require_from("CHROMIUM", &BINARY_NAMES)
 }

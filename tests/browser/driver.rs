@@ -1,6 +1,6 @@
 //! Tests the browser driver that the other tests rely on, using a small fixture page.
 
-use std::{env, fs, net::SocketAddr, panic::catch_unwind, process::Command};
+use std::{env, net::SocketAddr, panic::catch_unwind, process::Command};
 
 use rustix::process::test_kill_process_group;
 use test_support::{clock::poll, fake::FakeEndpoint};
@@ -50,7 +50,7 @@ fn serve_page() -> SocketAddr {
 
 #[test]
 fn driver_sends_mouse_and_keyboard_input() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let page = browser.open(&format!("http://{}/", serve_page()));
     page.wait_text("Hello");
     assert!(!page.shows(text("secret")) && !page.shows("p"), "the paragraph is hidden");
@@ -92,7 +92,7 @@ fn driver_sends_mouse_and_keyboard_input() {
 
 #[test]
 fn unexpected_page_problems_fail_the_test() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let url = format!("http://{}/", serve_page());
     let other_server = serve_page();
     let problems = [
@@ -123,7 +123,7 @@ fn unexpected_page_problems_fail_the_test() {
 
 #[test]
 fn browser_exits_on_drop() {
-    let Some(binary) = find_binary() else { return };
+    let binary = find_binary();
     let browser = Browser::start(&binary);
     let group = browser.process_group();
     assert!(test_kill_process_group(group).is_ok());
@@ -134,22 +134,13 @@ fn browser_exits_on_drop() {
 
 /// Runs another test of this binary in a child process that cannot find Chromium.
 #[test]
-fn missing_chromium_fails_in_ci_and_is_reported_elsewhere() {
+fn missing_chromium_fails_the_test() {
     const TEST: &str = "driver::browser_exits_on_drop";
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", TEST]).env_clear();
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let skipped = command.env("TEST_SKIP_LOG", log.path()).output().unwrap();
-    let stderr = String::from_utf8_lossy(&skipped.stderr);
-    assert!(skipped.status.success(), "{skipped:?}");
-    assert!(
-        stderr.contains(&format!("SKIPPED {TEST}: chromium-headless-shell is not installed")),
-        "{stderr}"
-    );
-    assert!(fs::read_to_string(log.path()).unwrap().starts_with(TEST));
-
-    let failed = command.env("CI", "true").output().unwrap();
+    let failed = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&failed.stdout);
     assert!(!failed.status.success(), "{failed:?}");
     assert!(stdout.contains("chromium-headless-shell is not installed"), "{stdout}");
+    assert!(stdout.contains("CONTRIBUTING.md"), "{stdout}");
 }

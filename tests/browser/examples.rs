@@ -25,7 +25,7 @@ fn wait_for_keys(page: &Page<'_>, lines: &[&str]) {
 
 #[test]
 fn the_page_keeps_watching() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut member = Dashboard::start();
     // The listing has two pages.
     member.put_all((0..=1000).map(|number| (format!("/ä/{number:04}"), "")));
@@ -65,7 +65,7 @@ fn the_page_keeps_watching() {
 #[test]
 fn the_page_pauses_after_every_error() {
     const CORS: &str = "Access-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: *";
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let endpoint = FakeEndpoint::new();
     let page = browser.open(&page_url(&endpoint.addr().to_string()));
     page.allow_problem("network: ");
@@ -84,7 +84,7 @@ fn the_page_pauses_after_every_error() {
 
 #[test]
 fn the_documented_script_preserves_non_ascii_text() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let member = Dashboard::start();
     member.put("/app/größe", "Grüße €");
     let page = browser.open(&member.url(""));

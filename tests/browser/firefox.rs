@@ -137,7 +137,7 @@ impl Firefox {
 }
 
 /// Creates certificates, and a Firefox profile that trusts their CA and has that of the user `ann`.
-fn create_certificates(directory: &Path) -> Option<()> {
+fn create_certificates(directory: &Path) {
     let ca = TestCa::new("test CA");
     ca.write_ca_pair(directory, "ca");
     ca.sign(directory, "member", VALID);
@@ -148,18 +148,17 @@ fn create_certificates(directory: &Path) -> Option<()> {
         ("certutil", "-d sql:. -A -n ca -t CT,, -i ca.crt"),
         ("pk12util", "-d sql:. -i ann.p12 -W test"),
     ] {
-        let mut command = Command::new(require(program)?);
+        let mut command = Command::new(require(program));
         let output = command.args(arguments.split(' ')).current_dir(directory).output().unwrap();
         assert!(output.status.success(), "{program} {arguments}: {output:?}");
     }
-    Some(())
 }
 
 #[test]
 fn dashboard_works_with_a_client_certificate_and_behind_a_proxy() {
-    let Some(binary) = require_any(&["firefox-esr", "firefox"]) else { return };
+    let binary = require_any(&["firefox-esr", "firefox"]);
     let profile = tempfile::tempdir().unwrap();
-    let Some(()) = create_certificates(profile.path()) else { return };
+    create_certificates(profile.path());
     let directory = profile.path().display();
     let (server, tls) = Server::start_with_tls(vec![
         format!("--cert-file={directory}/member.crt"),
@@ -169,7 +168,7 @@ fn dashboard_works_with_a_client_certificate_and_behind_a_proxy() {
         "--bcrypt-cost=4".to_owned(),
     ]);
     let mut dashboard = Dashboard::of(server);
-    let Some(nginx) = Nginx::start(dashboard.server.client_addr()) else { return };
+    let nginx = Nginx::start(dashboard.server.client_addr());
     dashboard.put_all([("/app/name", "first"), ("/services/web/a", "10.0.0.5:8080")]);
     let mut firefox = Firefox::start(&binary, profile.path());
 

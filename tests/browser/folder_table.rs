@@ -18,7 +18,7 @@ fn wait_row(page: &Page, pattern: &str) {
 #[test]
 fn folder_shows_its_keys_and_follows_changes() {
     const TIME: &str = r"[-\d ]*\d\d:\d\d:\d\d";
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let long = format!("a{}", "ä".repeat(1000));
     dashboard.put_all([("app/db/x", ""), ("app/long", &long), ("app/text", "<b>one</b>\n two")]);
@@ -50,7 +50,7 @@ fn folder_shows_its_keys_and_follows_changes() {
 
 #[test]
 fn large_folder_is_shown_in_pages() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all((0..150).map(|number| (format!("big/{number:03}"), "x")));
     let page = browser.open(&dashboard.url("#/keys?key=big/"));

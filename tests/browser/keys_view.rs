@@ -17,7 +17,7 @@ fn entry(name: &str) -> Locator {
 
 #[test]
 fn folders_can_be_browsed() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let keys = [("app/db/host", "10.0.0.1"), ("app/db/port", "5432"), ("app/name", "shop")];
     dashboard.put_all(keys.into_iter().chain([("/etc/x", "y")]));
@@ -40,7 +40,7 @@ fn folders_can_be_browsed() {
 
 #[test]
 fn restoring_an_expired_key_warns_that_it_becomes_permanent() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.call("lease/grant", &json!({"ID": 1, "TTL": 600}));
     dashboard.call("kv/put", &json!({"key": "aw==", "value": "MQ==", "lease": 1}));
@@ -56,7 +56,7 @@ fn restoring_an_expired_key_warns_that_it_becomes_permanent() {
 
 #[test]
 fn changes_appear_without_a_reload() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put("app/name", "first");
     let page = browser.open(&dashboard.url("#/keys?key=app/name"));
@@ -75,7 +75,7 @@ fn changes_appear_without_a_reload() {
 
 #[test]
 fn edit_detects_concurrent_change() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put("motd", "one\ntwo\nthree\n");
     let page = browser.open(&dashboard.url("#/keys?key=motd"));
@@ -112,7 +112,7 @@ fn html_in_keys_and_values_stays_text() {
     const NAME: &str = "<img src=x onerror=alert(1)>";
     const VALUE: &str = "</script><b>first</b>";
     const OTHER_VALUE: &str = "<script>alert(2)</script>";
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let key = format!("{NAME}/{NAME}");
     let page = browser.open(&dashboard.url(""));
@@ -172,7 +172,7 @@ fn html_in_keys_and_values_stays_text() {
 
 #[test]
 fn keys_can_be_browsed_and_edited_by_keyboard() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all([("app/a", "1"), ("app/b", "2"), ("zoo/c", "3")]);
     let page = browser.open(&dashboard.url(""));
@@ -208,7 +208,7 @@ fn keys_can_be_browsed_and_edited_by_keyboard() {
 
 #[test]
 fn dashboard_recovers_after_member_restart() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
     dashboard.put("name", "before");
     let page = browser.open(&dashboard.url("#/keys?key=name"));
@@ -225,7 +225,7 @@ fn dashboard_recovers_after_member_restart() {
 
 #[test]
 fn page_reports_requests_that_get_no_response() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all([("a", "first value"), ("b", "second value")]);
     let page = browser.open(&dashboard.url("#/keys?key=a"));
@@ -242,7 +242,7 @@ fn page_reports_requests_that_get_no_response() {
 /// Each page holds a connection for its event stream, and the browser allows only six to a host.
 #[test]
 fn page_gets_a_connection_when_other_windows_hold_them_all() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all([("a", "first value"), ("b", "second value")]);
     let page = browser.open(&dashboard.url("#/keys?key=a"));

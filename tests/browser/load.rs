@@ -48,7 +48,7 @@ fn write_changes(dashboard: &Dashboard) {
 
 #[test]
 fn large_folder_needs_few_requests_and_elements() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all((0..KEYS).map(|number| (format!("big/key-{number:05}"), "value one")));
     let page = browser.open(&dashboard.url("#/keys?key=big/"));

@@ -53,9 +53,9 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts nginx in front of a member. Returns `None` if the test is to be skipped.
-    pub fn start(member: SocketAddr) -> Option<Nginx> {
-        let binary = require("nginx")?;
+    /// Starts nginx in front of a member.
+    pub fn start(member: SocketAddr) -> Nginx {
+        let binary = require("nginx");
         let (directory, addr) = (tempfile::tempdir().unwrap(), free_addr());
         let configuration = CONFIGURATION
             .replace("LISTEN", &addr.to_string())
@@ -66,7 +66,7 @@ impl Nginx {
         let log = directory.path().join("log");
         let mut process = Process::spawn_logged(command.process_group(0), log);
         process.wait_listening(addr);
-        Some(Nginx { _process: process, addr, _directory: directory })
+        Nginx { _process: process, addr, _directory: directory }
     }
 
     /// Returns the URL under which the member is served.
@@ -81,9 +81,9 @@ fn go_to(page: &Page, route: &str) {
 
 #[test]
 fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
-    let Some(nginx) = Nginx::start(dashboard.server.client_addr()) else { return };
+    let nginx = Nginx::start(dashboard.server.client_addr());
     // nginx would merge these slashes in a path.
     dashboard.put_all([("/app//name", "first"), ("/app/name", "another key")]);
     dashboard.put_all((0..1200).map(|number| (format!("/many/key-{number:04}"), "x")));
@@ -121,9 +121,9 @@ fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
 
 #[test]
 fn responses_of_the_proxy_are_not_taken_for_those_of_the_member() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
-    let Some(nginx) = Nginx::start(dashboard.server.client_addr()) else { return };
+    let nginx = Nginx::start(dashboard.server.client_addr());
     dashboard.put_all([("a", "value of a"), ("b", "value of b")]);
     let page = browser.open(&nginx.url());
     page.wait(role("treeitem", "a"));
@@ -162,9 +162,9 @@ fn responses_of_the_proxy_are_not_taken_for_those_of_the_member() {
 
 #[test]
 fn the_documented_event_source_survives_a_bad_gateway() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
-    let Some(nginx) = Nginx::start(dashboard.server.client_addr()) else { return };
+    let nginx = Nginx::start(dashboard.server.client_addr());
     dashboard.put_all([("/app/a", "1"), ("/app/b", "1")]);
     let page = browser.open(&format!("http://{}/login", nginx.addr));
     page.wait(link("Cluster"));

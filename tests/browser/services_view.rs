@@ -8,7 +8,7 @@ use super::{
 
 #[test]
 fn instances_appear_and_disappear_without_a_reload() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url(""));
     page.click(link("Services"));
@@ -37,7 +37,7 @@ fn instances_appear_and_disappear_without_a_reload() {
 
 #[test]
 fn buttons_drain_and_resume_instances_and_hosts() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all([("/services/web/a b", "[::1]:80"), ("/services/web/c", "[::1]:81")]);
     let page = browser.open(&dashboard.url("#/services/web"));
@@ -58,7 +58,7 @@ fn buttons_drain_and_resume_instances_and_hosts() {
 
 #[test]
 fn user_sees_only_readable_services() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
     dashboard.put_all([("/services/db/a", "10.0.0.2:5432"), ("/services/web/a", "10.0.0.1:80")]);
     dashboard.enable_authentication(&[("READ", "/services/web/")]);

@@ -13,7 +13,7 @@ const DENIED_CONTROLS: &str = "[...document.querySelectorAll(':disabled, [aria-d
 
 #[test]
 fn permissions_limit_reads_and_writes() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let mut dashboard = Dashboard::start();
     let keys = ["app/open/a", "app/seen/b", "app/secret/c", "other"];
     dashboard.put_all(keys.map(|key| (key, format!("value of {key}"))));

@@ -9,7 +9,7 @@ use super::{
 
 #[test]
 fn watch_view_streams_and_pauses_changes() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     dashboard.put_all([("app/a", "earlier"), ("other", "x")]);
     let page = browser.open(&dashboard.url("#/watch?key=app/&since=all"));
@@ -30,7 +30,7 @@ fn watch_view_streams_and_pauses_changes() {
 
 #[test]
 fn watch_view_starts_on_an_empty_history() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url("#/watch?since=all"));
     page.wait_text("There is no history yet.");
@@ -40,7 +40,7 @@ fn watch_view_starts_on_an_empty_history() {
 
 #[test]
 fn cluster_view_shows_members_and_load() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url(""));
     page.click(link("Cluster"));
@@ -67,7 +67,7 @@ const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-det
 /// Only the content of a view scrolls, and never horizontally. Set `SCREENSHOTS` to see the result.
 #[test]
 fn views_fit_desktop_and_phone_screens() {
-    let Some(browser) = Browser::shared() else { return };
+    let browser = Browser::shared();
     let dashboard = Dashboard::start();
     let long = "word ".repeat(100);
     dashboard

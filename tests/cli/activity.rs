@@ -52,7 +52,7 @@ fn client(server: &Server) -> Client {
 
 #[test]
 fn the_noisy_client_and_a_frozen_watcher_are_found_among_real_programs() {
-    let Some(etcdctl) = etcd::etcdctl() else { return };
+    let etcdctl = etcd::etcdctl();
     let servers @ [first, second, third] = &start_cluster(&["--stalled-client-timeout=10m"]);
     let frozen = spawn(prepared(etcdctl, first, &["watch", "--prefix", "/app/"]));
     let poll = r#"since=1; while [ "$since" ]; do

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use test_support::{programs::skip, server::Server};
+use test_support::{programs::fail_prerequisite, server::Server};
 
 use crate::harness::{Output, check_session, run, run_with_input};
 
@@ -214,7 +214,7 @@ text
 #[test]
 fn exported_files_keep_their_readers() {
     if !rustix::process::geteuid().is_root() {
-        return skip("only root can create files of other users").unwrap_or(());
+        fail_prerequisite("requires root, to create files of other users");
     }
     // Without capabilities, root is an ordinary user.
     let session = "\

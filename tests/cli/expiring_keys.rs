@@ -66,7 +66,7 @@ fn a_repeated_put_with_a_ttl_is_a_heartbeat() {
 
 #[test]
 fn heartbeats_work_with_etcd() {
-    let Some(etcd) = etcd::start(&[]) else { return };
+    let etcd = etcd::start(&[]);
     check_heartbeats(&Server::start(&[]), &etcd.endpoint());
 }
 

@@ -35,9 +35,8 @@ fn commands_survive_the_idle_timeout_of_nginx() {
     );
     let prefix = server.dir().to_str().unwrap();
     let args = ["-e", "stderr", "-p", prefix, "-c", "proxy.conf"];
-    if let Some(_proxy) = start_proxy(&server, "nginx", &args, &config, address) {
-        check_commands(&server, address);
-    }
+    let _proxy = start_proxy(&server, "nginx", &args, &config, address);
+    check_commands(&server, address);
 }
 
 #[test]
@@ -60,9 +59,8 @@ fn commands_survive_the_idle_timeout_of_haproxy() {
         server.endpoint()
     );
     let args = ["-db", "-f", "proxy.conf"];
-    if let Some(_proxy) = start_proxy(&server, "haproxy", &args, &config, address) {
-        check_commands(&server, address);
-    }
+    let _proxy = start_proxy(&server, "haproxy", &args, &config, address);
+    check_commands(&server, address);
 }
 
 #[test]
@@ -74,7 +72,7 @@ fn the_documented_proxy_keeps_idle_watches_open() {
     let site = format!("upstream callboard {{ server {}; }} {site}", server.endpoint());
     let config = nginx_configuration("master_process off;", &site);
     let args = ["-e", "stderr", "-p", server.dir().to_str().unwrap(), "-c", "proxy.conf"];
-    let Some(_proxy) = start_proxy(&server, "nginx", &args, &config, address) else { return };
+    let _proxy = start_proxy(&server, "nginx", &args, &config, address);
     let curl = |path: &str, args: &[&str]| {
         let url = format!("http://{address}{path}");
         Process::spawn_piped(Command::new("curl").args(["-sN", "--noproxy", "*", &url]).args(args))
@@ -103,21 +101,21 @@ fn the_documented_proxy_keeps_idle_watches_open() {
     }
 }
 
-/// Starts a proxy that logs to `proxy.log`. `None` means that it is not installed.
+/// Starts a proxy that logs to `proxy.log`.
 fn start_proxy(
     server: &Server,
     binary: &str,
     args: &[&str],
     config: &str,
     address: SocketAddr,
-) -> Option<Process> {
+) -> Process {
     fs::write(server.dir().join("proxy.conf"), config).unwrap();
     let log = File::create(server.dir().join("proxy.log")).unwrap();
-    let mut command = Command::new(require(binary)?);
+    let mut command = Command::new(require(binary));
     command.args(args).current_dir(server.dir()).stdout(log);
     let mut proxy = Process::spawn(&mut command);
     proxy.wait_listening(address);
-    Some(proxy)
+    proxy
 }
 
 fn check_commands(server: &Server, proxy: SocketAddr) {

@@ -189,7 +189,7 @@ fn wrong_cluster_is_rejected_without_changes() {
 
 #[test]
 fn cluster_migrates_from_etcd() {
-    let Some(etcd) = etcd::start(&[]) else { return };
+    let etcd = etcd::start(&[]);
     let (client, new) = (etcd.endpoint(), Server::start(&[]));
     let at_etcd = |args: &[&str]| run(&new, &[&["--endpoints", &client], args].concat());
     expect(&new, &["--endpoints", &client, "put", "a", "1"], "OK");

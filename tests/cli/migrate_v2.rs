@@ -54,13 +54,13 @@ fn an_empty_cluster_gets_all_keys_and_changes() {
 
 #[test]
 fn an_empty_cluster_gets_all_keys_and_changes_from_etcd() {
-    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
+    let etcd = etcd::start(&["--enable-v2=true"]);
     check_migration_from(&etcd.endpoint());
 }
 
 #[test]
 fn after_a_restore_from_etcd_each_change_keeps_its_index() {
-    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
+    let etcd = etcd::start(&["--enable-v2=true"]);
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     let set = |new: &Server, key: &str| {
         assert_eq!(v2_at(new, &old, &format!("set {key} value")).status, 0, "{key}");
@@ -88,7 +88,7 @@ fn after_a_restore_from_etcd_each_change_keeps_its_index() {
 
 #[test]
 fn changes_are_not_skipped_when_the_source_stalls() {
-    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
+    let etcd = etcd::start(&["--enable-v2=true"]);
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     let at_old = |new: &Server, line: &str| assert_eq!(v2_at(new, &old, line).status, 0, "{line}");
     at_old(&new, "set /deleted 1");
@@ -295,7 +295,7 @@ fn reversed_migration_does_not_restart_in_the_old_direction() {
 
 #[test]
 fn hidden_keys_of_a_restored_copy_are_kept_up_to_date() {
-    let Some(etcd) = etcd::start(&["--enable-v2=true"]) else { return };
+    let etcd = etcd::start(&["--enable-v2=true"]);
     let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
     for line in ["set /app/_owner first", "set /app/port 80"] {
         assert_eq!(v2_at(&new, &old, line).status, 0);
@@ -408,7 +408,7 @@ fn only_a_recursive_deletion_removes_the_keys_of_moved_clients() {
 
 #[test]
 fn directory_refresh_is_copied_but_a_deleted_directory_does_not_return() {
-    let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
+    let old = etcd::start(&["--enable-v2=true"]);
     let new = Server::start(&[]);
     let refresh = |server: &Server, ttl: &str| {
         let form = [("dir", "true"), ("prevExist", "true"), ("refresh", "true"), ("ttl", ttl)];

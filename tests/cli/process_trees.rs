@@ -3,11 +3,11 @@
 use std::{fs, os::unix::process::ExitStatusExt as _, path::Path};
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::{process::Process, server::Server};
+use test_support::{process::Process, programs::require_namespaces, server::Server};
 
 use crate::{
     harness::{eventually, run, wait_for_output, write_script},
-    running::{self, has_namespaces, wrapped},
+    running::{self, wrapped},
 };
 
 /// Prints how many processes of its previous run are alive. Then starts an orphan in a new session,
@@ -168,9 +168,7 @@ fn an_interactive_program_keeps_the_terminal() {
 
 #[test]
 fn pid_1_reaps_orphans_and_stops_the_tree() {
-    if !has_namespaces() {
-        return;
-    }
+    require_namespaces(&["-Urpfm"]);
     let server = start_server();
     // `kill -0` succeeds for a zombie. `/proc` still shows the outer namespace.
     let orphan = "#!/bin/sh\n\

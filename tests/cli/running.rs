@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use test_support::{process::Process, programs::skip, server::Server};
+use test_support::{process::Process, server::Server};
 
 use crate::harness::{BINARY, command, prepared};
 
@@ -27,11 +27,4 @@ pub fn wrapped(server: &Server, wrapper: &[&str], script: &str) -> Command {
     command.args(&wrapper[1..]).arg(script).current_dir(server.dir());
     command.env_clear().envs(variables).env("BIN", client.get_program());
     command
-}
-
-/// Whether this system lets the tests create namespaces. In CI, it must.
-pub fn has_namespaces() -> bool {
-    let output = Command::new("unshare").args(["-Urpfm", "true"]).output();
-    output.is_ok_and(|output| output.status.success())
-        || skip("cannot create namespaces with unshare").unwrap_or(false)
 }

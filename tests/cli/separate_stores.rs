@@ -76,7 +76,7 @@ fn separate_stores_are_found_without_credentials() {
 
 #[test]
 fn separate_etcd_stores_are_found() {
-    let Some(binary) = etcd::binary() else { return };
+    let binary = etcd::binary();
     check_separate(&[(); 2].map(|()| etcd::start_binary(&binary, &SAME_IDS)));
 }
 

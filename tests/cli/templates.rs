@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use test_support::server::Server;
+use test_support::{programs::require_namespaces, server::Server};
 
 use crate::{
     harness::{eventually, output_of, restore_from, run, run_with_input},
-    running::{self, has_namespaces, wrapped},
+    running::{self, wrapped},
 };
 
 fn start_server() -> Server {
@@ -262,9 +262,7 @@ fn commands_read_their_keys_again_after_a_restore() {
 
 #[test]
 fn a_mounted_file_is_written_in_place() {
-    if !has_namespaces() {
-        return;
-    }
+    require_namespaces(&["-Urpfm"]);
     let server = start_server();
     let path = |name| server.dir().join(name);
     fs::write(path("app.j2"), "{{ key('/app/debug') }}").unwrap();

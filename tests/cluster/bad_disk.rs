@@ -14,7 +14,7 @@ use test_support::{
     cluster::{Cluster, SETTLE, value_of},
     http::{Request, StreamingResponse, TIMEOUT},
     process::Process,
-    programs::{callboard, skip},
+    programs::{callboard, require_namespaces},
     server::Server,
 };
 
@@ -33,19 +33,9 @@ fn on_small_disk(dir: &Path, program: &str) -> [String; 7] {
 
 /// Makes a member start on a small disk.
 fn shrink_disk(member: &mut Server) {
+    require_namespaces(&on_small_disk(tempfile::tempdir().unwrap().path(), "env"));
     let args = on_small_disk(&member.data_dir(), callboard().to_str().unwrap());
     member.set_command("unshare", &[&args.each_ref().map(String::as_str)[..], &["serve"]].concat());
-}
-
-/// Returns whether this system allows the mount. If not, the test fails in CI and is skipped
-/// elsewhere.
-fn can_mount() -> bool {
-    let dir = tempfile::tempdir().unwrap();
-    let output = Command::new("unshare").args(on_small_disk(dir.path(), "true")).output();
-    if output.as_ref().is_ok_and(|output| output.status.success()) {
-        return true;
-    }
-    skip(&format!("cannot mount a tmpfs in a user namespace: {output:?}")).unwrap_or(false)
 }
 
 /// Fills a member's disk, and returns the file that takes up the space.
@@ -69,9 +59,6 @@ fn start(small: usize) -> Cluster {
 
 #[test]
 fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
-    if !can_mount() {
-        return;
-    }
     let mut members = start(0);
     let (full, healthy) = (&members[0], &members[1]);
     let watch_requests = [
@@ -140,9 +127,6 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
 /// The follower still responds to heartbeats, so the leader keeps its quorum.
 #[test]
 fn a_leader_whose_only_follower_has_a_full_disk_fails_the_replication_check() {
-    if !can_mount() {
-        return;
-    }
     let mut members = start(1);
     members[2].kill();
     let filler = fill_disk(&members[1]);
@@ -163,9 +147,6 @@ fn a_leader_whose_only_follower_has_a_full_disk_fails_the_replication_check() {
 /// The clients of the other two members cannot renew, and no election restarts their TTLs.
 #[test]
 fn leases_do_not_run_out_while_the_leader_cannot_commit() {
-    if !can_mount() {
-        return;
-    }
     let mut members = start(1);
     members[2].kill();
     let put = |path: &str, bytes| {
@@ -189,9 +170,6 @@ fn leases_do_not_run_out_while_the_leader_cannot_commit() {
 
 #[test]
 fn a_follower_without_space_for_a_snapshot_sends_its_clients_elsewhere() {
-    if !can_mount() {
-        return;
-    }
     let flags =
         ["--snapshot-catchup-entries=2", "--wal-segment-bytes=1048576", "--election-timeout=2000"];
     let mut members = Cluster::stopped(3, &flags);
@@ -222,9 +200,6 @@ fn a_follower_without_space_for_a_snapshot_sends_its_clients_elsewhere() {
 
 #[test]
 fn a_member_that_starts_without_space_for_a_snapshot_reports_its_disk() {
-    if !can_mount() {
-        return;
-    }
     let mut members =
         Cluster::stopped(3, &["--snapshot-catchup-entries=2", "--wal-segment-bytes=1048576"]);
     shrink_disk(&mut members[2]);
@@ -244,9 +219,6 @@ fn a_member_that_starts_without_space_for_a_snapshot_reports_its_disk() {
 
 #[test]
 fn a_lock_is_renewed_although_its_user_cannot_log_in() {
-    if !can_mount() {
-        return;
-    }
     let (members, dir) = (start(0), tempfile::tempdir().unwrap());
     let [full, healthy] = [0, 1].map(|n| format!("--endpoints={}", members[n].client_addr()));
     let run = |command: &str| {
@@ -277,9 +249,6 @@ fn a_lock_is_renewed_although_its_user_cannot_log_in() {
 
 #[test]
 fn a_full_disk_that_keeps_a_new_member_out_is_reported() {
-    if !can_mount() {
-        return;
-    }
     let mut members = Cluster::stopped(1, &["--wal-segment-bytes=1048576"]);
     shrink_disk(&mut members[0]);
     let mut members = members.started();
@@ -294,9 +263,6 @@ fn a_full_disk_that_keeps_a_new_member_out_is_reported() {
 
 #[test]
 fn a_full_disk_that_blocks_only_snapshots_is_reported() {
-    if !can_mount() {
-        return;
-    }
     let mut member = Server::prepare(&[
         "--wal-segment-bytes=1048576",
         "--snapshot-count=20",

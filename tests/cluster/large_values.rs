@@ -1,13 +1,13 @@
 //! Bursts of large writes wait for their turn, and their history fits in every member's memory.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use callboard::http::v3::pb::etcdserverpb as pb;
 use test_support::{
     clock::poll,
     cluster::SETTLE,
     grpc::{Call, Grpc, framed},
-    programs::skip,
+    programs::require_namespaces,
     server::Server,
 };
 
@@ -53,11 +53,7 @@ fn the_default_history_fits_in_the_memory_of_the_smallest_member() {
     fs::write(&meminfo, "MemTotal: 262144 kB\n").unwrap();
     let script = r#"mount --bind "$0" /proc/meminfo && exec "$@""#;
     let on_small_machine = ["-Urm", "sh", "-c", script, meminfo.to_str().unwrap()];
-    let can_mount = Command::new("unshare").args(on_small_machine).arg("true").status();
-    if !can_mount.is_ok_and(|status| status.success()) {
-        skip::<()>("cannot mount a file in a user namespace");
-        return;
-    }
+    require_namespaces(&on_small_machine);
     let serve = [env!("CARGO_BIN_EXE_callboard"), "serve"];
     let mut members = fixed_leader::prepare(None);
     members[2].set_command("unshare", &[&on_small_machine[..], &serve].concat());

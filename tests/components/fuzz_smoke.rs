@@ -107,6 +107,9 @@ fn run_target(target: &Target, runs: u64, seed: u64) {
 #[test]
 fn fuzz_targets_accept_their_seeds_and_mutations() {
     let only = env::var("CALLBOARD_FUZZ_TARGETS").unwrap_or_default();
+    for name in only.split_terminator(',') {
+        assert!(fuzz::TARGETS.iter().any(|target| target.name == name), "no target {name:?}");
+    }
     let (runs, seed) =
         (env_number("CALLBOARD_FUZZ_RUNS", 2000), env_number("CALLBOARD_FUZZ_SEED", 1));
     std::thread::scope(|scope| {

@@ -9,7 +9,6 @@ mod frames;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
-    fs,
     path::Path,
     sync::Arc,
 };
@@ -19,9 +18,7 @@ use callboard::{
     actors::raft_node::conf_change::entry_of,
     command::{AuthChange, Command, MemberChange, Proposal, V2AuthChange, V2Op, V3Op},
     storage::{
-        check::check_data_dir,
-        data_dir::DataDir,
-        disk::{Disk, RealDisk},
+        disk::Disk,
         mvcc::{State, codec},
         sim_disk::SimDisk,
         snapshot::SnapshotReader,
@@ -222,27 +219,5 @@ fn handshakes_round_trip_unchanged() {
     assert_eq!(hello.peer_urls, ["http://127.0.0.1:1", "http://127.0.0.1:3"]);
     for (name, value) in hello.headers() {
         assert_eq!(header(name), Some(value.as_str()), "{name}");
-    }
-}
-
-/// `tests/server/released_data_dirs.rs` compares their complete contents.
-#[test]
-fn data_directories_are_recovered_to_the_same_state() {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    for name in ["data-dir", "data-dir-stopped"] {
-        let temporary = tempfile::tempdir().unwrap();
-        released::unpack(&format!("{name}.tar.gz"), temporary.path());
-        let data_dir = temporary.path().join("data");
-        let mut found = Vec::new();
-        check_data_dir(&disk, &data_dir, None, &mut found).expect(name);
-        released::assert_same_text(
-            &format!("{name}-check.txt"),
-            std::str::from_utf8(&found).unwrap(),
-        );
-
-        let new = SimDisk::new();
-        DataDir::open(&new, Path::new("/data"), None).unwrap();
-        let format = new.contents(Path::new("/data/format")).unwrap();
-        assert_eq!(fs::read(data_dir.join("format")).unwrap(), format, "{name}");
     }
 }

@@ -27,14 +27,12 @@ mod timeline;
 mod watchers;
 
 use std::{
-    panic,
-    path::PathBuf,
-    process,
+    fs, panic, process,
     sync::{Mutex, PoisonError},
     thread,
 };
 
-use test_support::programs::{path_in, previous_release, require, skip};
+use test_support::programs::{fail_prerequisite, path_in, previous_release, require};
 
 use deployment::Deployment;
 use schedule::{Fault, Schedule};
@@ -70,7 +68,7 @@ fn members_with_default_flags_fit_in_a_small_container() {
 
 /// Starts the current test again in a sandbox, where it calls `run`.
 fn in_sandbox(description: &str, run: impl FnOnce()) {
-    /// Each run needs the whole machine.
+    /// Each run needs the whole machine. `.config/nextest.toml` ensures the same across processes.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     if sandbox::is_inside() {
         // A panic in any thread ends the run, and with it everything in the sandbox.
@@ -78,10 +76,17 @@ fn in_sandbox(description: &str, run: impl FnOnce()) {
             timeline::note(panic.to_string());
             process::exit(1);
         }));
+        fs::write("started", "").unwrap();
         run();
         process::exit(i32::from(timeline::has_failed()));
     }
-    let Some(previous) = check_requirements() else { return };
+    if let Some(reason) = sandbox::missing_requirement() {
+        fail_prerequisite(reason);
+    }
+    for name in PROGRAMS {
+        require(name);
+    }
+    let previous = previous_release();
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let binary = path_in("CALLBOARD_BINARY").unwrap_or(env!("CARGO_BIN_EXE_callboard").into());
     let directory = tempfile::Builder::new().prefix("callboard-deployment-").tempdir().unwrap();
@@ -93,15 +98,8 @@ fn in_sandbox(description: &str, run: impl FnOnce()) {
         "failed: {description}\nthe timeline and logs are in {}",
         directory.keep().display()
     );
-}
-
-/// Returns the binary of the previous release, or skips the test.
-fn check_requirements() -> Option<PathBuf> {
-    if let Some(reason) = sandbox::missing_requirement() {
-        return skip(reason);
-    }
-    PROGRAMS.into_iter().try_for_each(|name| require(name).map(drop))?;
-    previous_release()
+    // A test binary also succeeds if no test has the given name.
+    assert!(directory.path().join("started").exists(), "the sandbox did not run the test");
 }
 
 fn run(schedule: &Schedule) {

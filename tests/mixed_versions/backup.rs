@@ -19,7 +19,7 @@ fn run(binary: &Path, args: &[&str]) -> Option<String> {
 
 #[test]
 fn leaders_of_both_versions_continue_one_encrypted_backup() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     let binaries = [release, CURRENT.into()];
     let dir = tempfile::tempdir().unwrap();
     let [target, key] = ["backup", "key"].map(|name| dir.path().join(name).display().to_string());

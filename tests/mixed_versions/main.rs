@@ -94,7 +94,7 @@ fn start_cluster(release: &Path, previous: &[usize]) -> Cluster {
 /// Member 0 runs the previous release and member 1 this build; member 2 runs each in turn.
 #[test]
 fn each_version_leads_and_sends_snapshots_to_the_other() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     for previous in [&[0][..], &[0, 2]] {
         let mut cluster = start_cluster(&release, previous);
         let load = Load::start(&mut cluster);
@@ -118,7 +118,7 @@ fn each_version_leads_and_sends_snapshots_to_the_other() {
 
 #[test]
 fn rolling_upgrade_and_downgrade_lose_nothing() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     let mut cluster = start_cluster(&release, &[0, 1, 2]);
     let load = Load::start(&mut cluster);
     for binary in [Path::new(CURRENT), &release] {
@@ -134,7 +134,7 @@ fn rolling_upgrade_and_downgrade_lose_nothing() {
 
 #[test]
 fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     let mut cluster = start_cluster(&release, &[0, 1, 2]);
     cluster.put(0, "/k", "v");
     let added = cluster.join(0, "");
@@ -148,7 +148,7 @@ fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
 
 #[test]
 fn each_version_replaces_a_wiped_member_of_the_other() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     for (leader, wiped) in [(0, 2), (1, 0)] {
         let mut cluster = start_cluster(&release, &[0]);
         let load = Load::start(&mut cluster);
@@ -167,7 +167,7 @@ fn each_version_replaces_a_wiped_member_of_the_other() {
 
 #[test]
 fn upgraded_cluster_is_protected_from_a_second_history() {
-    let Some(release) = previous_release() else { return };
+    let release = previous_release();
     let mut cluster = start_cluster(&release, &[0, 1, 2]);
     cluster.put(0, "/old", "1");
     for n in 0..3 {

@@ -30,7 +30,7 @@ fn run_with_error(args: &[&str], env: &[(&str, &str)]) -> (String, i32) {
 #[test]
 fn a_new_member_waits_for_its_host_name() {
     let files = [("hosts", ""), ("nsswitch.conf", "hosts: files\n")];
-    let Some(mut server) = Server::named("n1").with_etc_files(&files) else { return };
+    let mut server = Server::named("n1").with_etc_files(&files);
     let peer = server.peer_addr();
     server.spawn_with(&[&format!("--initial-cluster=n1=http://late.example:{}", peer.port())]);
     server.wait_for_log("cannot resolve http://late.example");

@@ -249,7 +249,7 @@ fn check_raised_revision(server: &Server, raised_revision: i64) {
 /// Exports a snapshot to etcd's tools and imports the result.
 #[test]
 fn etcds_tools_can_read_a_snapshot_and_callboard_their_result() {
-    let Some(tool) = etcd::snapshot_tool() else { return };
+    let tool = etcd::snapshot_tool();
     let etcdutl = |args: &[&Path]| Command::new(&tool).args(args).output();
     let mut server = Server::start(&[]);
     let grpc = Grpc::connect(server.client_addr());

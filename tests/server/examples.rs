@@ -1,4 +1,4 @@
-//! Runs the command-line watchers in `examples/`.
+//! Runs the command-line watchers in `examples/`, and the poll loop of the manual.
 
 use std::{
     collections::BTreeSet,
@@ -10,13 +10,14 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::{Pid, Signal, kill_process_group};
-use serde_json::json;
+use serde_json::{Value, json};
 use test_support::{
     clock::{now, poll},
     fake::FakeEndpoint,
     http::{Request, Response, escape},
     process::{Process, WAIT},
     programs::require,
+    recipes::documented,
     server::Server,
 };
 
@@ -126,11 +127,12 @@ fn survives_a_connection_that_closes_before_the_request(file: &str) {
 }
 
 fn check(file: &str, programs: &[&str]) {
-    if programs.iter().all(|program| require(program).is_some()) {
-        follows_changes(file);
-        pauses_after_every_error(file);
-        survives_a_connection_that_closes_before_the_request(file);
+    for program in programs {
+        require(program);
     }
+    follows_changes(file);
+    pauses_after_every_error(file);
+    survives_a_connection_that_closes_before_the_request(file);
 }
 
 #[test]
@@ -146,4 +148,32 @@ fn the_python_watcher_keeps_watching() {
 #[test]
 fn the_node_watcher_keeps_watching() {
     check("watch.mjs", &["node"]);
+}
+
+#[test]
+fn the_documented_loop_prints_every_key_and_every_change_once() {
+    require("curl");
+    let server = Server::start(&["--max-txn-ops=2500"]);
+    let (addr, dir) = (server.client_addr(), tempfile::tempdir().unwrap());
+    let keys = (0..2500).map(|number| STANDARD.encode(format!("/app/{number}")));
+    let puts: Vec<_> = keys.map(|key| json!({"request_put": {"key": key}})).collect();
+    send(&server, "POST", "/v3/kv/txn", json!({"success": puts}).to_string());
+    let script = documented("page=$keys").replace("127.0.0.1:2379", &addr.to_string());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).current_dir(&dir).process_group(0);
+    let shell = Process::spawn_piped(&mut shell);
+    let mut printed = Vec::new();
+    while printed.len() < 2502
+        && let Some(line) = shell.next_line(WAIT)
+    {
+        if printed.is_empty() {
+            // These changes happen between the pages.
+            send(&server, "PUT", "/kv/app/0", r#"],"next":"x"}"#);
+            send(&server, "PUT", "/kv/app/new", "x");
+        }
+        let body: Value = serde_json::from_str(&line).unwrap_or_default();
+        let keys = ["keys", "events"].into_iter().filter_map(|name| body[name].as_array());
+        printed.extend(keys.flatten().map(|it| format!("{} {}", it["key"], it["mod_revision"])));
+    }
+    assert_eq!((printed.len(), printed.iter().collect::<BTreeSet<_>>().len()), (2502, 2502));
 }

@@ -12,7 +12,7 @@ use test_support::{
     cluster::Cluster,
     http::{Client, Request, TIMEOUT},
     process::Process,
-    programs::{require, skip},
+    programs::{fail_prerequisite, require},
     server::Server,
 };
 
@@ -42,7 +42,7 @@ fn serving_thread(server: &Server, client: &mut Client) -> String {
 
 #[test]
 fn a_leader_commits_and_renews_leases_while_its_http_worker_is_stuck() {
-    let Some(strace) = require("strace") else { return };
+    let strace = require("strace");
     // Neither of two members can commit without the other.
     let mut cluster = Cluster::start(2, &[]);
     let leader = cluster.leader();
@@ -55,7 +55,7 @@ fn a_leader_commits_and_renews_leases_while_its_http_worker_is_stuck() {
     let has_call = |log: String| log.split_once("attached").is_some_and(|it| it.1.contains('('));
     poll(TIMEOUT, || (has_call(tracer.log()) || tracer.exited().is_some()).then_some(())).unwrap();
     if tracer.exited().is_some() {
-        return skip("permission to trace a process").unwrap_or_default();
+        fail_prerequisite("requires permission to trace a process");
     }
     for rpc in ["grant", "keepalive"] {
         let request =

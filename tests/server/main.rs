@@ -6,6 +6,7 @@ mod audit_log;
 mod backups;
 mod config_errors;
 mod crash_loop;
+mod etcd_client;
 mod etcd_db;
 mod etcd_v2;
 mod examples;

@@ -2,9 +2,17 @@
 //!
 //! `tests/golden/README.md` describes how the files were created.
 
-use std::{fmt::Write as _, fs, io::Read as _, net::SocketAddr, time::Duration};
+use std::{
+    fmt::Write as _, fs, io::Read as _, net::SocketAddr, path::Path, sync::Arc, time::Duration,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use callboard::storage::{
+    check::check_data_dir,
+    data_dir::DataDir,
+    disk::{Disk, RealDisk},
+    sim_disk::SimDisk,
+};
 use serde_json::{Value, json};
 use test_support::{
     http::{Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_until},
@@ -223,5 +231,26 @@ fn the_peer_port_responds_to_released_members() {
             exchange_until(server.peer_addr(), request.as_bytes(), Duration::ZERO, is_complete)
                 .unwrap();
         assert_eq!(missing_line(&response), None, "{request}{}", response.text());
+    }
+}
+
+#[test]
+fn data_directories_are_recovered_to_the_same_state() {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    for name in ["data-dir", "data-dir-stopped"] {
+        let temporary = tempfile::tempdir().unwrap();
+        released::unpack(&format!("{name}.tar.gz"), temporary.path());
+        let data_dir = temporary.path().join("data");
+        let mut found = Vec::new();
+        check_data_dir(&disk, &data_dir, None, &mut found).expect(name);
+        released::assert_same_text(
+            &format!("{name}-check.txt"),
+            std::str::from_utf8(&found).unwrap(),
+        );
+
+        let new = SimDisk::new();
+        DataDir::open(&new, Path::new("/data"), None).unwrap();
+        let format = new.contents(Path::new("/data/format")).unwrap();
+        assert_eq!(fs::read(data_dir.join("format")).unwrap(), format, "{name}");
     }
 }

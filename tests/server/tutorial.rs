@@ -218,13 +218,11 @@ fn matches_comment(command: &str, output: &str) -> bool {
 
 #[test]
 fn the_tutorial_works_as_written() {
-    let mut all = commands(&read("docs/tutorial.md"));
+    let all = commands(&read("docs/tutorial.md"));
     for (part, _) in RESULTS {
         assert!(all.iter().any(|command| command.contains(part)), "no command has {part:?}");
     }
-    if require("dig").is_none() {
-        all.retain(|command| !command.starts_with("dig "));
-    }
+    require("dig");
     let (server, commands) = all.split_first().unwrap();
     let results = run(server, commands);
 

@@ -69,7 +69,7 @@ fn exec_watch_gets_every_key_once_also_across_a_shutdown() {
 
 #[test]
 fn the_etcdctl_of_etcd_continues_with_the_first_event_only() {
-    let Some(etcdctl) = require("etcdctl") else { return };
+    let etcdctl = require("etcdctl");
     let server = Server::start(&["--v2-poll-first-event-only"]);
     put_together(server.client_addr(), &["/db/a", "/db/b"]);
     let mut command = Command::new(etcdctl);

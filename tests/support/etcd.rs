@@ -8,10 +8,9 @@ use crate::{
     server::Server,
 };
 
-/// Starts a single-member etcd cluster with additional flags and waits until it is healthy. `None`
-/// means that etcd is not installed and the test is to be skipped.
-pub fn start(flags: &[&str]) -> Option<Server> {
-    Some(start_binary(&binary()?, flags))
+/// Starts a single-member etcd cluster with additional flags and waits until it is healthy.
+pub fn start(flags: &[&str]) -> Server {
+    start_binary(&binary(), flags)
 }
 
 /// Like [`start`], with this binary.
@@ -24,19 +23,18 @@ pub fn start_binary(binary: &Path, flags: &[&str]) -> Server {
 }
 
 /// Returns the server's binary.
-pub fn binary() -> Option<PathBuf> {
+pub fn binary() -> PathBuf {
     require_any(&[etcd_path()])
 }
 
 /// Returns etcd's tool for `snapshot status` and `snapshot restore`: `etcdutl`, or `etcdctl` before
-/// etcd 3.5. It must be in the same directory as `$ETCD`, or else in `PATH`. `None` means that it
-/// is not installed and the test is to be skipped.
-pub fn snapshot_tool() -> Option<PathBuf> {
+/// etcd 3.5. It must be in the same directory as `$ETCD`, or else in `PATH`.
+pub fn snapshot_tool() -> PathBuf {
     require_any(&["etcdutl", "etcdctl"].map(|name| etcd_path().with_file_name(name)))
 }
 
 /// Returns `etcdctl`, from the same place as [`snapshot_tool`].
-pub fn etcdctl() -> Option<PathBuf> {
+pub fn etcdctl() -> PathBuf {
     require_any(&[etcd_path().with_file_name("etcdctl")])
 }
 

@@ -31,10 +31,9 @@ pub struct Minio {
 }
 
 impl Minio {
-    /// Starts the server and creates the bucket. `None` means that MinIO is not installed and the
-    /// test is to be skipped.
-    pub fn start() -> Option<Minio> {
-        let binary = require_from("MINIO", &["minio"])?;
+    /// Starts the server and creates the bucket.
+    pub fn start() -> Minio {
+        let binary = require_from("MINIO", &["minio"]);
         let dir = tempfile::Builder::new().prefix("callboard-minio-").tempdir().unwrap();
         let (addr, path) = (free_addr(), |name: &str| dir.path().join(name));
         make_certificates(dir.path(), &["server"]);
@@ -61,7 +60,7 @@ impl Minio {
             || minio.request("", &["-XPUT", "-H", "x-amz-bucket-object-lock-enabled: true"]);
         poll(START_TIMEOUT, create).expect("MinIO creates the bucket");
         minio.request("?object-lock=", &["-XPUT", "-d", LOCK_RULE]).expect("MinIO locks objects");
-        Some(minio)
+        minio
     }
 
     /// Returns the environment variables that point a process at this server. The credentials and

@@ -2,14 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 
 use crate::{clock::poll, programs};
@@ -38,7 +41,8 @@ impl Process {
     #[track_caller]
     pub fn spawn(command: &mut Command) -> Process {
         let child = command.spawn().unwrap_or_else(|error| {
-            panic!("cannot start {}: {error}", command.get_program().display())
+            let program = command.get_program().display();
+            programs::fail_prerequisite(&format!("cannot start {program}: {error}"))
         });
         let pid = Pid::from_child(&child);
         Process {
@@ -202,19 +206,54 @@ fn forward_lines(output: impl Read + Send + 'static, lines: mpsc::Sender<String>
     });
 }
 
-/// Returns a free loopback address. Each address is returned once, and its port is outside the
-/// range from which the system picks ports for outgoing connections, so it is still free when a
-/// process that starts later binds it.
+/// Returns a free loopback address. Each address is returned once among all running test processes,
+/// and its port is outside the range from which the system picks ports for outgoing connections, so
+/// it is still free when a process that starts later binds it.
 pub fn free_addr() -> SocketAddr {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 22_000;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first_offset = std::process::id().wrapping_mul(101); // other test processes may run at the same time
+    static RESERVED: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
+    let mut blocks = RESERVED.lock().unwrap();
     loop {
-        let offset = first_offset.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + offset).unwrap();
-        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            return listener.local_addr().unwrap();
+        let Some(port) = blocks.last_mut().and_then(|block| block.unused.next()) else {
+            blocks.push(PortBlock::reserve());
+            continue;
+        };
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        if is_free(addr) {
+            return addr;
         }
     }
+}
+
+/// Consecutive ports that no other test process uses.
+struct PortBlock {
+    unused: Range<u16>,
+    /// A socket with an abstract name. Like a port, the name is unique in the network namespace,
+    /// and is released however the process ends.
+    _lock: UnixDatagram,
+}
+
+impl PortBlock {
+    fn reserve() -> PortBlock {
+        const FIRST_PORT: u16 = 10_000;
+        const BLOCK_LEN: u16 = 20;
+        const BLOCKS: u32 = 1100;
+        // Processes start at different blocks, so that a released port is rarely reused at once.
+        let reserved = (std::process::id()..).take(BLOCKS as usize).find_map(|number| {
+            let first = FIRST_PORT + (number % BLOCKS) as u16 * BLOCK_LEN;
+            let name = format!("callboard-test-ports-{first}");
+            let name = unix::SocketAddr::from_abstract_name(name).unwrap();
+            let lock = UnixDatagram::bind_addr(&name).ok()?;
+            Some(PortBlock { unused: first..first + BLOCK_LEN, _lock: lock })
+        });
+        reserved.expect("a block of ports is free")
+    }
+}
+
+/// Returns whether a server could listen at `addr`. The probe itself does not listen: a child that
+/// another thread is starting would inherit the socket, and occupy the port until its `exec`.
+fn is_free(addr: SocketAddr) -> bool {
+    let socket =
+        socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
+    sockopt::set_socket_reuseaddr(&socket, true).unwrap();
+    bind(&socket, &addr).is_ok()
 }

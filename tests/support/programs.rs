@@ -1,65 +1,69 @@
-//! Finds the programs that tests run, and skips a test that lacks one.
+//! Finds the programs that tests run. A test that lacks one fails.
 
 use std::{
     env,
-    fs::OpenOptions,
-    io::{self, Write as _},
+    ffi::OsStr,
     path::{self, Path, PathBuf},
-    thread,
+    process::Command,
 };
 
 /// Returns the binary of this build.
 pub fn callboard() -> PathBuf {
-    // Cargo sets the variable. A test that is run directly is in `deps`, next to the binary.
+    // Cargo and nextest set the variable. A test that is run directly is in `deps`, next to the
+    // binary.
     path_in("CARGO_BIN_EXE_callboard").unwrap_or_else(|| {
         env::current_exe().unwrap().parent().unwrap().with_file_name("callboard")
     })
 }
 
-/// Fails the current test if `CI` is set. Otherwise reports it as skipped, on standard error and in
-/// the file that `TEST_SKIP_LOG` names, and returns `None`.
-pub fn skip<T>(reason: &str) -> Option<T> {
-    assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
-    let line = format!("{}: {reason}\n", thread::current().name().unwrap_or("a test"));
-    // The test harness captures `eprintln!`, but not direct writes to standard error.
-    _ = io::stderr().write_all(format!("SKIPPED {line}").as_bytes());
-    if let Some(log) = path_in("TEST_SKIP_LOG") {
-        let mut log = OpenOptions::new().create(true).append(true).open(log).unwrap();
-        log.write_all(line.as_bytes()).unwrap();
-    }
-    None
+/// Fails the current test because this machine lacks something that the test needs.
+pub fn fail_prerequisite(reason: &str) -> ! {
+    panic!("{reason}; see \"Prerequisites\" in CONTRIBUTING.md")
 }
 
-/// Returns the path of a program in `PATH`, or skips the test.
-pub fn require(name: &str) -> Option<PathBuf> {
+/// Fails the test unless `unshare` with these arguments can run a program.
+pub fn require_namespaces(args: &[impl AsRef<OsStr>]) {
+    let output = Command::new(require("unshare")).args(args).arg("true").output().unwrap();
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        fail_prerequisite(&format!("cannot set up namespaces ({})", error.trim_end()));
+    }
+}
+
+/// Returns the path of a program in `PATH`, or fails the test.
+pub fn require(name: &str) -> PathBuf {
     require_any(&[name])
 }
 
-/// Returns the first of these programs that is installed, or skips the test. A name that contains
+/// Returns the first of these programs that is installed, or fails the test. A name that contains
 /// a slash is a path.
-pub fn require_any(names: &[impl AsRef<Path>]) -> Option<PathBuf> {
+pub fn require_any(names: &[impl AsRef<Path>]) -> PathBuf {
     let found = names.iter().find_map(|name| locate(name.as_ref()));
-    found.or_else(|| skip(&format!("{} is not installed", names[0].as_ref().display())))
+    found.unwrap_or_else(|| {
+        fail_prerequisite(&format!("{} is not installed", names[0].as_ref().display()))
+    })
 }
 
 /// Like [`require_any`], unless the environment variable names the program.
-pub fn require_from(variable: &str, names: &[&str]) -> Option<PathBuf> {
+pub fn require_from(variable: &str, names: &[&str]) -> PathBuf {
     path_in(variable).map_or_else(|| require_any(names), |path| require_any(&[path]))
 }
 
-/// Returns the binary of the previous release, or skips the test. `CALLBOARD_PREVIOUS` names
+/// Returns the binary of the previous release, or fails the test. `CALLBOARD_PREVIOUS` names
 /// another binary.
-pub fn previous_release() -> Option<PathBuf> {
+pub fn previous_release() -> PathBuf {
     match path_in("CALLBOARD_PREVIOUS") {
         Some(path) => require_any(&[path]),
         None => require_built("previous-release/debug/callboard"),
     }
 }
 
-/// Returns a program that `tests/build-programs` builds in the target directory, or skips the test.
-pub fn require_built(name: &str) -> Option<PathBuf> {
+/// Returns a program that `tests/build-programs` builds in the target directory, or fails the test.
+pub fn require_built(name: &str) -> PathBuf {
     let found = locate(&callboard().parent().unwrap().with_file_name(name));
-    found.or_else(|| skip(&format!("{name} is not built; run tests/build-programs")))
+    found.unwrap_or_else(|| {
+        fail_prerequisite(&format!("{name} is not built; run tests/build-programs"))
+    })
 }
 
 /// Returns the value of an environment variable, unless it is empty.

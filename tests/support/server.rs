@@ -10,7 +10,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustls::ClientConfig;
 use tempfile::TempDir;
 
@@ -113,8 +113,9 @@ impl Server {
     }
 
     /// Replaces files in `/etc`, for this member only, with files of the same names in
-    /// [`Server::dir`]. Returns `None` if the test must be skipped.
-    pub fn with_etc_files(mut self, files: &[(&str, &str)]) -> Option<Self> {
+    /// [`Server::dir`].
+    #[must_use]
+    pub fn with_etc_files(mut self, files: &[(&str, &str)]) -> Self {
         let mut steps = Vec::new();
         for (name, text) in files {
             std::fs::write(self.dir().join(name), text).unwrap();
@@ -123,12 +124,9 @@ impl Server {
         let script = steps.concat() + r#"exec "$@""#;
         let (dir, binary) = (self.dir().to_owned(), self.binary.clone());
         let args = ["-Urm", "sh", "-c", &script, dir.to_str().unwrap()];
-        let can_mount = Command::new("unshare").args(args).arg("true").status();
-        if !can_mount.is_ok_and(|status| status.success()) {
-            return programs::skip("cannot mount a file in a user namespace");
-        }
+        programs::require_namespaces(&args);
         self.set_command("unshare", &[&args[..], &[binary.to_str().unwrap(), "serve"]].concat());
-        Some(self)
+        self
     }
 
     /// Makes the member the only founder of its cluster.
@@ -195,6 +193,7 @@ impl Server {
     /// Starts the process with additional flags, for this start only.
     pub fn spawn_with(&mut self, flags: &[&str]) {
         assert!(!self.is_running, "it runs already");
+        raise_open_file_limit();
         let mut command = Command::new(&self.binary);
         // The server would take the variables of the test run for options, or warn about them.
         for (name, _) in env::vars_os() {
@@ -329,6 +328,17 @@ impl Server {
 
     fn process_mut(&mut self) -> &mut Process {
         self.process.as_mut().filter(|_| self.is_running).expect("it runs")
+    }
+}
+
+/// Raises the soft limit of this process. Concurrent tests share it, and together open more
+/// connections than the usual 1024.
+fn raise_open_file_limit() {
+    const OPEN_FILES: u64 = 65_536;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.unwrap_or(u64::MAX).min(OPEN_FILES);
+    if current.is_some_and(|current| current < wanted) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).unwrap();
     }
 }
 

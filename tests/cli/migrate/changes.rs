@@ -8,7 +8,7 @@ use super::clusters::Clusters;
 
 #[test]
 fn delete_at_the_compacted_revision_is_not_lost() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.old().ok("put kept 1");
     clusters.old().ok("put deleted 1");
     clusters.restore_snapshot("");
@@ -29,7 +29,7 @@ fn delete_at_the_compacted_revision_is_not_lost() {
 fn values_at_the_request_limit_are_copied() {
     /// The default `--max-request-bytes`, less the encoding of a put.
     const VALUE_BYTES_MAX: usize = (1536 << 10) - 40;
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     let put_values = |byte: u8| {
         for (key, len) in [("a", 200_000), ("b", 1_400_000), ("c", VALUE_BYTES_MAX), ("d", 1)] {
@@ -47,7 +47,7 @@ fn values_at_the_request_limit_are_copied() {
 
 #[test]
 fn transactions_with_overlapping_operations_keep_their_revisions() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     for prefix in ["/a", "/c"] {
         let mut puts = String::new();
         (0..100).for_each(|number| _ = writeln!(puts, "put {prefix}{number} 1"));
@@ -71,7 +71,7 @@ fn transactions_with_overlapping_operations_keep_their_revisions() {
 
 #[test]
 fn make_mirror_replays_a_transaction_that_changes_a_key_twice() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     old.ok("put x 1");
     old.ok_with_input("txn", "\nput y 1\ndel x --from-key\nput x 2\n\n\n");
@@ -82,7 +82,7 @@ fn make_mirror_replays_a_transaction_that_changes_a_key_twice() {
 
 #[test]
 fn revisions_without_v3_events_are_replicated_in_step() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.old().ok("put a 1");
     clusters.restore_snapshot("");
     let (old, new) = (clusters.old(), clusters.new_side());
@@ -99,7 +99,7 @@ fn revisions_without_v3_events_are_replicated_in_step() {
 
 #[test]
 fn leases_that_expired_in_the_blocked_etcd_survive_a_rollback() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     let migration = clusters.migrate("").in_sync();
     let id = old.gateway("lease/grant", r#"{"TTL":6}"#, "/ID");

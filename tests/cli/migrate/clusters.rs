@@ -35,10 +35,10 @@ pub struct Migration {
 }
 
 impl Clusters {
-    /// Starts both clusters. Returns `None` if etcd is not installed.
-    pub fn start() -> Option<Clusters> {
+    /// Starts both clusters.
+    pub fn start() -> Clusters {
         let flags = ["--bcrypt-cost=4"];
-        Some(Clusters { etcd: etcd::start(&flags)?, server: Server::start(&flags) })
+        Clusters { etcd: etcd::start(&flags), server: Server::start(&flags) }
     }
 
     pub fn old(&self) -> Side<'_> {

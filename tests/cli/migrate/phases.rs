@@ -19,7 +19,7 @@ fn enable_auth(side: &Side<'_>) {
 
 #[test]
 fn commands_in_the_wrong_phase_change_nothing() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.old().ok("put a 1");
     clusters.restore_snapshot("");
     let (old, new) = (clusters.old(), clusters.new_side());
@@ -50,7 +50,7 @@ fn commands_in_the_wrong_phase_change_nothing() {
 
 #[test]
 fn lease_lives_in_both_clusters_until_its_client_stops() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     let lease = grant(&old, 6);
     let client = old.spawn(&format!("lease keep-alive {lease}"));
@@ -74,7 +74,7 @@ fn lease_lives_in_both_clusters_until_its_client_stops() {
 
 #[test]
 fn leases_that_no_client_renews_need_no_running_process() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok(&format!("put event 1 --lease={}", grant(&old, 3600)));
     old.ok(&format!("put stopped 1 --lease={}", grant(&old, 20)));
@@ -84,7 +84,7 @@ fn leases_that_no_client_renews_need_no_running_process() {
 
 #[test]
 fn keys_keep_the_order_of_their_creation() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     let lease = grant(&old, 600);
     for key in ["lock/c", "lock/a", "lock/b"] {
@@ -107,7 +107,7 @@ fn keys_keep_the_order_of_their_creation() {
 
 #[test]
 fn guest_role_of_etcd_gives_no_anonymous_access() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     for line in [
         "put /app/key secret",
@@ -133,7 +133,7 @@ fn guest_role_of_etcd_gives_no_anonymous_access() {
 
 #[test]
 fn rollback_accepts_another_salt_but_no_deleted_user() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     for line in ["put a 1", "user add ann:pw", "user add bob:pw"] {
         clusters.old().ok(line);
     }
@@ -153,7 +153,7 @@ fn rollback_accepts_another_salt_but_no_deleted_user() {
 
 #[test]
 fn users_that_cannot_be_read_are_not_a_success() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     for line in [
         "put a 1",
         "role add all",
@@ -175,7 +175,7 @@ fn users_that_cannot_be_read_are_not_a_success() {
 
 #[test]
 fn finishing_fails_while_a_lease_is_renewed_in_the_blocked_cluster() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     let client = old.spawn(&format!("lease keep-alive {}", grant(&old, 15)));
     let service = clusters.migrate("").in_sync();
@@ -188,7 +188,7 @@ fn finishing_fails_while_a_lease_is_renewed_in_the_blocked_cluster() {
 
 #[test]
 fn finishing_fails_while_a_lease_is_renewed_after_the_reversal() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     clusters.migrate("--switch").exits(0, &[]);
     drop(clusters.migrate("--reverse").in_sync());
@@ -198,7 +198,7 @@ fn finishing_fails_while_a_lease_is_renewed_after_the_reversal() {
 
 #[test]
 fn finishing_again_reports_later_writes() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     clusters.old().ok("put a 1");
     clusters.migrate("--switch").exits(0, &[]);
     drop(clusters.migrate("--reverse").in_sync());
@@ -210,7 +210,7 @@ fn finishing_again_reports_later_writes() {
 
 #[test]
 fn emptying_the_inactive_cluster_does_not_empty_the_active_one() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     old.ok("put a 1");
     old.ok("put b 1");
@@ -226,7 +226,7 @@ fn emptying_the_inactive_cluster_does_not_empty_the_active_one() {
 
 #[test]
 fn endpoints_of_separate_clusters_are_rejected() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (new, other, from) = (&clusters.server, Server::start(&[]), clusters.etcd.endpoint());
     let migrate = |second: &Server, option| {
         let endpoints = format!("--endpoints={},http://{}", new.endpoint(), second.endpoint());
@@ -241,7 +241,7 @@ fn endpoints_of_separate_clusters_are_rejected() {
 
 #[test]
 fn restarts_of_the_destination_renew_no_lease_at_the_source() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     let _service = clusters.migrate("").in_sync();
     let read = format!("lease timetolive {}", grant(&clusters.old(), 10));
     eventually(|| {

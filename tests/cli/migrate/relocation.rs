@@ -27,7 +27,7 @@ fn retry(member: &Server, line: &str) -> String {
 
 #[test]
 fn adopted_cluster_moves_to_new_members() {
-    let Some(etcd) = etcd::binary() else { return };
+    let etcd = etcd::binary();
     let mut old = Cluster::founded_by((0..3).map(|at| Server::named(&format!("old{at}"))));
     let mut new = [0, 1, 2].map(|at| Server::named(&format!("new{at}")));
     for member in old.iter_mut() {

@@ -37,7 +37,7 @@ fn stall_while_blocked(clusters: &Clusters, endpoint: String) -> String {
 
 #[test]
 fn revision_is_raised_after_etcd_has_compacted() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     for key in ["a", "b", "c"] {
         clusters.old().ok(&format!("put {key} 1"));
     }
@@ -80,7 +80,7 @@ fn all_members_jump_to_a_revision_of_hundreds_of_millions() {
 
 #[test]
 fn revision_of_etcd_is_raised_unless_the_gap_is_too_large() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok("put a 1");
     clusters.migrate("--switch").exits(0, &[]);
@@ -114,7 +114,7 @@ fn write_until(is_done: &AtomicBool, endpoint: String, prefix: &str) -> Vec<Stri
 
 #[test]
 fn no_write_is_lost_while_clients_use_both_clusters() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     let _migration = clusters.migrate("").in_sync();
     let is_done = AtomicBool::new(false);
@@ -140,7 +140,7 @@ fn no_write_is_lost_while_clients_use_both_clusters() {
 
 #[test]
 fn immediate_rollback_unblocks_etcd() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.old().ok("put a 1");
     clusters.restore_snapshot("");
     let (old, new) = (clusters.old(), clusters.new_side());
@@ -153,7 +153,7 @@ fn immediate_rollback_unblocks_etcd() {
 
 #[test]
 fn interrupted_or_stalled_switch_unblocks_etcd() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let old = clusters.old();
     old.ok("put a 1");
     let target = stall_while_blocked(&clusters, clusters.server.endpoint());
@@ -177,7 +177,7 @@ fn interrupted_or_stalled_switch_unblocks_etcd() {
 
 #[test]
 fn switch_that_cannot_unblock_etcd_prints_the_remedy() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let source = stall_while_blocked(&clusters, clusters.etcd.endpoint());
     let migration = Migration::start(&clusters.server, &format!("--from={source} --switch"));
     clusters.old().wait_for("alarm list", "CORRUPT");
@@ -189,7 +189,7 @@ fn switch_that_cannot_unblock_etcd_prints_the_remedy() {
 
 #[test]
 fn migration_under_nohup_survives_a_hangup() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let options = format!("--from={}", clusters.etcd.endpoint());
     let migration =
         Migration::start_with_hangup("--ignore-signal=HUP", &clusters.server, &options).in_sync();
@@ -203,7 +203,7 @@ fn migration_under_nohup_survives_a_hangup() {
 
 #[test]
 fn switch_into_a_full_cluster_is_rejected_before_blocking() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.server = Server::start(&["--quota-backend-bytes=1000000"]);
     for key in ["a", "b"] {
         clusters.old().ok_with_input(&format!("put {key}"), vec![b'x'; 600_000]);
@@ -216,7 +216,7 @@ fn switch_into_a_full_cluster_is_rejected_before_blocking() {
 
 #[test]
 fn completed_switch_can_be_repeated_and_is_not_undone() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok("put a 1");
     clusters.migrate("--switch").exits(0, &[]);

@@ -31,7 +31,7 @@ fn can_log_in(side: &Side<'_>, login: &str) -> bool {
 
 #[test]
 fn cutover_does_not_switch_authentication_off() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     add_users(&clusters.old());
     clusters.old().ok("auth enable");
     let switch = clusters.migrate("--switch --from-user=root:old");
@@ -45,7 +45,7 @@ fn cutover_does_not_switch_authentication_off() {
 
 #[test]
 fn passwords_are_copied_and_authentication_needs_proof_that_root_can_log_in() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     clusters.migrate("--switch --enable-auth").exits(1, &["there is no user root"]);
     add_users(&old);
@@ -70,7 +70,7 @@ fn passwords_are_copied_and_authentication_needs_proof_that_root_can_log_in() {
 
 #[test]
 fn passwords_can_be_set_on_a_later_run() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     add_users(&old);
     // Version 0.1.0 created users without a password.
@@ -106,7 +106,7 @@ fn passwords_can_be_set_on_a_later_run() {
 
 #[test]
 fn password_changes_are_copied_at_the_switch_and_block_a_rollback() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     add_users(&clusters.old());
     clusters.old().ok("auth enable");
     clusters.restore_snapshot("--user=root:old");
@@ -130,7 +130,7 @@ fn password_changes_are_copied_at_the_switch_and_block_a_rollback() {
 
 #[test]
 fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     clusters.old().ok("user add ann:old");
     clusters.old().ok("put a 1");
     clusters.restore_snapshot("");
@@ -143,7 +143,7 @@ fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
 
 #[test]
 fn a_permission_that_was_reduced_in_etcd_is_reduced_in_the_new_cluster() {
-    let Some(mut clusters) = Clusters::start() else { return };
+    let mut clusters = Clusters::start();
     for line in ["role add app", "role grant-permission app readwrite /app/ --prefix", "put a 1"] {
         clusters.old().ok(line);
     }
@@ -158,7 +158,7 @@ fn a_permission_that_was_reduced_in_etcd_is_reduced_in_the_new_cluster() {
 
 #[test]
 fn permissions_that_cover_no_keys_in_etcd_are_skipped() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     clusters.old().ok("role add app");
     clusters.old().ok("role grant-permission app read kept");
     let expected = clusters.old().ok("role get app");

@@ -24,14 +24,14 @@ fn check(clusters: &Clusters, status: i32, expected: &[&str]) {
     }
 }
 
-fn start_with_v2() -> Option<Clusters> {
-    let etcd = etcd::start(&["--enable-v2=true", "--bcrypt-cost=4"])?;
-    Some(Clusters { etcd, server: Server::start(&["--bcrypt-cost=4"]) })
+fn start_with_v2() -> Clusters {
+    let etcd = etcd::start(&["--enable-v2=true", "--bcrypt-cost=4"]);
+    Clusters { etcd, server: Server::start(&["--bcrypt-cost=4"]) }
 }
 
 #[test]
 fn both_stores_of_etcd_are_compared() {
-    let Some(mut clusters) = start_with_v2() else { return };
+    let mut clusters = start_with_v2();
     clusters.old().ok("put /v3 1");
     clusters.restore_snapshot("");
     check(&clusters, 0, &["not compared: hidden v2 keys"]);
@@ -53,7 +53,7 @@ fn both_stores_of_etcd_are_compared() {
 
 #[test]
 fn copying_the_v2_store_keeps_the_v3_keys() {
-    let Some(mut clusters) = start_with_v2() else { return };
+    let mut clusters = start_with_v2();
     clusters.old().ok("put /v3/key kept");
     Client::new(clusters.etcd.endpoint().parse().unwrap())
         .put("/v2", &[("value", "copied")])
@@ -69,7 +69,7 @@ fn copying_the_v2_store_keeps_the_v3_keys() {
 
 #[test]
 fn uncopied_changes_users_and_authentication_are_differences() {
-    let Some(mut clusters) = start_with_v2() else { return };
+    let mut clusters = start_with_v2();
     let add_root = |side: Side<'_>| {
         for line in ["user add root:pw", "role add root", "user grant-role root root"] {
             side.ok(line);
@@ -108,7 +108,7 @@ fn uncopied_changes_users_and_authentication_are_differences() {
 
 #[test]
 fn permissions_of_v2_roles_are_compared() {
-    let Some(clusters) = start_with_v2() else { return };
+    let clusters = start_with_v2();
     let send = |endpoint: String, field: &str, pattern: &str| {
         let body = format!(r#"{{"role":"app","{field}":{{"kv":{{"read":["{pattern}"]}}}}}}"#);
         let request = Request::new("PUT", "/v2/auth/roles/app").body(body);
@@ -130,7 +130,7 @@ fn from_etcd_without(path: &'static str, clusters: &Clusters) -> String {
 
 #[test]
 fn clusters_are_not_equal_if_v2_authentication_cannot_be_read() {
-    let Some(clusters) = start_with_v2() else { return };
+    let clusters = start_with_v2();
     let from = from_etcd_without("/v2/auth/enable", &clusters);
     let output = clusters.new_side().run(&format!("migrate --verify {from}"), "");
     assert!(output.status == 1 && output.stdout.contains("v2 authentication"), "{output:?}");
@@ -138,7 +138,7 @@ fn clusters_are_not_equal_if_v2_authentication_cannot_be_read() {
 
 #[test]
 fn no_user_is_deleted_if_the_v2_users_cannot_be_read() {
-    let Some(mut clusters) = start_with_v2() else { return };
+    let mut clusters = start_with_v2();
     clusters.old().ok("put /k 1");
     clusters.old().ok("user add app:pw");
     clusters.restore_snapshot("");
@@ -168,7 +168,7 @@ fn switch_both_stores(clusters: &Clusters) -> [Client; 2] {
 
 #[test]
 fn v2_writes_after_the_cutover_are_reported() {
-    let Some(clusters) = start_with_v2() else { return };
+    let clusters = start_with_v2();
     let [mut old, mut new] = switch_both_stores(&clusters);
     new.put("/v2/key", &[("value", "moved")]).unwrap();
     clusters.migrate("--switch").exits(0, &["already complete"]);
@@ -181,7 +181,7 @@ fn v2_writes_after_the_cutover_are_reported() {
 
 #[test]
 fn rollback_fails_without_new_v2_keys() {
-    let Some(clusters) = start_with_v2() else { return };
+    let clusters = start_with_v2();
     let [mut old, mut new] = switch_both_stores(&clusters);
     clusters.new_side().ok("put /v3/new 1");
     new.put("/v2/new", &[("value", "1")]).unwrap();
@@ -194,7 +194,7 @@ fn rollback_fails_without_new_v2_keys() {
 
 #[test]
 fn both_migrations_can_run_together() {
-    let Some(clusters) = start_with_v2() else { return };
+    let clusters = start_with_v2();
     let (old, new) = (clusters.old(), clusters.new_side());
     let mut v2 = Client::new(clusters.etcd.endpoint().parse().unwrap());
     old.ok("put /app/v3 kept");
@@ -212,7 +212,7 @@ fn both_migrations_can_run_together() {
 
 #[test]
 fn finishing_fails_while_the_old_cluster_has_uncopied_writes() {
-    let Some(clusters) = Clusters::start() else { return };
+    let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok("put a 1");
     clusters.migrate("--switch").exits(0, &[]);

@@ -15,18 +15,18 @@ fn v3(server: &Server, lines: &[&str]) {
 }
 
 /// Returns etcd and Callboard after a cutover with the v2 key `/v2/key` and two v3 keys.
-fn switch_both_stores() -> Option<(Server, Server)> {
-    let (old, new) = (etcd::start(&["--enable-v2=true"])?, Server::start(&["--bcrypt-cost=4"]));
+fn switch_both_stores() -> (Server, Server) {
+    let (old, new) = (etcd::start(&["--enable-v2=true"]), Server::start(&["--bcrypt-cost=4"]));
     v3(&old, &["put /v3/key 1", "put /v2/v3 1"]);
     v2(&old, "set /v2/key 1");
     v2(&new, "set /v2/key 1");
     v3(&new, &[&format!("migrate --switch --from={}", old.endpoint())]);
-    Some((old, new))
+    (old, new)
 }
 
 #[test]
 fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
-    let Some((old, new)) = switch_both_stores() else { return };
+    let (old, new) = switch_both_stores();
     let _migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
     expect(&old, "get /v2/v3", "1\n");
     v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1", "put /_h/key 1"]);
@@ -38,7 +38,7 @@ fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
 
 #[test]
 fn reverse_does_not_publish_keys_that_require_a_login() {
-    let Some((old, new)) = switch_both_stores() else { return };
+    let (old, new) = switch_both_stores();
     v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
     let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
     assert_eq!(reverse().wait_exit().code(), Some(1));
@@ -60,7 +60,7 @@ fn reverse_does_not_publish_keys_that_require_a_login() {
 
 #[test]
 fn late_v2_write_replaces_a_key_that_is_in_both_stores() {
-    let Some((old, new)) = switch_both_stores() else { return };
+    let (old, new) = switch_both_stores();
     v2(&old, "set /v2/v3 late");
     let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
     expect(&new, "get /v2/v3", "late\n");
@@ -68,7 +68,7 @@ fn late_v2_write_replaces_a_key_that_is_in_both_stores() {
 
 #[test]
 fn v3_writes_since_a_rollback_are_not_replaced_by_v2_keys() {
-    let Some((old, new)) = switch_both_stores() else { return };
+    let (old, new) = switch_both_stores();
     v3(&new, &[&format!("migrate --reverse --switch --from={}", old.endpoint()), "alarm disarm"]);
     for server in [&old, &new] {
         v3(server, &["put /both v3", "put /dir/key v3"]);
@@ -93,7 +93,7 @@ fn without_responses_to(text: &'static str, server: &Server) -> String {
 
 #[test]
 fn reverse_copies_nothing_if_it_cannot_tell_whether_keys_require_a_login() {
-    let Some((old, new)) = switch_both_stores() else { return };
+    let (old, new) = switch_both_stores();
     let args = ["migrate-v2", "--from", &old.endpoint(), "--reverse", "--overwrite"];
     let mut command = command(&new, &args);
     command.env("ETCDCTL_ENDPOINTS", without_responses_to("/v2/auth/enable", &new));
@@ -123,7 +123,7 @@ fn enable_v2_auth(server: &Server, public: &[&str]) {
 
 #[test]
 fn reverse_without_root_skips_only_directories_that_would_become_public() {
-    let Some(old) = etcd::start(&["--enable-v2=true"]) else { return };
+    let old = etcd::start(&["--enable-v2=true"]);
     let new = Server::start(&["--bcrypt-cost=4"]);
     v3(&new, &["put /exposed/a 1", "put /private/a 1", "put /public/a 1"]);
     enable_v2_auth(&old, &["/exposed*", "/public/*"]);

@@ -49,7 +49,7 @@ fn has_received_snapshot(member: &Member) -> bool {
 
 #[test]
 fn a_member_that_is_behind_fetches_only_what_it_lacks() {
-    let Some(mut members) = start_cluster(3, &[]) else { return };
+    let mut members = start_cluster(3, &[]);
     let lease = |member: &Member, id: u64| {
         retry(member, "lease/grant", json!({"ID": id, "TTL": 600}));
         retry(member, "kv/put", json!({"key": b64(&format!("leased/{id}")), "lease": id}));
@@ -101,7 +101,7 @@ fn permissions_that_differ_from_the_majority_are_never_chosen() {
 
 /// `write` stores "the right value", which is then changed on the member that would be chosen.
 fn check_minority_loses(write: impl FnOnce(&Member)) {
-    let Some(mut members) = start_cluster(3, &[]) else { return };
+    let mut members = start_cluster(3, &[]);
     write(&members[0]);
     let expected = keys(&members[0]);
     // Among equal logs, the highest ID is preferred.
@@ -134,7 +134,7 @@ fn check_minority_loses(write: impl FnOnce(&Member)) {
 
 #[test]
 fn a_late_member_needs_none_of_its_data() {
-    let Some(mut members) = start_cluster(5, &[]) else { return };
+    let mut members = start_cluster(5, &[]);
     put(&members[0], "key", "an old value");
     wait_until_level(&members);
     members[3].server.terminate();

@@ -25,15 +25,15 @@ use super::{
 
 pub const WAITING: &str = "waiting for a quorum of the members to switch from etcd";
 
-pub fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
+pub fn start_cluster(size: usize, flags: &[&str]) -> Vec<Member> {
     let cluster = Cluster::founded_by((0..size).map(|at| Server::named(&format!("n{at}"))));
     let members = cluster.into_members().into_iter().map(|server| Member::new(server, flags));
-    let mut members: Vec<Member> = members.collect::<Option<_>>()?;
+    let mut members: Vec<Member> = members.collect();
     for member in &mut members {
         member.start_etcd(&[]);
     }
     members.iter_mut().for_each(Member::wait_serving);
-    Some(members)
+    members
 }
 
 /// Repeats a request until it succeeds.
@@ -63,9 +63,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn a_cluster_switches_under_load_and_returns_to_etcd() {
-    let (Some(mut members), Some(etcdutl)) = (start_cluster(3, &[]), etcd::snapshot_tool()) else {
-        return;
-    };
+    let (mut members, etcdutl) = (start_cluster(3, &[]), etcd::snapshot_tool());
     let identity = poll(WAIT, || {
         Some(members_of(&members[0]))
             .filter(|it| it.1.to_string().matches("clientURLs").count() == 3)
@@ -202,13 +200,13 @@ fn assert_watch_has_no_gap(member: &Member, count: usize) {
 
 #[test]
 fn a_learner_and_a_member_that_is_far_behind_do_not_decide() {
-    let Some(mut members) = start_cluster(3, &["--snapshot-count=10"]) else { return };
+    let mut members = start_cluster(3, &["--snapshot-count=10"]);
     let learner = Server::named("n3");
     let urls = [learner.peer_url()];
     retry(&members[0], "cluster/member/add", json!({"peerURLs": urls, "isLearner": true}));
     let cluster = initial_cluster(members.iter().map(|it| &it.server).chain([&learner]));
     let flags = [&format!("--initial-cluster={cluster}"), "--initial-cluster-state=existing"];
-    members.push(Member::new(learner, &flags).unwrap());
+    members.push(Member::new(learner, &flags));
     let has_learner = |member: &Member| members_of(member).1.as_array().unwrap().len() == 4;
     assert!(poll(WAIT, || members[..3].iter().all(has_learner).then_some(())).is_some());
     members[3].start_etcd(&[]);
@@ -238,7 +236,7 @@ fn a_learner_and_a_member_that_is_far_behind_do_not_decide() {
 
 #[test]
 fn a_member_without_a_quorum_continues_with_force_new_cluster() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     retry(&member, "kv/put", json!({"key": b64("a")}));
     let expected = keys(&member);
     // The new voter never starts, so etcd has lost its quorum.
@@ -258,7 +256,7 @@ fn a_member_without_a_quorum_continues_with_force_new_cluster() {
 
 #[test]
 fn five_members_are_adopted_and_reverted_twice() {
-    let Some(mut members) = start_cluster(5, &["--wal-dir=$DATA-wal"]) else { return };
+    let mut members = start_cluster(5, &["--wal-dir=$DATA-wal"]);
     let revert = |member: &Member| {
         let dir = member.server.data_dir().display().to_string();
         run(CALLBOARD, &["revert-adoption", &dir, &format!("--wal-dir={dir}-wal")])
@@ -295,7 +293,7 @@ fn five_members_are_adopted_and_reverted_twice() {
 
 #[test]
 fn a_corrupt_alarm_prevents_the_adoption_of_a_cluster() {
-    let Some(mut members) = start_cluster(2, &[]) else { return };
+    let mut members = start_cluster(2, &[]);
     let alarm = json!({"action": "ACTIVATE", "memberID": 7, "alarm": "CORRUPT"});
     retry(&members[0], "maintenance/alarm", alarm);
     members[0].server.kill();
@@ -306,7 +304,7 @@ fn a_corrupt_alarm_prevents_the_adoption_of_a_cluster() {
 fn a_learner_whose_url_was_updated_does_not_become_a_voter() {
     // The update is in a snapshot, or only in the log.
     for flag in ["--snapshot-count=2", "--snapshot-count=1000"] {
-        let Some(mut member) = Member::single(&[flag, "--enable-v2=true"]) else { return };
+        let mut member = Member::single(&[flag, "--enable-v2=true"]);
         let absent = Server::prepare(&[]);
         let [old, new] =
             [absent.peer_addr(), absent.client_addr()].map(|it| format!("http://{it}"));

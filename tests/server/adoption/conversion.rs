@@ -15,7 +15,7 @@ use super::{
 
 #[test]
 fn a_v3_role_named_guest_gives_no_anonymous_access() {
-    let Some(mut member) = Member::single(&["--enable-v2=true"]) else { return };
+    let mut member = Member::single(&["--enable-v2=true"]);
     // An empty v2 directory does not stand in the way of v3 authentication.
     Client::new(member.addr()).put("/old", &[("dir", "true")]).unwrap();
     put(&member, "/app/key", "hidden");
@@ -64,7 +64,7 @@ fn a_v3_role_named_guest_gives_no_anonymous_access() {
 
 #[test]
 fn the_check_warns_if_the_data_takes_more_of_the_quota_than_in_etcd() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     for batch in 0..40 {
         let put = |at| json!({"request_put": {"key": b64(&format!("{batch}/{at}"))}});
         retry(&member, "kv/txn", json!({"success": (0..120).map(put).collect::<Vec<_>>()}));
@@ -77,7 +77,7 @@ fn the_check_warns_if_the_data_takes_more_of_the_quota_than_in_etcd() {
 
 #[test]
 fn a_failed_revert_never_leads_back_to_the_old_data() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     member.server.kill();
     member.adopt();
     put(&member, "/later", "1");
@@ -112,7 +112,7 @@ fn a_failed_revert_never_leads_back_to_the_old_data() {
 
 #[test]
 fn etcd_changes_nothing_in_a_directory_that_was_never_its_own() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     put(&member, "key", "1");
     let (data, endpoint) = (member.server.data_dir(), format!("--endpoints={}", member.addr()));
     let snapshot = data.with_file_name("snapshot.db").display().to_string();

@@ -29,19 +29,19 @@ struct Member {
 }
 
 impl Member {
-    /// Prepares a member that is not running. `None` means that the test is to be skipped.
-    fn new(server: Server, flags: &[&str]) -> Option<Member> {
+    /// Prepares a member that is not running.
+    fn new(server: Server, flags: &[&str]) -> Member {
         let data_dir = server.data_dir().display().to_string();
         let flags = flags.iter().map(|flag| flag.replace("$DATA", &data_dir));
-        Some(Member { server: server.with(["--bcrypt-cost=4"]).with(flags), etcd: etcd::binary()? })
+        Member { server: server.with(["--bcrypt-cost=4"]).with(flags), etcd: etcd::binary() }
     }
 
     /// Starts etcd as the only member of a cluster, and waits until it serves.
-    fn single(flags: &[&str]) -> Option<Member> {
-        let mut member = Member::new(Server::prepare(&FAST), flags)?;
+    fn single(flags: &[&str]) -> Member {
+        let mut member = Member::new(Server::prepare(&FAST), flags);
         member.start_etcd(&[]);
         member.wait_serving();
-        Some(member)
+        member
     }
 
     fn addr(&self) -> SocketAddr {

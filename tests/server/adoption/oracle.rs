@@ -19,21 +19,19 @@ use super::{
 fn an_adoption_equals_a_restart_of_etcd() {
     let setting = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
     let (first, count) = (setting("CALLBOARD_SEED", 0), setting("CALLBOARD_SEEDS", 6));
-    let Some(replayed) = (first..first + count).map(compare).collect::<Option<Vec<u64>>>() else {
-        return;
-    };
+    let replayed: Vec<u64> = (first..first + count).map(compare).collect();
     eprintln!("entries that only the log had: {replayed:?}");
     assert!(count < 6 || replayed.iter().sum::<u64>() > 100, "too few: {replayed:?}");
 }
 
 /// Returns the number of entries that the database lacked.
-fn compare(seed: u64) -> Option<u64> {
+fn compare(seed: u64) -> u64 {
     eprintln!("seed {seed}");
     let mut random = Random(seed);
     // These leave much of the data only in the log.
     let limit = format!("--backend-batch-limit={}", random.pick(&[50, 100_000, 100_000]));
     let snapshots = format!("--snapshot-count={}", random.pick(&[150, 100_000]));
-    let mut member = Member::single(&["--backend-batch-interval=1h", &limit, &snapshots])?;
+    let mut member = Member::single(&["--backend-batch-interval=1h", &limit, &snapshots]);
     let has_auth = seed % 2 == 1;
     let mut root = Gateway::new(member.addr());
     for (name, password) in [("root", "secret"), ("ann", "first")] {
@@ -78,7 +76,7 @@ fn compare(seed: u64) -> Option<u64> {
     }
     assert_eq!(adopted.len(), expected.len(), "seed {seed}");
     let (before, _) = verdict.split_once(" entries replayed").unwrap();
-    Some(before.rsplit(' ').next().unwrap().parse().unwrap())
+    before.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 fn kill_under_load(member: &mut Member, random: &mut Random, has_auth: bool) {

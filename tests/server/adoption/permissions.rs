@@ -16,7 +16,7 @@ use super::{
 
 #[test]
 fn a_permission_with_an_empty_key_grants_nothing() {
-    let Some(mut member) = Member::single(&["--backend-batch-interval=1h"]) else { return };
+    let mut member = Member::single(&["--backend-batch-interval=1h"]);
     retry(&member, "auth/role/add", json!({"name": "app"}));
     // Later releases of etcd reject the grant.
     let grant = json!({"name": "app", "perm": {"permType": "READWRITE", "range_end": b64("\0")}});
@@ -57,7 +57,7 @@ fn a_permission_with_an_empty_key_grants_nothing() {
 
 #[test]
 fn a_v2_pattern_that_names_only_a_directory_is_reported() {
-    let Some(mut member) = Member::single(&["--enable-v2=true"]) else { return };
+    let mut member = Member::single(&["--enable-v2=true"]);
     let mut client = Client::new(member.addr());
     client.put("/dir/key", &[("value", "1")]).unwrap();
     for (role, read) in [("bare", &["/dir", "/dir/key"][..]), ("whole", &["/dir", "/dir/*"])] {

@@ -27,7 +27,7 @@ impl Member {
 
 #[test]
 fn a_rejected_adoption_changes_nothing() {
-    let Some(mut member) = Member::single(&["--enable-v2=true"]) else { return };
+    let mut member = Member::single(&["--enable-v2=true"]);
     let (mut v2, mut v3) = (Client::new(member.addr()), Gateway::new(member.addr()));
     v2.put("/both/a", &[("value", "2")]).unwrap();
     for key in ["/both", "/both/a", "/other"] {
@@ -65,7 +65,7 @@ fn a_rejected_adoption_changes_nothing() {
 #[test]
 fn a_v2_store_keeps_its_indexes_and_history() {
     let flags = ["--enable-v2=true", "--snapshot-count=5", "--wal-dir=$DATA-wal"];
-    let Some(mut member) = Member::single(&flags) else { return };
+    let mut member = Member::single(&flags);
     let mut client = Client::new(member.addr());
     for number in 0..20 {
         client.put(&format!("/dir/{}", number % 7), &[("value", &number.to_string())]).unwrap();
@@ -98,7 +98,7 @@ fn the_option_never_founds_an_empty_cluster() {
 
 #[test]
 fn an_unusable_file_or_port_is_found_before_etcd_is_locked_out() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     member.server.kill();
     let (files, data) = (member.files(), member.server.data_dir().display().to_string());
     let (missing, busy) =
@@ -120,7 +120,7 @@ fn an_unusable_file_or_port_is_found_before_etcd_is_locked_out() {
 
 #[test]
 fn a_database_without_a_log_is_kept_and_explained() {
-    let Some(mut member) = Member::single(&[]) else { return };
+    let mut member = Member::single(&[]);
     member.server.kill();
     // After a failed join, etcd also leaves only its database.
     fs::remove_dir_all(member.server.data_dir().join("member/wal")).unwrap();

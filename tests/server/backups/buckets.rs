@@ -18,7 +18,7 @@ use super::{
 
 #[test]
 fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
-    let Some(minio) = Minio::start() else { return };
+    let minio = Minio::start();
     let (variables, target) = (minio.variables(), format!("s3://{BUCKET}/a b+é~#/"));
     let to = format!("--backup-to={target}");
     let mut cluster = Cluster::stopped(3, &[&to, "--backup-interval=200ms", "--backup-keep=1ms"]);

@@ -80,7 +80,7 @@ fn balanced_ports(proxy: SocketAddr) -> Option<BTreeSet<u16>> {
 
 #[test]
 fn dig_follows_registrations() {
-    let Some(_) = require("dig") else { return };
+    require("dig");
     let (server, dns) = start_with_dns(&[]);
     follows_registrations(&server, || {
         let records = dig(dns, "+short web.service.callboard SRV");
@@ -96,11 +96,8 @@ fn prometheus_follows_registrations() {
         .replace("refresh_interval: 10s", "refresh_interval: 1s");
     let listen = format!("--web.listen-address={address}");
     let arguments = ["--config.file=prometheus.yml", "--storage.tsdb.path=DIR/data", &listen];
-    let Some(mut prometheus) =
-        Program::start("prometheus", ("prometheus.yml", &configuration), &arguments)
-    else {
-        return;
-    };
+    let mut prometheus =
+        Program::start("prometheus", ("prometheus.yml", &configuration), &arguments);
     prometheus.wait_listening(address);
     follows_registrations(&server, || {
         let response = Client::new(address).get("/api/v1/targets").ok()?;
@@ -120,7 +117,7 @@ pub fn start_traefik(
     query: &str,
     routers: &str,
     options: &[&str],
-) -> Option<(Program, SocketAddr)> {
+) -> (Program, SocketAddr) {
     let address = free_addr();
     let command = documented("--providers.http.endpoint")
         .replace(":8000", &address.to_string())
@@ -132,9 +129,9 @@ pub fn start_traefik(
         command.split_whitespace().skip(1).chain(offline).chain(options.iter().copied());
     let routers = documented("web@http").replace("www.example.com", "127.0.0.1") + routers;
     let arguments: Vec<&str> = arguments.collect();
-    let mut traefik = Program::start("traefik", ("routers.yml", &routers), &arguments)?;
+    let mut traefik = Program::start("traefik", ("routers.yml", &routers), &arguments);
     traefik.wait_listening(address);
-    Some((traefik, address))
+    (traefik, address)
 }
 
 const TRAEFIK_FAST: [&str; 2] =
@@ -143,9 +140,7 @@ const TRAEFIK_FAST: [&str; 2] =
 #[test]
 fn traefik_follows_registrations() {
     let server = Server::start(&[]);
-    let Some((_traefik, address)) = start_traefik(&server, "tag=http", "", &TRAEFIK_FAST) else {
-        return;
-    };
+    let (_traefik, address) = start_traefik(&server, "tag=http", "", &TRAEFIK_FAST);
     // Unusual names and values must not make Traefik reject the other services.
     let long = ["x".repeat(255), "x".repeat(1100)];
     let unusual = ["a@b", "%5B0%5D", "a.b", "WEB", "..", "-", "0", "null", &long[0], &long[1]]
@@ -167,33 +162,29 @@ fn traefik_keeps_the_router_of_a_named_service_without_instances() {
     let server = Server::start(&[]);
     register(&server, "other/a", &format!("127.0.0.1:{}", start_backend()));
     let fallback = "    other:\n      rule: PathPrefix(`/`)\n      service: other@http\n";
-    let Some((_traefik, address)) =
-        start_traefik(&server, "service=web,other", fallback, &TRAEFIK_FAST)
-    else {
-        return;
-    };
+    let (_traefik, address) = start_traefik(&server, "service=web,other", fallback, &TRAEFIK_FAST);
     let status = || Client::new(address).get("/").ok().map(|response| response.status());
     assert_eq!(poll(WAIT, || status().filter(|&status| status != 404)), Some(503));
     follows_registrations(&server, || balanced_ports(address));
 }
 
 /// Starts HAProxy with the documented configuration, followed by `more`.
-pub fn start_haproxy(dns: SocketAddr, more: &str) -> Option<(Program, SocketAddr)> {
+pub fn start_haproxy(dns: SocketAddr, more: &str) -> (Program, SocketAddr) {
     let address = free_addr();
     let configuration = for_local_dns("server-template", dns.port())
         .replace("bind :8000", &format!("bind {address}"))
         + more;
     let mut haproxy =
-        Program::start("haproxy", ("haproxy.cfg", &configuration), &["-db", "-f", "haproxy.cfg"])?;
+        Program::start("haproxy", ("haproxy.cfg", &configuration), &["-db", "-f", "haproxy.cfg"]);
     haproxy.wait_listening(address);
-    Some((haproxy, address))
+    (haproxy, address)
 }
 
 #[test]
 fn haproxy_uses_all_instances_of_a_large_service() {
     let (server, dns) = start_with_dns(&[]);
     register_many(&server, "web", 250);
-    let Some((_haproxy, address)) = start_haproxy(dns, "    stats uri /stats\n") else { return };
+    let (_haproxy, address) = start_haproxy(dns, "    stats uri /stats\n");
     let mut usable = 0;
     poll(WAIT, || {
         usable = Client::new(address).get("/stats;csv").ok()?.text().matches(",no check,").count();

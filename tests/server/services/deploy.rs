@@ -74,7 +74,7 @@ fn start_instance(server: &Server, address: SocketAddr, is_documented_delay: boo
     let mut command = documented("--shutdown-delay")
         .replace("10.0.0.5:8080", &address.to_string())
         .replace("127.0.0.1:8080", &address.to_string())
-        .replace("./server", require("nginx").unwrap().to_str().unwrap())
+        .replace("./server", require("nginx").to_str().unwrap())
         .replace('\\', "");
     if !is_documented_delay {
         command = command.replace("--shutdown-delay 5s", "--shutdown-delay 10m");
@@ -84,7 +84,7 @@ fn start_instance(server: &Server, address: SocketAddr, is_documented_delay: boo
     let arguments: Vec<&str> = [&*endpoints].into_iter().chain(words).collect();
     let site = format!("server {{ listen {address}; return 200 {}; }}", address.port());
     let configuration = nginx_configuration("master_process off;", &site);
-    Program::start(BINARY, ("nginx.conf", &configuration), &arguments).unwrap()
+    Program::start(BINARY, ("nginx.conf", &configuration), &arguments)
 }
 
 /// Starts nginx, and the `render` command that maintains its upstream.
@@ -95,10 +95,9 @@ fn start_nginx(server: &Server) -> ([Program; 2], SocketAddr) {
          set $name web; proxy_next_upstream off; }}"
     );
     let configuration = nginx_configuration("", &site);
-    let mut nginx =
-        Program::start("nginx", ("nginx.conf", &configuration), &NGINX_ARGUMENTS).unwrap();
+    let mut nginx = Program::start("nginx", ("nginx.conf", &configuration), &NGINX_ARGUMENTS);
     nginx.wait_listening(address);
-    let (binary, directory) = (require("nginx").unwrap(), nginx.directory().display());
+    let (binary, directory) = (require("nginx"), nginx.directory().display());
     let arguments = [
         &format!("--endpoints={}", server.client_addr()),
         "render",
@@ -107,16 +106,16 @@ fn start_nginx(server: &Server) -> ([Program; 2], SocketAddr) {
         &format!("--reload={} -p {directory} -c nginx.conf -e stderr -s reload", binary.display()),
     ];
     let render = Program::start(BINARY, ("web.j2", &documented("service(\"web\")")), &arguments);
-    ([render.unwrap(), nginx], address)
+    ([render, nginx], address)
 }
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let Some(_) = require("nginx") else { return };
+    require("nginx");
     let is_documented_delay = env::var_os("CALLBOARD_DOCUMENTED_DELAY").is_some();
     let (server, dns) = start_with_dns(&[]);
-    let Some((_traefik, traefik)) = start_traefik(&server, "service=web", "", &[]) else { return };
-    let Some((_haproxy, haproxy)) = start_haproxy(dns, "") else { return };
+    let (_traefik, traefik) = start_traefik(&server, "service=web", "", &[]);
+    let (_haproxy, haproxy) = start_haproxy(dns, "");
     let (_nginx, nginx) = start_nginx(&server);
     let addresses = [(); INSTANCES].map(|()| free_addr());
     let mut instances =

@@ -12,7 +12,7 @@ use test_support::{
     cluster::SETTLE,
     http::TIMEOUT,
     process::free_addr,
-    programs::{require, skip},
+    programs::{require, require_namespaces},
     server::Server,
 };
 
@@ -26,7 +26,7 @@ const REFUSED: u8 = 5;
 
 /// Runs `dig`, and returns its output with single spaces between fields.
 pub fn dig(server: SocketAddr, arguments: &str) -> String {
-    let output = Command::new(require("dig").unwrap())
+    let output = Command::new(require("dig"))
         .args(["-r", &format!("@{}", server.ip()), "-p", &server.port().to_string()])
         .args(arguments.split(' '))
         .output()
@@ -61,7 +61,7 @@ pub fn resolve(server: SocketAddr) -> (u8, u8) {
 
 #[test]
 fn dig_resolves_services() {
-    let Some(_) = require("dig") else { return };
+    require("dig");
     let (server, dns) = start_with_dns(&["--dns-domain=sd.test", "--dns-ttl=5s"]);
     register(&server, "Web/a", r#"{"host":"10.0.0.1","port":80,"weight":2,"tags":["v2"]}"#);
     register(&server, "Web/b", "[2001:db8::1]:81");
@@ -96,7 +96,7 @@ fn dig_resolves_services() {
 
 #[test]
 fn dig_retries_a_truncated_response_over_tcp() {
-    let Some(_) = require("dig") else { return };
+    require("dig");
     let (server, dns) = start_with_dns(&["--unsafe-no-fsync"]);
     (1..=100).for_each(|n| register(&server, &format!("web/{n}"), &format!("10.0.0.{n}:80")));
     let truncated = dig(dns, "+ignore web.service.callboard SRV");
@@ -170,11 +170,7 @@ fn a_changed_hosts_file_is_read_again() {
     writeln!(hosts, "127.0.0.1 localhost").unwrap();
     let script = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
     let with_hosts = ["-Urm", "sh", "-c", script, hosts.path().to_str().unwrap()];
-    let can_mount = Command::new("unshare").args(with_hosts).arg("true").status();
-    if !can_mount.is_ok_and(|status| status.success()) {
-        skip::<()>("cannot mount a file in a user namespace");
-        return;
-    }
+    require_namespaces(&with_hosts);
     let dns = free_addr();
     let mut server = Server::prepare(&[
         &format!("--listen-dns={dns}"),
@@ -200,7 +196,7 @@ fn assert_resolves_as(host: &str, expected: &str, other: &str) {
         [("hosts", &*hosts), ("resolv.conf", "nameserver 127.0.0.1\ndomain own\nsearch corp\n")];
     let dns = free_addr();
     let server = Server::prepare(&[&format!("--listen-dns={dns}")]).with_etc_files(&files);
-    let Some(server) = server.map(Server::started) else { return };
+    let server = server.started();
     register(&server, "web/a", &format!("{host}:80"));
     poll(TIMEOUT, || (resolve(dns) == (NOERROR, 2)).then_some(())).expect("both addresses");
 }

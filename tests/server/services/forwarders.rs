@@ -15,7 +15,7 @@ fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
 
 #[test]
 fn large_services_and_host_names_resolve_through_forwarders() {
-    let Some(_) = require("dig") else { return };
+    require("dig");
     let (dnsmasq, unbound) = (free_addr(), free_addr());
     // With a TTL, an alias in a forwarder's cache would hide the SRV records.
     let resolvers = format!("--dns-resolvers={dnsmasq}");
@@ -27,9 +27,7 @@ fn large_services_and_host_names_resolve_through_forwarders() {
         dnsmasq.port(),
     );
     let arguments = ["--no-daemon", "--conf-file=DIR/conf"];
-    let Some(mut first) = Program::start("dnsmasq", ("conf", &configuration), &arguments) else {
-        return;
-    };
+    let mut first = Program::start("dnsmasq", ("conf", &configuration), &arguments);
     let configuration = format!(
         "{}server:\n interface: 127.0.0.1@{}\n username: \"\"\n chroot: \"\"\n pidfile: \"\"\n \
          directory: \"\"\n use-syslog: no\nforward-zone:\n name: \".\"\n forward-addr: 127.0.0.1@{}\n",
@@ -38,9 +36,7 @@ fn large_services_and_host_names_resolve_through_forwarders() {
         dnsmasq.port(),
     );
     let arguments = ["-d", "-c", "DIR/conf"];
-    let Some(mut second) = Program::start("unbound", ("conf", &configuration), &arguments) else {
-        return;
-    };
+    let mut second = Program::start("unbound", ("conf", &configuration), &arguments);
     first.wait_listening(dnsmasq);
     second.wait_listening(unbound);
 

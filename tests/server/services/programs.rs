@@ -23,20 +23,16 @@ pub struct Program {
 
 impl Program {
     /// Writes a configuration file and starts the program. In `arguments`, `DIR` stands for its
-    /// directory. Returns `None` if the test is to be skipped.
-    pub fn start(
-        name: &str,
-        (file, contents): (&str, &str),
-        arguments: &[&str],
-    ) -> Option<Program> {
-        let binary = require(name)?;
+    /// directory.
+    pub fn start(name: &str, (file, contents): (&str, &str), arguments: &[&str]) -> Program {
+        let binary = require(name);
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(file), contents).unwrap();
         let path = directory.path();
         let arguments = arguments.iter().map(|text| text.replace("DIR", path.to_str().unwrap()));
         let mut command = Command::new(binary);
         command.args(arguments).current_dir(path).env_clear();
-        Some(Program { process: Process::spawn_logged(&mut command, path.join("log")), directory })
+        Program { process: Process::spawn_logged(&mut command, path.join("log")), directory }
     }
 
     /// Waits until the program accepts connections.
