@@ -16,10 +16,15 @@
 //!
 //! An uncommitted membership change may or may not have been committed elsewhere, so a claimant
 //! needs a quorum of the voters both before and after it.
+//!
+//! [`Election`] makes these decisions, and [`late`] those of a member whose cluster has been
+//! adopted without it. [`driver::run`] executes both, on the real machine or in the simulator.
 
 pub mod agreement;
+pub mod driver;
+mod late;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
     storage::{etcd_dir::EtcdLog, mvcc::State},
@@ -29,6 +34,9 @@ use crate::{
         report::ClusterView,
     },
 };
+
+/// How long a member waits for further voters if the present ones cannot confirm its data.
+pub const CONFIRMATION_WAIT: Duration = Duration::from_secs(3);
 
 /// What is known about a peer. It may be out of date.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,9 +49,11 @@ pub enum Peer {
 
 /// What a member with etcd's data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AdoptionStep {
+enum AdoptionStep {
     /// Query the peers again.
     Wait(Awaited),
+    /// Delay the claim, because a further voter may still confirm or dispute this member's data.
+    AwaitConfirmation,
     /// Fetch the changes that this member has, and report an [`agreement::compare`] of the result.
     CatchUp(MemberId),
     /// Durably pledge to this member, and report the pledge.
@@ -94,9 +104,40 @@ pub enum JoinError {
     },
 }
 
-/// Decides the next step of the member with the report `own`. With `is_forced`, it continues from
-/// its own log regardless of its peers.
-pub fn decide<'a>(
+/// One process's part in the election.
+struct Election {
+    /// Whether the member continues from its own log regardless of its peers.
+    is_forced: bool,
+    /// When the member could first have claimed the cluster without confirmation.
+    electable_at: Option<Duration>,
+}
+
+impl Election {
+    fn new(is_forced: bool) -> Election {
+        Election { is_forced, electable_at: None }
+    }
+
+    /// Decides the next step of the member with the report `own`. `now` is the time since an
+    /// arbitrary epoch.
+    fn next<'a>(
+        &mut self,
+        own: &'a AdoptionReport,
+        peers: impl Iterator<Item = &'a Peer>,
+        now: Duration,
+    ) -> Result<AdoptionStep, JoinError> {
+        let peers: Vec<&Peer> = peers.collect();
+        let step = decide(own, peers.iter().copied(), self.is_forced)?;
+        let is_claim = step == AdoptionStep::Pledge(own.log.member) && own.pledge.is_none();
+        let must_wait = is_claim
+            && !self.is_forced
+            && lacks_confirmation(own, peers)
+            && now < *self.electable_at.get_or_insert(now) + CONFIRMATION_WAIT;
+        Ok(if must_wait { AdoptionStep::AwaitConfirmation } else { step })
+    }
+}
+
+/// Returns the step that follows from the reports alone, regardless of the time.
+fn decide<'a>(
     own: &'a AdoptionReport,
     peers: impl IntoIterator<Item = &'a Peer>,
     is_forced: bool,
@@ -217,7 +258,7 @@ fn elect(
 /// Publishes the members that have pledged to the winner `own` but never did so under etcd. They know
 /// no other peers before they have its snapshot, so no quorum could [witness](crate::wire::introduction)
 /// them, and their votes would be rejected.
-pub fn publish_supporters<'a>(
+fn publish_supporters<'a>(
     state: &mut State,
     own: &'a AdoptionReport,
     peers: impl IntoIterator<Item = &'a Peer>,

@@ -17,7 +17,7 @@ use crate::{
     },
     types::MemberId,
     wire::{
-        adoption::{ADOPTION_PATH, AdoptionReport, DeltaRequest},
+        adoption::{ADOPTION_PATH, DeltaRequest},
         report::{Busy, PeerReport, REPORT_PATH},
     },
 };
@@ -67,10 +67,10 @@ impl Poller<Peer> {
         self.results.values().any(|it| matches!(it, Err(QueryError::Busy)))
     }
 
-    /// Returns the URL and the report of a waiting member.
-    pub fn waiting(&self, member: MemberId) -> Option<(&str, &AdoptionReport)> {
+    /// Returns the URL of a waiting member.
+    pub fn url_of(&self, member: MemberId) -> Option<&str> {
         self.results.iter().find_map(|(url, result)| match result {
-            Ok(Peer::Waiting(report)) if report.log.member == member => Some((&url[..], report)),
+            Ok(Peer::Waiting(report)) if report.log.member == member => Some(&url[..]),
             _ => None,
         })
     }

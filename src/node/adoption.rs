@@ -1,18 +1,20 @@
-//! Adopts etcd's data directory at startup: reads it, waits for the peers as
-//! [`crate::admission::adoption`] decides, and writes the member's first files.
+//! Adopts etcd's data directory at startup: gives the loop in [`crate::admission::adoption`] the
+//! real files, peers and clock, and logs its progress.
 
 mod late;
 mod preflight;
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use self::late::Scout;
 pub use self::preflight::AdoptionError;
 use super::{RunError, backup, boot, dns::BoundDns, http_setup, ports::Ports, system};
 use crate::{
-    admission::adoption::{self, AdoptionStep, Awaited, Peer, agreement},
+    admission::adoption::{
+        Awaited, Peer, agreement,
+        driver::{self, AdoptionEvent, AdoptionHost, AdoptionOptions, EtcdData, Polling},
+    },
     bootstrap::Poller,
     config::Config,
     metrics::Metrics,
@@ -20,19 +22,17 @@ use crate::{
         adoption::{EtcdFiles, EtcdFilesError, kept_bytes},
         data_dir::{DataDir, DataDirError},
         disk::RealDisk,
-        etcd_dir::{EtcdLog, EtcdMember, EtcdPaths},
-        mvcc::{State, codec},
+        etcd_dir::{self, EtcdLog, EtcdMember, EtcdPaths},
+        mvcc::State,
     },
     systemd,
     tls::Dialer,
     types::MemberId,
-    wire::adoption::{AdoptionReport, DataSummary, Verdict},
+    wire::adoption::{AdoptionReport, Verdict},
 };
 
 /// How often an unchanged reason for waiting is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a member waits for further voters if the present ones cannot confirm its data.
-const CONFIRMATION_WAIT: Duration = Duration::from_secs(3);
 /// How often etcd's kept files are measured.
 const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -66,18 +66,38 @@ pub(super) async fn adopt(
     config: &Config,
     dialer: &Arc<Dialer>,
     ports: &mut Ports,
-    files: EtcdFiles,
+    mut files: EtcdFiles,
 ) -> Result<(), RunError> {
     ports.open_peer_port(config)?;
     check_files_and_sockets(config)?;
-    let mut adoption = Adoption { config, ports, is_fenced: files.pledged().is_some() };
+    let mut is_fenced = files.pledged().is_some();
+    let adoption = async {
+        let (paths, files) = blocking(move || files.locate().map(|paths| (paths, files))).await?;
+        let mut host = Adoption {
+            config,
+            dialer,
+            ports,
+            paths,
+            files: Some(files),
+            is_fenced: &mut is_fenced,
+            probe: Poller::new(Arc::clone(dialer)),
+            epoch: Instant::now(),
+            logged: None,
+        };
+        let client_urls = config.advertise_client_urls.iter().map(|url| url.as_str().to_owned());
+        let options = AdoptionOptions {
+            client_urls: client_urls.collect(),
+            is_forced: config.force_new_cluster,
+        };
+        driver::run(&mut host, options).await
+    };
     let result = tokio::select! {
-        result = Box::pin(adoption.run(files, dialer)) => result,
+        result = Box::pin(adoption) => result,
         never = extend_startup_timeout() => match never {},
     };
     // Once the cluster is adopted, starting etcd again is no remedy.
     let is_late = matches!(result, Err(AdoptionError::Join(_) | AdoptionError::Late(_)));
-    let is_fenced = Some(adoption.is_fenced).filter(|_| !is_late);
+    let is_fenced = Some(is_fenced).filter(|_| !is_late);
     ports.status.borrow_mut().adoption = None;
     result.map_err(|error| RunError::Adoption { error, is_fenced })
 }
@@ -94,182 +114,95 @@ fn check_files_and_sockets(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
+/// The real machine during an adoption.
 struct Adoption<'a> {
     config: &'a Config,
+    dialer: &'a Arc<Dialer>,
     ports: &'a Ports,
+    /// Where etcd's files are before this process pledges.
+    paths: EtcdPaths,
+    /// `None` while a blocking task has the files, and once the adoption has ended.
+    files: Option<EtcdFiles>,
     /// Whether etcd may be unable to start on the directory.
-    is_fenced: bool,
+    is_fenced: &'a mut bool,
+    probe: Poller<Peer>,
+    epoch: Instant,
+    /// The last reason for waiting that was logged, and when.
+    logged: Option<(Awaited, Instant)>,
 }
 
-impl Adoption<'_> {
-    async fn run(
-        &mut self,
-        mut files: EtcdFiles,
-        dialer: &Arc<Dialer>,
-    ) -> Result<(), AdoptionError> {
-        let (paths, files) = blocking(move || files.locate().map(|paths| (paths, files))).await?;
-        let mut scout = Scout::start(self.config, dialer, paths.clone()).await;
-        let log = match scout.outdated_log() {
-            Some(log) => log,
-            None => match self.read(paths).await {
-                Ok(member) => return self.elect(files, member, dialer).await,
-                Err(error) => scout.excuse(error).await?,
-            },
-        };
-        self.join_without_data(files, log, scout).await
+impl AdoptionHost for Adoption<'_> {
+    type Error = AdoptionError;
+
+    fn mark_late(error: AdoptionError) -> AdoptionError {
+        AdoptionError::Late(Box::new(error))
     }
 
-    /// Takes part in the election, or joins its winner.
-    async fn elect(
-        &mut self,
-        mut files: EtcdFiles,
-        member: EtcdMember,
-        dialer: &Arc<Dialer>,
-    ) -> Result<(), AdoptionError> {
-        let EtcdMember { state, log, has_v2_data, .. } = member;
-        let (data, mut state) = summarize(state, has_v2_data).await;
-        let client_urls = self.config.advertise_client_urls.iter();
-        let mut own = AdoptionReport {
-            log,
-            pledge: files.pledged(),
-            client_urls: client_urls.map(|url| url.as_str().to_owned()).collect(),
-            data: Some(data),
-            comparisons: Vec::new(),
-        };
-        // This member's state and those that it has caught up to, by digest. They share their memory.
-        let mut states = BTreeMap::from([(data.digest, state.clone())]);
-        let mut probe = Poller::<Peer>::new(Arc::clone(dialer));
-        let (is_forced, mut logged) = (self.config.force_new_cluster, None);
-        let mut electable_at = None;
-        let (digest, is_source) = loop {
-            self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
-            match adoption::decide(&own, probe.peers(), is_forced)? {
-                AdoptionStep::Lead => {
-                    log_comparisons(&own, &own, &probe);
-                    let (members, mut digest) = (state.members().to_vec(), data.digest);
-                    adoption::publish_supporters(&mut state, &own, probe.peers());
-                    if state.members() != members {
-                        (digest, state) = blocking(move || (codec::digest(&state), state)).await;
-                        states.insert(digest, state);
-                    }
-                    break (Some(digest), true);
-                }
-                AdoptionStep::Join(digest) => break (digest, false),
-                AdoptionStep::CatchUp(member) => {
-                    let (url, other) = probe.waiting(member).expect("the engine has its report");
-                    let theirs = other.data.expect("the engine has compared the summaries");
-                    let mut result = None;
-                    if let Some(state) = probe.catch_up(url, theirs.digest, state.clone()).await {
-                        let (summary, state) = summarize(state, theirs.has_v2_data).await;
-                        states.insert(summary.digest, state);
-                        result = Some(summary);
-                    }
-                    own.comparisons.extend(agreement::compare(&own, other, result.as_ref()));
-                }
-                AdoptionStep::Pledge(member)
-                    if (member, own.pledge, is_forced) == (own.log.member, None, false)
-                        && adoption::lacks_confirmation(&own, probe.peers())
-                        && electable_at.get_or_insert_with(Instant::now).elapsed()
-                            < CONFIRMATION_WAIT =>
-                {
-                    probe.next().await;
-                }
-                AdoptionStep::Pledge(member) => {
-                    files = self.pledge(files, member).await?;
-                    own.pledge = Some(member);
-                    self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
-                    let claimant = probe.waiting(member).map(|(_, report)| report);
-                    if let Some(claimant) = claimant {
-                        log_comparisons(&own, claimant, &probe);
-                    }
-                    // All members write their files concurrently, before the winner is known.
-                    let expected = if member == own.log.member { Some(&own) } else { claimant };
-                    let digest = expected.and_then(|it| it.data).map(|data| data.digest);
-                    if let Some(origin) = digest.and_then(|it| Some((states.get(&it)?.clone(), it)))
-                    {
-                        files = self.prepare(files, &own.log, Some(origin)).await?;
-                    }
-                }
-                AdoptionStep::Wait(awaited) => {
-                    self.add_peers(&own, &mut probe);
-                    probe.next().await;
-                    log_wait(&own, awaited, &probe, &mut logged);
-                }
-            }
-        };
-        let origin = digest.and_then(|digest| Some((states.remove(&digest)?, digest)));
-        self.finish(files, &own.log, origin, is_source).await
+    fn now(&self) -> Duration {
+        self.epoch.elapsed()
     }
 
-    /// Joins a cluster that has been adopted. Publishes no report, because a log that has not been
-    /// read must not count in an election.
-    async fn join_without_data(
-        &mut self,
-        mut files: EtcdFiles,
-        log: EtcdLog,
-        mut scout: Scout,
-    ) -> Result<(), AdoptionError> {
-        let mut own = AdoptionReport { log, pledge: files.pledged(), ..AdoptionReport::default() };
-        loop {
-            match adoption::decide(&own, scout.running(), false)? {
-                AdoptionStep::Join(_) => return self.finish(files, &own.log, None, false).await,
-                AdoptionStep::Pledge(member) => {
-                    files = self.pledge(files, member).await?;
-                    own.pledge = Some(member);
-                }
-                _ => scout.next().await,
+    async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+        blocking(work).await
+    }
+
+    fn report(&mut self, event: AdoptionEvent<'_, AdoptionError>) {
+        match event {
+            AdoptionEvent::OutdatedData | AdoptionEvent::AwaitingConfirmation => {}
+            AdoptionEvent::UnusableData(error) => late::log_unusable_data(error),
+            AdoptionEvent::Waiting { own, awaited } => {
+                log_wait(own, awaited, &self.probe, &mut self.logged);
             }
+            AdoptionEvent::Chosen { own, chosen } => log_comparisons(own, chosen, &self.probe),
         }
     }
 
-    async fn pledge(
-        &mut self,
-        mut files: EtcdFiles,
-        member: MemberId,
-    ) -> Result<EtcdFiles, AdoptionError> {
-        self.is_fenced = true;
-        let files = blocking(move || files.pledge(member).map(|()| files)).await?;
-        tracing::info!(
-            source = format!("{member:x}"),
-            "agreed to continue from a member's etcd log; etcd can no longer start here"
-        );
-        Ok(files)
+    fn poll_peers(&mut self, polling: Polling<'_>) {
+        match polling {
+            Polling::AddKnown => {
+                for url in late::known_peer_urls(self.config, &self.paths) {
+                    self.probe.add(&url);
+                }
+            }
+            Polling::AddReported(own) => self.add_peers(own),
+            Polling::Restart => self.probe.start_over(),
+            Polling::Clear => self.probe = Poller::new(Arc::clone(self.dialer)),
+        }
     }
 
-    async fn prepare(
-        &self,
-        mut files: EtcdFiles,
-        log: &EtcdLog,
-        origin: Option<(State, u32)>,
-    ) -> Result<EtcdFiles, AdoptionError> {
-        let (log, options) = (log.clone(), boot::wal_options(self.config));
-        blocking(move || {
-            files.prepare(
-                &log,
-                origin.as_ref().map(|(state, digest)| (state, *digest)),
-                options,
-            )?;
-            Ok(files)
-        })
-        .await
+    async fn receive(&mut self, deadline: Option<Duration>) {
+        match deadline {
+            Some(deadline) => _ = timeout_at(self.epoch + deadline, self.probe.next()).await,
+            None => self.probe.next().await,
+        }
     }
 
-    async fn finish(
-        &self,
-        files: EtcdFiles,
-        log: &EtcdLog,
-        origin: Option<(State, u32)>,
-        is_source: bool,
-    ) -> Result<(), AdoptionError> {
-        let needs_snapshot = origin.is_none();
-        let files = self.prepare(files, log, origin).await?;
-        blocking(move || files.finish()).await?;
-        tracing::info!(is_source, needs_snapshot, "adopted etcd's data directory");
-        Ok(())
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.probe.peers()
     }
 
-    async fn read(&self, paths: EtcdPaths) -> Result<EtcdMember, AdoptionError> {
-        let config = self.config.clone();
+    fn has_pending_peer(&self) -> bool {
+        self.probe.has_pending_peer()
+    }
+
+    fn has_busy_peer(&self) -> bool {
+        self.probe.has_busy_peer()
+    }
+
+    fn publish(&mut self, own: &AdoptionReport, state: &State) {
+        self.ports.status.borrow_mut().adoption = Some((own.clone(), state.clone()));
+    }
+
+    async fn catch_up(&self, member: MemberId, digest: u32, state: State) -> Option<State> {
+        self.probe.catch_up(self.probe.url_of(member)?, digest, state).await
+    }
+
+    fn survey(&self) -> Option<EtcdLog> {
+        etcd_dir::survey(&RealDisk, &self.paths)
+    }
+
+    async fn read(&self) -> Result<EtcdData, AdoptionError> {
+        let (config, paths) = (self.config.clone(), self.paths.clone());
         tracing::info!(data_dir = %config.data_dir.display(), "reading etcd's data");
         let member = blocking(move || {
             let mut progress = boot::ProgressLog::default();
@@ -290,12 +223,62 @@ impl Adoption<'_> {
             keys = member.state.key_count(),
             "etcd's data can be adopted"
         );
-        Ok(member)
+        Ok(EtcdData { log: member.log, state: member.state, has_v2_data: member.has_v2_data })
+    }
+
+    fn pledged(&self) -> Option<MemberId> {
+        self.files.as_ref()?.pledged()
+    }
+
+    async fn pledge(&mut self, member: MemberId) -> Result<(), AdoptionError> {
+        *self.is_fenced = true;
+        let mut files = self.take_files();
+        self.files = Some(blocking(move || files.pledge(member).map(|()| files)).await?);
+        tracing::info!(
+            source = format!("{member:x}"),
+            "agreed to continue from a member's etcd log; etcd can no longer start here"
+        );
+        Ok(())
+    }
+
+    async fn prepare(
+        &mut self,
+        log: &EtcdLog,
+        origin: Option<(State, u32)>,
+    ) -> Result<(), AdoptionError> {
+        let (log, options) = (log.clone(), boot::wal_options(self.config));
+        let mut files = self.take_files();
+        let prepared = blocking(move || {
+            let origin = origin.as_ref().map(|(state, digest)| (state, *digest));
+            files.prepare(&log, origin, options).map(|()| files)
+        });
+        self.files = Some(prepared.await?);
+        Ok(())
+    }
+
+    async fn finish(
+        &mut self,
+        log: &EtcdLog,
+        origin: Option<(State, u32)>,
+        is_source: bool,
+    ) -> Result<(), AdoptionError> {
+        let needs_snapshot = origin.is_none();
+        self.prepare(log, origin).await?;
+        let files = self.take_files();
+        blocking(move || files.finish()).await?;
+        tracing::info!(is_source, needs_snapshot, "adopted etcd's data directory");
+        Ok(())
+    }
+}
+
+impl Adoption<'_> {
+    fn take_files(&mut self) -> EtcdFiles {
+        self.files.take().expect("no step follows a failed one or the last one")
     }
 
     /// Queries every member that this one, its configuration or a peer knows of.
-    fn add_peers(&self, own: &AdoptionReport, probe: &mut Poller<Peer>) {
-        let reported = probe.peers().flat_map(|peer| match peer {
+    fn add_peers(&mut self, own: &AdoptionReport) {
+        let reported = self.probe.peers().flat_map(|peer| match peer {
             Peer::Waiting(report) if report.log.cluster == own.log.cluster => {
                 &report.log.members[..]
             }
@@ -310,13 +293,9 @@ impl Adoption<'_> {
             urls.extend(configured.flat_map(|it| &it.peer_urls).map(|url| url.as_str().to_owned()));
         }
         for url in urls {
-            probe.add(&url);
+            self.probe.add(&url);
         }
     }
-}
-
-async fn summarize(state: State, has_v2_data: bool) -> (DataSummary, State) {
-    blocking(move || (DataSummary::of(&state, has_v2_data), state)).await
 }
 
 /// Lists members by their names, as far as `own` knows them.

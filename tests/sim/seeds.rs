@@ -91,16 +91,30 @@ fn planted_bugs_are_found() {
 #[test]
 fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
     let seeds = std::env::var("CALLBOARD_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
+    let scenario = |seed| adoption::Scenario { seed, ..<_>::default() };
     let mut stats = adoption::Stats::default();
     for seed in 0..seeds {
-        assert_eq!(adoption::run(seed, false, &mut stats), Ok(()), "seed {seed}");
+        assert_eq!(adoption::run(scenario(seed), &mut stats), Ok(()), "seed {seed}");
     }
     if seeds >= 300 {
-        let mut points = 0..stats.disk_steps.unwrap();
-        assert!(points.all(|point| stats.crash_points.contains(&point)), "{stats:?}");
         assert!(stats.rollbacks.min(stats.yielded).min(stats.pending_changes) > 5, "{stats:?}");
         assert!(stats.caught_up.min(stats.outvoted) > 5, "{stats:?}");
+        assert!(stats.delayed_claims > 5 && stats.unconfirmed_claims > 0, "{stats:?}");
+        assert!(stats.outdated_joins.min(stats.unusable_joins) > 5, "{stats:?}");
+        assert!(stats.late_failures > 0, "{stats:?}");
+        // Random crashes can miss the end of the longest step, so its run is repeated for the rest.
+        let adoption::Step { seed, number, disk_steps } = stats.longest_step;
+        assert!(disk_steps > 0, "{stats:?}");
+        for point in 0..disk_steps {
+            if !stats.crash_points.contains(&point) {
+                let crashing =
+                    adoption::Scenario { crash_at: Some((number, point)), ..scenario(seed) };
+                assert_eq!(adoption::run(crashing, &mut stats), Ok(()), "{crashing:?}");
+            }
+            assert!(stats.crash_points.contains(&point), "no crash at {point}: {stats:?}");
+        }
     }
-    let is_found = (0..SEEDS).any(|seed| adoption::run(seed, true, &mut stats).is_err());
+    let planted = |seed| adoption::Scenario { ignores_logs: true, ..scenario(seed) };
+    let is_found = (0..SEEDS).any(|seed| adoption::run(planted(seed), &mut stats).is_err());
     assert!(is_found, "ignoring the logs breaks no invariant");
 }

@@ -1,17 +1,25 @@
 //! A small world for the adoption of an etcd cluster in place. An operator switches members and rolls
-//! them back while `etcd` keeps running. The production engine and file operations run on simulated
-//! disks that crash at any step, with reports that are late or lost. One member's data may be corrupt.
+//! them back while `etcd` keeps running. The production loop and file operations run on a `host`
+//! whose disk crashes at any step, with reports that are late or lost. Reading etcd's data may
+//! fail, and one member's data may be corrupt.
 
 mod etcd;
+mod host;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
+    task::Poll,
+    time::Duration,
 };
 
 use callboard::{
-    admission::adoption::{self, AdoptionStep, Awaited, Peer, agreement},
+    admission::adoption::{
+        Awaited, CONFIRMATION_WAIT, Peer,
+        driver::{AdoptionOptions, EtcdData},
+        lacks_confirmation,
+    },
     storage::{
         adoption::{EtcdFiles, etcd_dirs, revert},
         aside::AsideNumber,
@@ -26,13 +34,13 @@ use callboard::{
         wal::WalOptions,
     },
     types::{Index, MemberId},
-    wire::{
-        adoption::{AdoptionReport, DataSummary},
-        report::ClusterView,
-    },
+    wire::{adoption::AdoptionReport, report::ClusterView},
 };
 
-use self::etcd::{CLUSTER, Etcd, IDS};
+use self::{
+    etcd::{CLUSTER, Etcd, IDS},
+    host::{Adopter, Call, Failure, LateJoin, Outcome, Response, Status},
+};
 use crate::random::Random;
 
 const ROOT: &str = "/data";
@@ -40,13 +48,31 @@ const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
 /// More disk operations than one step of an adoption takes.
 const DISK_STEPS_MAX: u64 = 110;
 
+/// The parameters of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scenario {
+    pub seed: u64,
+    /// A planted bug: the members ignore how up to date their logs are.
+    pub ignores_logs: bool,
+    /// The number of a step that crashes, and the position of the failing disk operation within it.
+    pub crash_at: Option<(u64, u64)>,
+}
+
+/// A step of one member in one run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Step {
+    pub seed: u64,
+    pub number: u64,
+    pub disk_steps: u64,
+}
+
 /// What has happened in a run.
 #[derive(Debug, Default)]
 pub struct Stats {
     /// The positions, within a step of the adoption, of the disk operations at which it has crashed.
     pub crash_points: BTreeSet<u64>,
-    /// The disk operations of the longest step.
-    pub disk_steps: Option<u64>,
+    /// The step with the most disk operations.
+    pub longest_step: Step,
     pub rollbacks: u64,
     /// Claimants that have given way.
     pub yielded: u64,
@@ -56,19 +82,22 @@ pub struct Stats {
     pub caught_up: u64,
     /// Clusters that were adopted from another member than the corrupt one with the best log.
     pub outvoted: u64,
+    /// Processes that have delayed their claim to wait for confirmation.
+    pub delayed_claims: u64,
+    /// Claims that were made because that wait had expired.
+    pub unconfirmed_claims: u64,
+    /// Late members that have joined without reading their data.
+    pub outdated_joins: u64,
+    /// Late members that have joined after failing to read their data.
+    pub unusable_joins: u64,
+    /// Processes that have exited on unusable data while their peers were leaving etcd.
+    pub late_failures: u64,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a run has only six")]
 enum Process {
     /// etcd, or nothing.
     Other,
-    Adopting {
-        files: EtcdFiles,
-        own: AdoptionReport,
-        peers: BTreeMap<u64, Peer>,
-        /// The member's own state and those that it has caught up to, by digest.
-        states: BTreeMap<u32, State>,
-    },
+    Adopting(Adopter),
     Running(ClusterView),
 }
 
@@ -83,14 +112,21 @@ struct World<'a> {
     /// The digest of each member's state when it last tried to start the cluster.
     leading: BTreeMap<u64, u32>,
     corrupt: Option<u64>,
-    /// A planted bug: the members ignore how up to date their logs are.
-    ignores_logs: bool,
+    /// Whether no member can serve its changes, so that data at different indexes is incomparable.
+    is_compacted: bool,
+    /// The client URLs of every member. With any, the winner adds them to its state.
+    client_urls: Vec<String>,
+    now: Duration,
+    /// How many steps the members have taken.
+    steps: u64,
+    scenario: Scenario,
     stats: &'a mut Stats,
 }
 
 /// Runs one seed. Returns the invariant that it breaks, if any.
-pub fn run(seed: u64, ignores_logs: bool, stats: &mut Stats) -> Result<(), String> {
-    let mut random = Random::of(seed, "adoption", 0);
+pub fn run(scenario: Scenario, stats: &mut Stats) -> Result<(), String> {
+    let mut random = Random::of(scenario.seed, "adoption", 0);
+    let corrupt = random.per_mille(400).then(|| random.pick(&[1, 2, 3]));
     let mut world = World {
         etcd: Etcd::new(random.pick(&[1, 2, 3, 3, 3, 5])),
         disks: IDS.map(|id| (id, SimDisk::new())).into(),
@@ -98,9 +134,17 @@ pub fn run(seed: u64, ignores_logs: bool, stats: &mut Stats) -> Result<(), Strin
         wal_dir: random.per_mille(500).then_some(Path::new("/wal")),
         source: None,
         leading: BTreeMap::new(),
-        corrupt: random.per_mille(400).then(|| random.pick(&[1, 2, 3])),
+        corrupt,
+        is_compacted: corrupt.is_none() && random.per_mille(500),
+        client_urls: random
+            .per_mille(100)
+            .then(|| "http://client".to_owned())
+            .into_iter()
+            .collect(),
+        now: Duration::ZERO,
+        steps: 0,
         random,
-        ignores_logs,
+        scenario,
         stats,
     };
     for disk in world.disks.values() {
@@ -112,17 +156,17 @@ pub fn run(seed: u64, ignores_logs: bool, stats: &mut Stats) -> Result<(), Strin
         world.etcd.step(&mut world.random);
     }
     let operator_rate = world.random.pick(&[30, 100, 400]);
+    let tick = Duration::from_millis(world.random.pick(&[20, 200, 500]));
     for _ in 0..400 {
+        world.now += tick;
         let id = world.random.pick(&IDS);
         if world.random.per_mille(operator_rate) {
             world.operate(id)?;
         }
         world.etcd.step(&mut world.random);
-        for _ in 0..3 {
-            let other = world.random.pick(&IDS);
-            world.query(id, other);
+        for _ in 0..world.random.between(1, 3) {
+            world.step(id, true)?;
         }
-        world.step(id, true)?;
     }
     world.finish()
 }
@@ -151,7 +195,7 @@ impl World<'_> {
 
     /// Stops a member's process, and starts etcd or Callboard in its place.
     fn operate(&mut self, id: u64) -> Result<(), String> {
-        let was_adopting = matches!(self.processes[&id], Process::Adopting { .. });
+        let was_adopting = matches!(self.processes[&id], Process::Adopting(_));
         self.crash(id);
         // etcd starts whenever its database is in place.
         let database = self.disks[&id].contents(&self.paths().snap.join("db"));
@@ -182,15 +226,9 @@ impl World<'_> {
                 let files = EtcdFiles::lock(disk, Path::new(ROOT), self.wal_dir);
                 let mut files = files.map_err(|error| failed(&error))?;
                 self.check_files(id, &files.locate().map_err(|error| failed(&error))?)?;
-                let mut log = self.etcd.nodes[&id].summary(id);
-                if self.ignores_logs {
-                    log.end = <_>::default();
-                }
-                let state = self.etcd.nodes[&id].state(id, self.corrupt == Some(id));
-                let (summary, pledge) = (DataSummary::of(&state, false), files.pledged());
-                let own = AdoptionReport { log, pledge, data: Some(summary), ..<_>::default() };
-                let states = [(summary.digest, state)].into();
-                Process::Adopting { files, own, peers: BTreeMap::new(), states }
+                let options =
+                    AdoptionOptions { client_urls: self.client_urls.clone(), is_forced: false };
+                Process::Adopting(Adopter::new(files, self.etcd.nodes[&id].summary(id), options))
             }
             Err(error) => return Err(failed(&error)),
         };
@@ -225,137 +263,180 @@ impl World<'_> {
         Ok(ClusterView::new(CLUSTER, MemberId(id), &state, [].into_iter(), roster, Index(0)))
     }
 
-    /// Updates what the member `id` knows about `other`. Until then, it has an old report.
-    fn query(&mut self, id: u64, other: u64) {
-        let report = match &self.processes[&other] {
-            Process::Other => None,
-            Process::Adopting { own, .. } => Some(Peer::Waiting(own.clone())),
-            Process::Running(view) => Some(Peer::Running(view.clone())),
-        };
-        if let Process::Adopting { peers, .. } = self.processes.get_mut(&id).unwrap() {
-            _ = match report {
-                Some(report) => peers.insert(other, report),
-                None => peers.remove(&other),
-            };
-        }
-    }
-
-    /// Carries out a member's next step, as `src/node/adoption.rs` does.
-    fn step(&mut self, id: u64, may_crash: bool) -> Result<(), String> {
-        let Process::Adopting { own, peers, .. } = &self.processes[&id] else { return Ok(()) };
-        let step = adoption::decide(own, peers.values(), false);
-        let step = step.map_err(|error| format!("member {id} is rejected: {error}"))?;
-        match step {
-            AdoptionStep::Wait(_) => return Ok(()),
-            AdoptionStep::CatchUp(other) => {
-                self.catch_up(id, other.0);
+    /// Runs a member's loop from one call to the next.
+    fn step(&mut self, id: u64, has_faults: bool) -> Result<(), String> {
+        let mut adopter = match self.processes.insert(id, Process::Other).unwrap() {
+            Process::Adopting(adopter) => adopter,
+            other => {
+                self.processes.insert(id, other);
                 return Ok(());
             }
-            AdoptionStep::Pledge(member) if member.0 == id => self.check_claim(own, peers)?,
-            _ => {}
-        }
-        let Some(Process::Adopting { mut files, mut own, peers, states }) =
-            self.processes.insert(id, Process::Other)
-        else {
-            unreachable!()
         };
-        let disk = self.disks[&id].clone();
-        let (first, crash_point) = (disk.steps(), self.random.below(DISK_STEPS_MAX));
-        if may_crash && self.random.per_mille(600) {
-            disk.stop_at(first + crash_point);
-        }
-        let own_digest = own.data.map(|data| data.digest);
-        let origin = |digest: Option<u32>| Some((states.get(&digest?)?, digest?));
-        let is_done = if let AdoptionStep::Pledge(member) = step {
-            self.stats.yielded += u64::from(own.pledge == Some(own.log.member));
-            own.pledge = Some(member);
-            let expected = match peers.get(&member.0) {
-                Some(Peer::Waiting(report)) => origin(report.data.map(|data| data.digest)),
-                _ => origin(own_digest.filter(|_| member.0 == id)),
-            };
-            let is_done = files.pledge(member).is_ok()
-                && (expected.is_none() || files.prepare(&own.log, expected, OPTIONS).is_ok());
-            self.processes.insert(id, Process::Adopting { files, own, peers, states });
-            is_done
-        } else {
-            let origin =
-                origin(if let AdoptionStep::Join(digest) = step { digest } else { own_digest });
-            if step == AdoptionStep::Lead {
-                self.stats.pending_changes += u64::from(self.etcd.nodes[&id].has_pending_change());
-                self.leading.extend(own_digest.map(|digest| (id, digest)));
-            } else {
-                self.stats.caught_up +=
-                    u64::from(origin.is_some_and(|it| Some(it.1) != own_digest));
-                self.leading.remove(&id);
-            }
-            files.prepare(&own.log, origin, OPTIONS).is_ok() && files.finish().is_ok()
-        };
-        if is_done {
-            let steps = disk.steps() - first;
-            self.stats.disk_steps = Some(self.stats.disk_steps.map_or(steps, |it| it.max(steps)));
-        }
-        disk.heal();
-        if !is_done {
-            self.stats.crash_points.insert(crash_point);
-            return self.operate(id);
-        }
-        if matches!(step, AdoptionStep::Pledge(_)) { Ok(()) } else { self.start(id) }
-    }
+        self.steps += 1;
+        let call = adopter.take_call();
+        let outcome = self.answer(id, call, &adopter.status(), has_faults)?;
+        let delayed_at = adopter.status().delayed_at;
 
-    /// Fails if the corrupt member claims the cluster although a peer with the same log is waiting.
-    fn check_claim(&self, own: &AdoptionReport, peers: &BTreeMap<u64, Peer>) -> Result<(), String> {
-        let id = own.log.member;
-        let is_witness = |peer: &Peer| matches!(peer, Peer::Waiting(it) if it.log.member != id && it.log.end == own.log.end);
-        let has_other_voter = own.log.voter_sets.iter().flatten().any(|voter| *voter != id);
-        let is_wrong = self.corrupt == Some(id.0) && has_other_voter && !self.ignores_logs;
-        if is_wrong && peers.values().any(is_witness) {
-            return Err(format!("the corrupt member {id} claims the cluster"));
+        let disk = self.disks[&id].clone();
+        let first = disk.steps();
+        let crash_point = match self.scenario.crash_at {
+            Some((step, point)) if step == self.steps => Some(point),
+            _ => (has_faults && self.random.per_mille(600))
+                .then(|| self.random.below(DISK_STEPS_MAX)),
+        };
+        if let Some(point) = crash_point {
+            disk.stop_at(first + point);
+        }
+        let polled = adopter.resume(outcome, self.now);
+        disk.heal();
+        let disk_steps = disk.steps() - first;
+        if !matches!(polled, Poll::Ready(Err(_))) && disk_steps > self.stats.longest_step.disk_steps
+        {
+            self.stats.longest_step =
+                Step { seed: self.scenario.seed, number: self.steps, disk_steps };
+        }
+        self.stats.delayed_claims += u64::from(adopter.status().delayed_at != delayed_at);
+
+        match polled {
+            Poll::Pending => _ = self.processes.insert(id, Process::Adopting(adopter)),
+            Poll::Ready(Ok(())) => {
+                let late_join = adopter.status().late_join;
+                self.stats.outdated_joins += u64::from(late_join == Some(LateJoin::Outdated));
+                self.stats.unusable_joins += u64::from(late_join == Some(LateJoin::Unusable));
+                self.start(id)?;
+            }
+            Poll::Ready(Err(Failure::Disk)) => {
+                let point =
+                    crash_point.ok_or_else(|| format!("member {id} fails on a good disk"))?;
+                self.stats.crash_points.insert(point);
+                self.operate(id)?;
+            }
+            Poll::Ready(Err(Failure::Unreadable { is_late })) => {
+                self.stats.late_failures += u64::from(is_late);
+                self.operate(id)?;
+            }
+            Poll::Ready(Err(Failure::Rejected(error))) => {
+                return Err(format!("member {id} is rejected: {error}"));
+            }
         }
         Ok(())
     }
 
-    /// Lets the member `id` fetch the changes of `other`, which may fail.
-    fn catch_up(&mut self, id: u64, other: u64) {
-        let served = match &self.processes[&other] {
-            Process::Adopting { own, states, .. } if self.random.per_mille(900) => {
-                own.data.map(|data| (data.digest, states[&data.digest].clone()))
+    /// Checks a call of the member `id`, and returns its outcome.
+    fn answer(
+        &mut self,
+        id: u64,
+        call: Call,
+        status: &Status,
+        has_faults: bool,
+    ) -> Result<Outcome, String> {
+        let own = status.published.as_ref().map(|(own, _)| own);
+        if status.late_join.is_some() && self.source.is_none() {
+            return Err(format!("member {id} gives up its data before the cluster has started"));
+        }
+        if status.late_join.is_some() && own.is_some() {
+            return Err(format!("member {id} reports a log that it has not read"));
+        }
+        Ok(match call {
+            Call::Start => Outcome::Proceed,
+            Call::Receive => {
+                // The member keeps its old reports from the other peers.
+                let mut others = IDS.to_vec();
+                others.retain(|_| !has_faults || self.random.per_mille(300));
+                Outcome::Responses(others.into_iter().map(|it| (it, self.query(it))).collect())
             }
-            _ => None,
-        };
-        let Some(Process::Adopting { own, peers, states, .. }) = self.processes.get_mut(&id) else {
-            unreachable!()
-        };
-        let Peer::Waiting(report) = &peers[&other] else { unreachable!() };
-        let served = served.filter(|served| report.data.is_some_and(|it| it.digest == served.0));
-        let summary = served.and_then(|(_, source)| {
-            let mut state = states[&own.data?.digest].clone();
-            let mut is_complete = false;
-            while !is_complete {
-                let page = codec::encode_delta(&source, state.revision)?;
-                is_complete = codec::apply_delta(&mut state, &page).unwrap();
+            Call::Read if has_faults && self.random.per_mille(100) => Outcome::Unavailable,
+            Call::Read => {
+                let node = &self.etcd.nodes[&id];
+                let (mut log, state) = (node.summary(id), node.state(id, self.corrupt == Some(id)));
+                if self.scenario.ignores_logs {
+                    log.end = <_>::default();
+                }
+                Outcome::Data(Box::new(EtcdData { log, state, has_v2_data: false }))
             }
-            let summary = DataSummary::of(&state, false);
-            states.insert(summary.digest, state);
-            Some(summary)
-        });
-        let comparison = agreement::compare(own, report, summary.as_ref());
-        own.comparisons.extend(comparison);
+            Call::CatchUp { member, digest } => {
+                let is_available = !self.is_compacted && self.random.per_mille(900);
+                let served = self.served_state(member.0, digest).filter(|_| is_available);
+                served.map_or(Outcome::Unavailable, |state| Outcome::Served(Box::new(state)))
+            }
+            Call::Pledge { member, peers } => {
+                if member.0 == id {
+                    let own = own.ok_or_else(|| format!("member {id} claims without a report"))?;
+                    self.check_claim(own, &peers, status.delayed_at)?;
+                }
+                self.stats.yielded +=
+                    u64::from(own.is_some_and(|it| it.pledge == Some(MemberId(id))));
+                Outcome::Proceed
+            }
+            Call::Finish { digest, is_source: true } => {
+                self.stats.pending_changes += u64::from(self.etcd.nodes[&id].has_pending_change());
+                self.leading.extend(digest.map(|digest| (id, digest)));
+                Outcome::Proceed
+            }
+            Call::Finish { digest, is_source: false } => {
+                let own_digest = own.and_then(|own| own.data).map(|data| data.digest);
+                self.stats.caught_up += u64::from(digest.is_some() && digest != own_digest);
+                self.leading.remove(&id);
+                Outcome::Proceed
+            }
+        })
+    }
+
+    /// Returns the response of a member's peer port.
+    fn query(&self, id: u64) -> Response {
+        match &self.processes[&id] {
+            Process::Other => Response::Absent,
+            Process::Adopting(adopter) => match &adopter.status().published {
+                Some((report, _)) => Response::Report(Box::new(Peer::Waiting(report.clone()))),
+                None => Response::Busy,
+            },
+            Process::Running(view) => Response::Report(Box::new(Peer::Running(view.clone()))),
+        }
+    }
+
+    /// Returns the state that a member has published, if it has this digest.
+    fn served_state(&self, id: u64, digest: u32) -> Option<State> {
+        let Process::Adopting(adopter) = &self.processes[&id] else { return None };
+        let (report, state) = adopter.status().published.clone()?;
+        (report.data?.digest == digest).then_some(state)
+    }
+
+    /// Fails if the corrupt member claims the cluster although a peer with the same log is waiting,
+    /// or if a member with unconfirmed data claims it too early.
+    fn check_claim(
+        &mut self,
+        own: &AdoptionReport,
+        peers: &[Peer],
+        delayed_at: Option<Duration>,
+    ) -> Result<(), String> {
+        let id = own.log.member;
+        let is_witness = |peer: &Peer| matches!(peer, Peer::Waiting(it) if it.log.member != id && it.log.end == own.log.end);
+        let has_other_voter = own.log.voter_sets.iter().flatten().any(|voter| *voter != id);
+        let is_wrong = self.corrupt == Some(id.0) && has_other_voter && !self.scenario.ignores_logs;
+        if is_wrong && peers.iter().any(is_witness) {
+            return Err(format!("the corrupt member {id} claims the cluster"));
+        }
+        if lacks_confirmation(own, peers) {
+            if delayed_at.is_none_or(|at| self.now < at + CONFIRMATION_WAIT) {
+                return Err(format!("member {id} does not wait for confirmation"));
+            }
+            self.stats.unconfirmed_claims += 1;
+        }
+        Ok(())
     }
 
     /// Switches the remaining members, and checks that all of them end up in one cluster that has
     /// every committed entry.
     fn finish(&mut self) -> Result<(), String> {
-        for id in IDS {
-            if matches!(self.processes[&id], Process::Other) {
-                self.crash(id);
-                self.start(id)?;
+        for _ in 0..50 {
+            self.now += Duration::from_secs(1);
+            for id in IDS {
+                if matches!(self.processes[&id], Process::Other) {
+                    self.crash(id);
+                    self.start(id)?;
+                }
+                self.step(id, false)?;
             }
-        }
-        for id in IDS.into_iter().cycle().take(15 * IDS.len()) {
-            for other in IDS {
-                self.query(id, other);
-            }
-            self.step(id, false)?;
         }
         // A real member whose log removes it does not take part, and asks for etcd to be started.
         let best = self.etcd.nodes.iter().map(|(&id, node)| node.summary(id));
@@ -365,9 +446,8 @@ impl World<'_> {
             return Ok(());
         }
         let is_in_dispute = |process: &Process| {
-            let Process::Adopting { own, peers, .. } = process else { return false };
-            let step = adoption::decide(own, peers.values(), false);
-            matches!(step, Ok(AdoptionStep::Wait(Awaited::Agreement(_))))
+            let Process::Adopting(adopter) = process else { return false };
+            matches!(adopter.status().awaited, Some(Awaited::Agreement(_)))
         };
         if self.corrupt.is_some() && self.processes.values().any(is_in_dispute) {
             return Ok(()); // the healthy members are no quorum
