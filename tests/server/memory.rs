@@ -30,12 +30,37 @@ const BOUND: usize = QUOTA * 3 / 2 + 256 * MIB;
 const VALUE_BYTES: usize = 60_000;
 /// This many keys take 90% of the quota.
 const KEYS: usize = 4000;
-const WAIT: Duration = Duration::from_secs(120);
+/// Snapshots and backups yield to other work, so they take much longer on a busy machine.
+const WAIT: Duration = Duration::from_mins(5);
+
+/// Starts a member whose timeouts do not expire on a busy machine. A single member elects itself at
+/// once, so the election timeout only raises the request timeout, to 105 seconds.
+fn start_with(flags: &[&str]) -> Server {
+    let timeouts = ["--election-timeout=50000", "--stalled-client-timeout=10m"];
+    Server::prepare(&timeouts).with(flags).started()
+}
 
 fn start(quota: usize) -> (Server, Grpc) {
-    let server = Server::start(&[&format!("--quota-backend-bytes={quota}"), "--unsafe-no-fsync"]);
+    let server = start_with(&[&format!("--quota-backend-bytes={quota}"), "--unsafe-no-fsync"]);
     let grpc = Grpc::connect(server.client_addr());
     (server, grpc)
+}
+
+/// Restarts a member that has much data to load.
+fn restart(server: &mut Server) {
+    server.kill();
+    server.spawn();
+    server.wait_for_ok("/readyz", WAIT);
+}
+
+fn client(server: &Server) -> Client {
+    server.client().timeout(WAIT)
+}
+
+/// Connects a client whose flow control window is so small that unread responses stay in the member.
+fn frozen_client(server: &Server) -> Grpc {
+    let options = ClientOptions { window_bytes: 1024, connection_window_bytes: 1 << 20 };
+    Grpc::connect_with(server.client_addr(), options)
 }
 
 /// Returns a field of the process's status, in bytes.
@@ -104,16 +129,18 @@ fn next(stream: &mut Call) -> pb::WatchResponse {
 #[test]
 fn deleting_a_full_store_stays_within_the_bound() {
     let quota = format!("--quota-backend-bytes={QUOTA}");
-    let mut server =
-        Server::start(&[&quota, "--unsafe-no-fsync", "--auto-compaction-retention=1h"]);
+    let mut server = start_with(&[&quota, "--unsafe-no-fsync", "--auto-compaction-retention=1h"]);
     let grpc = Grpc::connect(server.client_addr());
     let filled = fill(&grpc);
     compact(&grpc, filled); // the deletion then holds the only copy of the values
     let with_values = pb::WatchCreateRequest { prev_kv: true, ..Default::default() };
     let watcher = Grpc::connect(server.client_addr());
     let mut live = watch(&watcher, with_values.clone());
-    assert_eq!(delete_all(&grpc, true).prev_kvs.len(), KEYS);
-    let whole = next(&mut live);
+    // A watcher that pauses while the deletion's response is read could be disconnected.
+    let whole = std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(delete_all(&grpc, true).prev_kvs.len(), KEYS));
+        next(&mut live)
+    });
     assert_eq!(whole.events.len(), KEYS);
     assert!(
         whole
@@ -126,7 +153,7 @@ fn deleting_a_full_store_stays_within_the_bound() {
     let saved = format!(r#""revision":"{}","bytes""#, filled + 1);
     poll(WAIT, || server.log().contains(&saved).then_some(())).expect("a snapshot");
     assert_within_bound(&server);
-    server.restart();
+    restart(&mut server);
     let grpc = Grpc::connect(server.client_addr());
     let resumed = pb::WatchCreateRequest { start_revision: filled + 1, ..with_values };
     let mut fragments = watch(&grpc, pb::WatchCreateRequest { fragment: true, ..resumed.clone() });
@@ -160,22 +187,20 @@ fn a_serving_member_gets_no_huge_pages() {
     let (mut server, grpc) = start(QUOTA);
     assert_eq!(memory(&server, "THP_enabled:"), 0);
     put_all(&grpc, (0..KEYS).map(|key| format!("a/{key}")), VALUE_BYTES);
-    server.kill();
-    server.restart();
+    restart(&mut server);
     assert_eq!(memory(&server, "THP_enabled:"), 0);
     assert_within_bound(&server);
 }
 
 #[test]
 fn frozen_watchers_that_catch_up_encode_no_events_while_they_wait() {
-    let server = Server::start(&["--max-response-bytes=16777216", "--stalled-client-timeout=1s"]);
+    let server = start_with(&["--max-response-bytes=16777216", "--stalled-client-timeout=1s"]);
     put_all(&Grpc::connect(server.client_addr()), ["a".to_owned()].into_iter(), MIB);
     let before = memory(&server, "VmHWM:");
     let create =
         pb::WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let options = || ClientOptions { window_bytes: 1024, connection_window_bytes: 1 << 20 };
-    let clients = [(); 10].map(|()| Grpc::connect_with(server.client_addr(), options()));
+    let clients = [(); 10].map(|()| frozen_client(&server));
     let open = |at: usize| clients[at % 10].stream("/etcdserverpb.Watch/Watch");
     let mut watches: Vec<_> = (0..200).map(open).collect();
     for watch in &mut watches {
@@ -189,15 +214,16 @@ fn frozen_watchers_that_catch_up_encode_no_events_while_they_wait() {
 
 #[test]
 fn a_waiting_read_is_dropped_when_its_http1_client_leaves() {
-    let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
+    let server = start_with(&["--max-response-bytes=1048576"]);
     let grpc = Grpc::connect(server.client_addr());
     put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
     let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
-    let mut unread = [(); 20].map(|()| grpc.stream("/etcdserverpb.KV/Range"));
+    let frozen = frozen_client(&server);
+    let mut unread = [(); 20].map(|()| frozen.stream("/etcdserverpb.KV/Range"));
     for call in &mut unread {
         call.send_bytes(framed(&range), true);
     }
-    let metrics = || Client::new(server.client_addr()).get("/metrics").unwrap().text();
+    let metrics = || client(&server).get("/metrics").unwrap().text();
     let waiting = || -> usize {
         let name = "callboard_mailbox_depth{mailbox=\"large-reads\"} ";
         metrics().lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap()
@@ -214,7 +240,7 @@ fn a_waiting_read_is_dropped_when_its_http1_client_leaves() {
 
 #[test]
 fn writing_transactions_wait_for_the_memory_of_their_ranges() {
-    let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
+    let server = start_with(&["--max-response-bytes=1048576"]);
     let grpc = Grpc::connect(server.client_addr());
     put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
     let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
@@ -222,11 +248,12 @@ fn writing_transactions_wait_for_the_memory_of_their_ranges() {
     let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(range)];
     let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
     let txn = framed(&pb::TxnRequest { success, ..Default::default() });
-    let mut unread = [(); 10].map(|()| grpc.stream("/etcdserverpb.KV/Txn"));
+    let frozen = frozen_client(&server);
+    let mut unread = [(); 10].map(|()| frozen.stream("/etcdserverpb.KV/Txn"));
     for call in &mut unread {
         call.send_bytes(txn.clone(), true);
     }
-    let metrics = || Client::new(server.client_addr()).get("/metrics").unwrap().text();
+    let metrics = || client(&server).get("/metrics").unwrap().text();
     let is_waiting =
         |count| metrics().contains(&format!("depth{{mailbox=\"large-reads\"}} {count}\n"));
     poll(WAIT, || (5..10).any(is_waiting).then_some(())).expect("most of them wait");
@@ -260,13 +287,13 @@ fn a_large_revision_reaches_http_watchers_whole() {
 
 #[test]
 fn a_large_revision_reaches_a_v2_stream_whole() {
-    let server = Server::start(&["--mailbox-watch=10000"]);
+    let server = start_with(&["--mailbox-watch=10000"]);
     let grpc = Grpc::connect(server.client_addr());
     put_all(&grpc, (0..3000).map(|key| format!("/a/{key:04}")), 10);
     let request = Request::new("GET", "/v2/keys/a?wait=true&recursive=true&stream=true");
     let mut lines = StreamingResponse::open(server.client_addr(), &request, WAIT).unwrap();
     let delete = Request::new("DELETE", "/kv/a/?prefix");
-    assert!(Client::new(server.client_addr()).send(&delete).unwrap().status() < 300);
+    assert!(client(&server).send(&delete).unwrap().status() < 300);
     for key in 0..3000 {
         let line = String::from_utf8(lines.next_line(WAIT).unwrap().unwrap()).unwrap();
         assert!(line.contains(&format!("/a/{key:04}")), "{line}");
@@ -299,13 +326,13 @@ fn the_default_history_makes_room_instead_of_raising_an_alarm() {
         put_all(&grpc, ["rewritten".to_owned()].into_iter(), 500_000);
     }
     server.wait_for_log("history is too large for its retention");
-    let cluster = Client::new(server.client_addr()).get("/cluster").unwrap().text();
+    let cluster = client(&server).get("/cluster").unwrap().text();
     assert!(cluster.contains("history-shortened"), "{cluster}");
 }
 
 #[test]
 fn defragmentation_returns_memory_and_disk_space() {
-    let server = Server::start(&["--unsafe-no-fsync", "--wal-segment-bytes=4194304"]);
+    let server = start_with(&["--unsafe-no-fsync", "--wal-segment-bytes=4194304"]);
     let grpc = Grpc::connect(server.client_addr());
     // Every tenth key stays, so no page of the allocator becomes empty.
     let name = |key| format!("{}/{key:05}", if key % 10 == 0 { "b" } else { "a" });
@@ -314,24 +341,23 @@ fn defragmentation_returns_memory_and_disk_space() {
     let path = "/etcdserverpb.Maintenance/Defragment";
     grpc.unary::<_, pb::DefragmentResponse>(path, &pb::DefragmentRequest {}).unwrap();
     let usage = || (memory(&server, "RssAnon:") / MIB, disk_bytes(&server.data_dir()) / MIB);
-    let is_returned = poll(WAIT / 4, || matches!(usage(), (..110, ..110)).then_some(()));
+    let is_returned = poll(WAIT, || matches!(usage(), (..110, ..110)).then_some(()));
     assert!(is_returned.is_some(), "MiB of memory and disk for 24 MiB of data: {:?}", usage());
 }
 
 #[test]
 fn a_page_passes_the_unread_lists_of_its_own_address() {
-    let server = Server::start(&["--max-response-bytes=4194304", "--stalled-client-timeout=10m"]);
+    let server = start_with(&["--max-response-bytes=4194304"]);
     let grpc = Grpc::connect(server.client_addr());
     put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
     let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
-    let options = || ClientOptions { window_bytes: 1024, connection_window_bytes: 1 << 20 };
-    let clients = [(); 12].map(|()| Grpc::connect_with(server.client_addr(), options()));
+    let clients = [(); 12].map(|()| frozen_client(&server));
     let mut unread = clients.each_ref().map(|client| client.stream("/etcdserverpb.KV/Range"));
     for call in &mut unread {
         call.send_bytes(framed(&range), true);
     }
     let are_waiting = |least| {
-        let metrics = server.client().get("/metrics").unwrap().text();
+        let metrics = client(&server).get("/metrics").unwrap().text();
         (least..12)
             .any(|count| metrics.contains(&format!("depth{{mailbox=\"large-reads\"}} {count}\n")))
     };

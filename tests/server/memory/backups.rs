@@ -8,7 +8,7 @@ use std::{
 
 use test_support::{clock::poll, grpc::Grpc, server::Server};
 
-use super::{MIB, WAIT, memory, put_all};
+use super::{MIB, WAIT, client, memory, put_all, restart, start_with};
 
 /// Returns the number of entries in the log file `LAST-FIRST-...`.
 fn entry_count(path: &Path) -> u64 {
@@ -17,11 +17,17 @@ fn entry_count(path: &Path) -> u64 {
     index(0) - index(1) + 1
 }
 
+fn lag_seconds(server: &Server) -> u64 {
+    let metrics = client(server).get("/metrics").unwrap().text();
+    let lag = metrics.lines().find_map(|line| line.strip_prefix("callboard_backup_lag_seconds "));
+    lag.unwrap().parse().unwrap()
+}
+
 #[test]
 fn a_new_leader_reads_a_highly_compressed_log_within_the_bound() {
     const QUOTA: usize = 128 * MIB;
     let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::start(&[
+    let mut server = start_with(&[
         &format!("--quota-backend-bytes={QUOTA}"),
         &format!("--backup-to={}", dir.path().display()),
         "--backup-interval=1h",
@@ -37,7 +43,19 @@ fn a_new_leader_reads_a_highly_compressed_log_within_the_bound() {
     let put = |server: &Server, times, len| {
         put_all(&Grpc::connect(server.client_addr()), iter::repeat_n("a".to_owned(), times), len);
     };
-    put(&server, 300, MIB);
+    // The backup has a low priority, and skips entries that have left the log in memory. It updates
+    // its lag only when it has read all entries, so the writes wait for that.
+    for _ in 0..30 {
+        put(&server, 10, MIB);
+        let before = lag_seconds(&server);
+        let is_updated = || {
+            if before == 0 {
+                put(&server, 1, 1); // the lag grows only while a change is not uploaded
+            }
+            (lag_seconds(&server) != before).then_some(())
+        };
+        poll(WAIT, is_updated).expect("the backup keeps up");
+    }
     server.terminate(); // uploads the log
 
     // A leader reads only the newest file, and an entry applied during shutdown gets its own.
@@ -48,8 +66,7 @@ fn a_new_leader_reads_a_highly_compressed_log_within_the_bound() {
     assert!(before > 0, "no log file has most of the writes");
 
     // The log only continues after the leader has compared it with its own.
-    server.spawn();
-    server.wait_ready();
+    restart(&mut server);
     let continues = || {
         put(&server, 1, 1);
         (files("log").len() > before).then_some(())

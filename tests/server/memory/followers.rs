@@ -7,7 +7,8 @@ use super::*;
 /// The entries are small enough for one batch, but each of them copies the value.
 #[test]
 fn compacted_versions_are_freed_within_a_batch() {
-    let mut cluster = Cluster::start(3, &["--unsafe-no-fsync", "--election-timeout=2000"]);
+    // The leader must not change, even on a busy machine.
+    let mut cluster = Cluster::start(3, &["--unsafe-no-fsync", "--election-timeout=10000"]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let grpc = Grpc::connect(cluster.member(leader).client_addr());
@@ -21,7 +22,7 @@ fn compacted_versions_are_freed_within_a_batch() {
             compact(&grpc, written + count);
         }
     }
-    cluster.member(follower).restart();
+    restart(cluster.member(follower));
     cluster.agree();
     let peak = memory(cluster.member(follower), "VmHWM:");
     assert!(peak < 200 * MIB, "the peak was {} MiB", peak / MIB);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn watchers_of_a_large_deletion_hold_no_events_while_they_wait() {
-    let server = Server::start(&["--max-response-bytes=4194304", "--stalled-client-timeout=10m"]);
+    let server = start_with(&["--max-response-bytes=4194304"]);
     let grpc = Grpc::connect(server.client_addr());
     put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 1);
     let create = pb::WatchCreateRequest { fragment: true, ..Default::default() };
@@ -14,7 +14,8 @@ fn watchers_of_a_large_deletion_hold_no_events_while_they_wait() {
     delete_all(&grpc, false);
     std::thread::scope(|scope| {
         for mut watch in watches {
-            scope.spawn(move || assert!(watch.recv_bytes().unwrap().is_some()));
+            // A response without events, such as a cancellation, is shorter.
+            scope.spawn(move || assert!(watch.recv_bytes().unwrap().unwrap().len() > 1000));
         }
     });
     let grown = memory(&server, "VmHWM:") - before;

@@ -2,9 +2,24 @@
 
 use std::sync::Barrier;
 
-use test_support::grpc::frame;
+use test_support::{clock::now, grpc::frame};
 
 use super::*;
+
+/// The longest that one write may take beside stalled ones. Their turns would last 30 seconds.
+const UNBLOCKED_WAIT: Duration = Duration::from_secs(15);
+
+/// Returns how many times a key has been written.
+fn version(grpc: &Grpc, key: &'static str) -> i64 {
+    let range = pb::RangeRequest { key: key.into(), keys_only: true, ..Default::default() };
+    let response: pb::RangeResponse = grpc.unary("/etcdserverpb.KV/Range", &range).unwrap();
+    response.kvs.first().map_or(0, |kv| kv.to_message().version)
+}
+
+#[track_caller]
+fn assert_lease_not_found(message: &str) {
+    assert!(message.contains("lease not found"), "{message}");
+}
 
 /// Together, the requests are larger than the bound.
 #[test]
@@ -22,14 +37,12 @@ fn a_burst_of_large_writes_is_received_in_turns() {
     }
     put_all(&grpc, ["small".to_owned()].into_iter(), 1);
     for mut call in calls {
-        assert!(call.end().message.contains("lease not found"));
+        assert_lease_not_found(&call.end().message);
     }
     let put = Request::new("PUT", "/kv/k?lease=7").body(value);
-    let client = || Client::new(server.client_addr()).timeout(WAIT);
     std::thread::scope(|scope| {
         for _ in 0..WRITES {
-            scope
-                .spawn(|| assert!(client().send(&put).unwrap().text().contains("lease not found")));
+            scope.spawn(|| assert_lease_not_found(&client(&server).send(&put).unwrap().text()));
         }
     });
     let peak = memory(&server, "VmHWM:");
@@ -46,11 +59,11 @@ fn bodies_that_wait_stay_in_their_sockets() {
     std::thread::scope(|scope| {
         for _ in 0..CONNECTIONS {
             scope.spawn(|| {
-                let mut client = Client::new(server.client_addr()).timeout(WAIT);
+                let mut client = client(&server);
                 barrier.wait();
                 let response = client.send(&put);
                 barrier.wait();
-                assert!(response.unwrap().text().contains("lease not found"));
+                assert_lease_not_found(&response.unwrap().text());
             });
         }
     });
@@ -61,16 +74,16 @@ fn bodies_that_wait_stay_in_their_sockets() {
 /// Each byte of the value takes six in JSON, and the responses have it twice.
 #[test]
 fn unread_v2_responses_are_counted_or_shared() {
-    let server = Server::start(&["--max-response-bytes=1073741824"]);
+    let server = start_with(&["--max-response-bytes=1073741824"]);
     let set = Request::new("PUT", "/v2/keys/k")
         .header("Content-Type", "application/x-www-form-urlencoded")
         .body(format!("value={}", "<".repeat(MIB)));
-    server.client().timeout(WAIT).send(&set).unwrap();
+    assert_eq!(client(&server).send(&set).unwrap().status(), 201);
     let wait = Request::new("GET", "/v2/keys/k?wait=true");
     let open = |request| StreamingResponse::open(server.client_addr(), request, WAIT).unwrap();
     let mut polls = [&wait; 30].map(open);
     let _unread = open(&set);
-    let metrics = server.client().get("/metrics").unwrap().text();
+    let metrics = client(&server).get("/metrics").unwrap().text();
     let counted = metrics.lines().find_map(|line| line.strip_prefix("callboard_response_bytes "));
     assert!(counted.unwrap().parse::<usize>().unwrap() > 12 * MIB);
     assert!(polls[29].next_line(WAIT).unwrap().unwrap().len() > 12 * MIB);
@@ -93,9 +106,10 @@ fn a_burst_of_writes_with_large_responses_stays_within_the_bound() {
         call.send_bytes(txn.clone(), true);
     }
     let other = Grpc::connect(server.client_addr());
-    let revision = || put_all(&other, ["c".to_owned()].into_iter(), 1);
-    (0..50).for_each(|_| _ = revision());
-    poll(WAIT, || (revision() > 550).then_some(())).expect("they are applied");
+    for _ in 0..50 {
+        put_all(&other, ["c".to_owned()].into_iter(), 1);
+    }
+    poll(WAIT, || (version(&other, "b") == 500).then_some(())).expect("they are applied");
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
@@ -109,10 +123,12 @@ fn senders_that_stall_do_not_block_large_writes() {
     for call in &mut stalled {
         call.send_bytes(framed(&put).slice(..100), false);
     }
+    let started = now();
     put_all(&grpc, ["behind them".to_owned()].into_iter(), 1);
     Grpc::connect(server.client_addr())
         .unary::<_, pb::PutResponse>("/etcdserverpb.KV/Put", &put)
         .unwrap();
+    assert!(started.elapsed() < UNBLOCKED_WAIT, "{:?}", started.elapsed());
 }
 
 #[test]
@@ -125,7 +141,7 @@ fn uploads_that_stall_before_their_bodies_take_no_turns() {
         connection.write_all(start).unwrap();
         connection
     });
-    server.client().timeout(Duration::from_secs(15)).send(&put).unwrap();
+    assert_eq!(server.client().timeout(UNBLOCKED_WAIT).send(&put).unwrap().status(), 201);
 }
 
 /// h2 closes a connection on which too many streams are reset, and with it the client's leases.
@@ -138,10 +154,12 @@ fn a_connection_outlasts_the_rejection_of_many_large_writes() {
     for call in &mut calls {
         call.send_bytes(put.clone(), true);
     }
-    for mut call in calls {
-        let message = call.end().message;
-        assert!(message.contains("lease not found") || message.contains("too many"), "{message}");
+    let messages = calls.into_iter().map(|mut call| call.end().message);
+    let (rejected, applied): (Vec<_>, Vec<_>) = messages.partition(|it| it.contains("too many"));
+    for message in &applied {
+        assert_lease_not_found(message);
     }
+    assert!(!rejected.is_empty() && !applied.is_empty(), "{} were rejected", rejected.len());
     put_all(&grpc, ["afterward".to_owned()].into_iter(), 1);
 }
 
@@ -159,7 +177,7 @@ fn compressed_writes_are_decompressed_in_turns() {
         call.send_bytes(put.clone(), true);
     }
     for mut call in calls {
-        assert!(call.end().message.contains("lease not found"));
+        assert_lease_not_found(&call.end().message);
     }
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
@@ -176,8 +194,9 @@ fn tiny_writes_that_copy_a_large_value_take_turns() {
         call.send_bytes(touch.clone(), true);
     }
     for mut call in calls {
-        _ = call.recv::<pb::PutResponse>(); // on a slow machine, the last ones time out
+        call.recv::<pb::PutResponse>().unwrap().expect("a response");
     }
+    assert_eq!(version(&grpc, "/k"), 601);
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
