@@ -452,7 +452,7 @@ fn tokens_are_accepted_by_all_routes_outside_v2() {
 /// A certificate is used only if the request itself names no user and was not forwarded by a proxy.
 #[test]
 fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
     let root = fixture.addr(Caller::Certificate("root"));
     let status = |addr: SocketAddr, target: &str, headers: &[(&str, &str)]| {
         let mut request = Request::new("GET", target);
@@ -508,5 +508,5 @@ fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
         let call = grpc.request(http::Method::GET, &headers, "/kv?prefix", true).unwrap();
         assert_eq!(call.http_response().0, expected, "{caller}");
     }
-    assert!(fixture.server.is_running());
+    assert_eq!(fixture.server.exited(), None);
 }

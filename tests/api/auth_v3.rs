@@ -181,7 +181,7 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
     };
     auth(&grpc, &root, "UserChangePassword", &change).unwrap();
     assert!(is_rejected(&read("in/", "in0"), BAD_TOKEN));
-    assert!(login(&grpc, "bob", "pw-bob").is_err());
+    assert!(login(&grpc, "bob", "pw-bob").unwrap_err().message.contains("authentication failed"));
     assert!(login(&grpc, "bob", "another").is_ok());
 }
 

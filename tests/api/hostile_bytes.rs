@@ -18,18 +18,15 @@ use test_support::{
 /// Exceeds the server's longest timeout, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
-/// Sends bytes and reads until the server closes the connection or is silent for `silence`. Also
-/// returns whether it closed.
-fn exchange(addr: SocketAddr, bytes: &[u8], silence: Duration) -> (Vec<u8>, bool) {
+/// Sends bytes, and returns whether the server closes the connection within [`TIMEOUT`].
+fn is_closed_after(addr: SocketAddr, bytes: &[u8]) -> bool {
     let mut tcp = TcpStream::connect(addr).unwrap();
-    tcp.set_read_timeout(Some(silence)).unwrap();
+    tcp.set_read_timeout(Some(TIMEOUT)).unwrap();
     _ = tcp.write_all(bytes); // the server may refuse it before the end
-    let mut all = Vec::new();
-    let closed = match tcp.read_to_end(&mut all) {
+    match tcp.read_to_end(&mut Vec::new()) {
         Ok(_) => true,
         Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
-    };
-    (all, closed)
+    }
 }
 
 /// The peer port has a different HTTP/1.1 parser than the client port, so it is tested with the
@@ -59,9 +56,11 @@ fn a_request_hidden_in_a_body_is_never_processed_on_the_peer_port() {
     for path in ["/members", "/raft/snapshot/0000000000000001-0000000000000001", "/nope"] {
         for (name, headers, body) in &shapes {
             let request = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}\r\n{body}");
-            let (response, _) =
-                exchange(server.peer_addr(), request.as_bytes(), Duration::from_millis(300));
-            let text = String::from_utf8_lossy(&response);
+            let quiet = Duration::from_millis(300);
+            let response =
+                exchange_raw(server.peer_addr(), request.as_bytes(), false, quiet).unwrap();
+            let text = response.text();
+            assert!(response.closed || !text.is_empty(), "{name}, {path}: no response");
             let responses = text.matches("HTTP/1.1 ").count();
             assert!(responses <= 1, "{name}, {path}: {text}");
             assert!(!text.contains("HTTP/1.1 200"), "{name}, {path}: {text}");
@@ -96,7 +95,7 @@ fn connections_that_stall_are_closed() {
             scope.spawn(move || {
                 #[allow(clippy::disallowed_methods, reason = "the test measures a timeout")]
                 let started = Instant::now();
-                let (_, closed) = exchange(addr, bytes, TIMEOUT);
+                let closed = is_closed_after(addr, bytes);
                 let elapsed = started.elapsed();
                 assert!(closed, "{name}: still open after {elapsed:?}");
                 assert!(
@@ -185,7 +184,7 @@ fn a_decompression_bomb_uses_no_memory() {
     let framed = [&[1][..], &(bomb.len() as u32).to_be_bytes(), &bomb].concat();
     call.send_bytes(framed.into(), true);
     let status = call.end();
-    assert!(status.code.is_some_and(|code| code != 0), "{status:?}");
+    assert!(status.message.contains("after decompression larger than max"), "{status:?}");
 
     assert_eq!(Client::new(server.client_addr()).get("/readyz").unwrap().status(), 200);
     let grown = peak_memory(server.pid()) - before;

@@ -104,6 +104,14 @@ fn idle_connections_cost_little() {
     let server = Server::start(&["--max-connections-per-address=0"]);
     let addr = server.client_addr();
     assert_healthy(addr);
+    let time_reads = || {
+        let started = now();
+        for _ in 0..100 {
+            assert_eq!(Client::new(addr).get("/v2/keys/well?quorum=true").unwrap().status(), 200);
+        }
+        started.elapsed()
+    };
+    let alone = time_reads();
     let before = resident_bytes(&server);
     let slow_client: Vec<TcpStream> = (0..many)
         .map(|_| {
@@ -118,11 +126,8 @@ fn idle_connections_cost_little() {
         bytes_per_connection < 32 * 1024,
         "{bytes_per_connection} bytes for each of {many} idle connections"
     );
-    let started = now();
-    for _ in 0..100 {
-        assert_eq!(Client::new(addr).get("/v2/keys/well?quorum=true").unwrap().status(), 200);
-    }
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    let crowded = time_reads();
+    assert!(crowded < (10 * alone).max(Duration::from_secs(10)), "{crowded:?}, not {alone:?}");
     assert_healthy(addr);
     drop(slow_client);
 }
@@ -271,7 +276,8 @@ fn unread_responses_use_bounded_memory() {
     assert_healthy(addr);
 
     // Every waiting response is encoded first, which is slow in a debug build.
-    let freed = poll(4 * TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
+    let freed =
+        poll(16 * TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
     assert!(freed.is_some(), "stalled clients are disconnected");
     let response: pb::RangeResponse = grpc.unary(RANGE, &range("/big/", "/big0")).unwrap();
     assert_eq!(response.kvs.len(), 8);

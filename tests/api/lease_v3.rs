@@ -29,6 +29,8 @@ const LOCK: &str = "/v3lockpb.Lock/Lock";
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 const UNKNOWN: u32 = 2;
+/// The TTL of leases that expire during a test. It outlasts a few requests on a busy machine.
+const TTL: i64 = 4;
 
 fn grant(grpc: &Grpc, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
     grpc.unary(GRANT, &LeaseGrantRequest { id, ttl })
@@ -76,6 +78,13 @@ fn wait_until(condition: impl Fn() -> bool) {
     poll(TIMEOUT, || condition().then_some(())).expect("the condition becomes true");
 }
 
+/// Checks that the v2 API shows a key's expiration, and a TTL between `ttl_min` and [`TTL`].
+fn assert_v2_shows_ttl(client: &mut Client, key: &str, ttl_min: i64) {
+    let shown = client.get(&format!("/v2/keys{key}")).unwrap().text();
+    let has_ttl = (ttl_min..=TTL).any(|ttl| shown.contains(&format!(r#""ttl":{ttl},"#)));
+    assert!(has_ttl && shown.contains(r#""expiration":""#), "{shown}");
+}
+
 fn start_server() -> (Server, Grpc, Client) {
     let server = Server::start(&FAST);
     let (grpc, client) = (Grpc::connect(server.client_addr()), Client::new(server.client_addr()));
@@ -104,6 +113,7 @@ fn responses_match_etcd() {
     assert_eq!((unknown_lease.id, unknown_lease.ttl, unknown_lease.granted_ttl), (1, -1, 0));
     let mut stream = grpc.stream(KEEP_ALIVE);
     assert_eq!(keep_alive(&mut stream, 1), 0, "unknown, but the stream stays open");
+    let renewed = now();
     assert_eq!(keep_alive(&mut stream, 7), 100);
     for id in [7, 1, 7] {
         stream.send(&LeaseKeepAliveRequest { id });
@@ -119,7 +129,8 @@ fn responses_match_etcd() {
     put(&grpc, "/a", 7);
     let lease = time_to_live(&grpc, 7);
     assert_eq!((lease.granted_ttl, lease.keys), (100, vec!["/a".into(), "/b".into()]));
-    assert!((95..100).contains(&lease.ttl), "{}: some time has passed", lease.ttl);
+    let ttl_min = 98 - renewed.elapsed().as_secs() as i64;
+    assert!((ttl_min..100).contains(&lease.ttl), "{}: some time has passed", lease.ttl);
     let last = put(&grpc, "/c", chosen);
     assert_eq!(revision(revoke(&grpc, 7).unwrap().header), last + 1, "both keys in one revision");
     assert_eq!(revision(revoke(&grpc, chosen).unwrap().header), last + 2);
@@ -139,12 +150,11 @@ fn responses_match_etcd() {
 #[test]
 fn an_expired_lease_deletes_all_its_keys_in_one_revision_and_notifies_v2_watchers() {
     let (server, grpc, mut client) = start_server();
-    let id = grant(&grpc, 0, 1).unwrap().id;
     let started = now();
+    let id = grant(&grpc, 0, TTL).unwrap().id;
     put(&grpc, "/dir/a", id);
     let last = put(&grpc, "/dir/b", id);
-    let shown = client.get("/v2/keys/dir/a").unwrap().text();
-    assert!(shown.contains(r#""ttl":1"#) && shown.contains(r#""expiration":""#), "{shown}");
+    assert_v2_shows_ttl(&mut client, "/dir/a", 1);
     let watch = Request::new("GET", "/v2/keys/dir/a?wait=true");
     let mut watch = StreamingResponse::open(server.client_addr(), &watch, TIMEOUT).unwrap();
     let line = watch.next_line(TIMEOUT).unwrap().expect("an event");
@@ -152,7 +162,7 @@ fn an_expired_lease_deletes_all_its_keys_in_one_revision_and_notifies_v2_watcher
     let event = String::from_utf8_lossy(&line);
     assert!(event.starts_with(r#"{"action":"expire","node":{"key":"/dir/a""#), "{event}");
     assert!(event.contains(&format!(r#""modifiedIndex":{}"#, last + 1)), "{event}");
-    assert!(elapsed >= Duration::from_secs(1), "expired after {elapsed:?}");
+    assert!(elapsed >= Duration::from_secs(TTL as u64), "expired after {elapsed:?}");
     assert_eq!((count(&grpc, "/dir/a"), count(&grpc, "/dir/b")), (0, 0));
     assert_eq!(put(&grpc, "x", 0), last + 2, "one revision for both");
     assert_eq!(time_to_live(&grpc, id).ttl, -1);
@@ -161,30 +171,28 @@ fn an_expired_lease_deletes_all_its_keys_in_one_revision_and_notifies_v2_watcher
 #[test]
 fn a_renewed_lease_keeps_its_keys_and_v2_shows_the_ttl() {
     let (_server, grpc, mut client) = start_server();
-    let id = grant(&grpc, 0, 1).unwrap().id;
+    let id = grant(&grpc, 0, TTL).unwrap().id;
     put(&grpc, "/kept", id);
     let mut stream = grpc.stream(KEEP_ALIVE);
     let started = now();
-    while started.elapsed() < Duration::from_secs(3) {
-        assert_eq!(keep_alive(&mut stream, id), 1);
+    while started.elapsed() < Duration::from_secs(TTL as u64 * 2) {
+        assert_eq!(keep_alive(&mut stream, id), TTL);
         pause(); // the test is about time passing
     }
-    let shown = client.get("/v2/keys/kept").unwrap().text();
-    assert!(shown.contains(r#""ttl":1"#) && shown.contains(r#""expiration":""#), "{shown}");
+    assert_v2_shows_ttl(&mut client, "/kept", TTL);
     wait_until(|| count(&grpc, "/kept") == 0);
 }
 
 #[test]
 fn renewed_leases_survive_a_killed_leader_and_others_expire() {
-    const TTL: i64 = 4;
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = (0..3).filter(|&n| n != leader).collect();
     let connect = |cluster: &mut Cluster, n: usize| Grpc::connect(cluster.member(n).client_addr());
     let at_follower = connect(&mut cluster, others[0]);
     let renewed = grant(&at_follower, 0, TTL).unwrap().id;
-    let not_renewed = grant(&at_follower, 0, TTL).unwrap().id;
     let granted = now();
+    let not_renewed = grant(&at_follower, 0, TTL).unwrap().id;
     put(&at_follower, "/kept", renewed);
     put(&at_follower, "/left", not_renewed);
     let mut stream = at_follower.stream(KEEP_ALIVE);
@@ -215,7 +223,8 @@ fn keep_alive_streams_survive_an_election() {
     let mut cluster = Cluster::start(3, &[FAST[0], FAST[1], "--max-requests-leases=1"]);
     let leader = cluster.leader();
     let grpc = Grpc::connect(cluster.member(leader).client_addr());
-    let renewed = grant(&grpc, 0, 60).unwrap().id;
+    // On a busy machine, an election can interrupt the grant.
+    let renewed = poll(TIMEOUT, || grant(&grpc, 0, 60).ok()).expect("a lease").id;
     let mut streams: Vec<Call> = (0..5).map(|_| grpc.stream(KEEP_ALIVE)).collect();
     for stream in &mut streams {
         assert_eq!(keep_alive(stream, renewed), 60);

@@ -184,6 +184,6 @@ fn the_overload_warning_names_the_busiest_client() {
         StreamingResponse::open(addr, &request, TIMEOUT).unwrap()
     };
     let _held = [watch("greedy"), watch("greedy")];
-    assert_ne!(watch("victim").head.status, 200);
+    assert_eq!(watch("victim").head.status, 429);
     assert_eq!(logged(&server, "rejecting load")["busiest_client"], "127.0.0.1 (greedy)");
 }

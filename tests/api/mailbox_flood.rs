@@ -40,12 +40,15 @@ fn assert_busy(response: &Response) {
     assert_eq!(text, expected);
 }
 
-/// Writes each of its own keys once, and reads it.
+/// Writes each of its own keys once, and reads it. On a busy machine the flood consists of few
+/// requests, so the first writer continues until a read has succeeded.
 fn write(addr: SocketAddr, writer: usize, stop: &AtomicBool) -> Tally {
     let mut client = Client::new(addr);
     let mut tally = Tally::default();
+    let deadline = Deadline::after(TIMEOUT);
     for n in 0.. {
-        if stop.load(Ordering::Relaxed) {
+        let must_continue = writer == 0 && tally.read == 0 && deadline.left().is_some();
+        if stop.load(Ordering::Relaxed) && !must_continue {
             break;
         }
         let key = format!("/flood/{writer}-{n}");
@@ -68,12 +71,15 @@ fn write(addr: SocketAddr, writer: usize, stop: &AtomicBool) -> Tally {
     tally
 }
 
-/// Repeatedly starts a watch, writes its key and receives the event.
+/// Repeatedly starts a watch, writes its key and receives the event. The first watcher continues
+/// until it has received one.
 fn watch(addr: SocketAddr, watcher: usize, stop: &AtomicBool) -> Tally {
     let mut client = Client::new(addr);
     let mut tally = Tally::default();
+    let deadline = Deadline::after(TIMEOUT);
     for n in 0.. {
-        if stop.load(Ordering::Relaxed) {
+        let must_continue = watcher == 0 && tally.events == 0 && deadline.left().is_some();
+        if stop.load(Ordering::Relaxed) && !must_continue {
             break;
         }
         let key = format!("/flood/watched-{watcher}-{n}");

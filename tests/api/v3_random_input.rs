@@ -70,7 +70,7 @@ fn messages_per_method() -> usize {
 }
 
 fn assert_healthy(server: &mut Server) {
-    assert!(server.is_running(), "the server has exited");
+    assert_eq!(server.exited(), None, "the server has exited");
     let mut client = Client::new(server.client_addr());
     assert_eq!(client.get("/version").expect("a response").status(), 200);
     assert!(!server.log().contains("panicked"), "{}", server.log());

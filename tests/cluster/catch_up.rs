@@ -51,7 +51,7 @@ fn follower_catches_up_with_one_snapshot_under_load() {
         is_done.store(true, Ordering::Relaxed);
         assert!(ready.is_some(), "the follower has not caught up");
     });
-    cluster.agree();
+    assert!(cluster.agree().contains(r#""key":"/load""#), "no write of the load succeeded");
     assert_eq!(texts.map(|text| logged(&mut cluster, leader, text)), before.map(|n| n + 1));
     // It then continues with entries, also after a restart.
     cluster.put(follower, "/after", "it");

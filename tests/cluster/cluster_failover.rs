@@ -189,7 +189,7 @@ fn an_isolated_leader_serves_no_linearizable_reads_and_no_writes() {
     let next = cluster.leader_among(&others);
     cluster.put(next, "/k", "after");
     let response = cluster.client(leader).get("/v2/keys/k?quorum=true").unwrap();
-    assert_ne!(response.status(), 200, "{}", response.text());
+    assert!(matches!(response.status(), 500 | 503), "{}", response.text());
     let rejected = cluster.client(leader).put("/k", &[("value", "lost")]).unwrap();
     assert_eq!(rejected.status(), 500, "{}", rejected.text());
     let local = cluster.client(leader).get("/v2/keys/k").unwrap();

@@ -183,6 +183,7 @@ fn a_learner_is_promoted_after_it_has_caught_up() {
         }
     });
     let promoted = promoted.expect("the learner catches up");
+    assert!(promoted.members.len() > 1, "{promoted:?}");
     assert!(promoted.members.iter().all(|member| !member.is_learner));
     let learned = poll(SETTLE, || (!status(&learner).is_learner).then_some(()));
     learned.expect("the member knows that it was promoted");

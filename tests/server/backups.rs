@@ -339,7 +339,9 @@ fn restoring_a_prefix_makes_no_expiring_key_permanent() {
     let said = succeed(&[&args[..], &["--endpoints", &endpoint, "--yes"]].concat());
     assert!(said.contains("had a lease or a TTL: 2"), "{said}");
     assert_eq!([get(&server, "app/plain"), get(&server, "app/live")], ["old", "new"]);
-    assert!(["app/ttl", "app/dir/a"].iter().all(|key| get(&server, key) != "old"));
+    for path in ["/kv/app/ttl", "/kv/app/dir/a"] {
+        assert_eq!(server.client().get(path).unwrap().status(), 404, "{path}");
+    }
 }
 
 #[test]

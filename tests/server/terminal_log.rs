@@ -50,5 +50,6 @@ fn a_terminal_gets_readable_lines_and_a_command_to_try() {
 #[test]
 fn an_explicit_json_format_also_applies_on_a_terminal() {
     let (output, _) = output_on_terminal("--log-format=json", "ready to serve");
+    assert!(output.contains("ready to serve"), "{output}");
     assert!(output.lines().all(|line| line.contains("{\"level\"")), "{output}");
 }

@@ -15,7 +15,7 @@ use flate2::{Compression, write::GzEncoder};
 use http::Method;
 use prost::Message as _;
 use test_support::{
-    cluster::{Cluster, FAST},
+    cluster::Cluster,
     grpc::{Grpc, frame, framed},
     http::Client,
     server::Server,
@@ -248,7 +248,7 @@ fn calls_fail_at_their_deadline() {
 /// A stream with the metadata `hasleader` ends when the leader is lost; one without stays open.
 #[test]
 fn streams_that_require_a_leader_end_without_one() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let grpc = Grpc::connect(cluster.member(0).client_addr());
     let needs_leader = [("hasleader", "true")];
     let watch = |metadata: &[(&str, &str)]| {

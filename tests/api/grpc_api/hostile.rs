@@ -200,7 +200,7 @@ fn a_client_that_pings_too_often_is_disconnected() {
 /// A silent client is pinged, and disconnected when it does not respond.
 #[test]
 fn a_dead_client_is_disconnected() {
-    let flags = ["--grpc-keepalive-interval=200ms", "--grpc-keepalive-timeout=300ms"];
+    let flags = ["--grpc-keepalive-interval=200ms", "--grpc-keepalive-timeout=2s"];
     let server = Server::start(&flags);
     let preface = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     let (response, closed) = exchange(server.client_addr(), &preface);
@@ -209,7 +209,7 @@ fn a_dead_client_is_disconnected() {
 
     let mut grpc = Grpc::connect(server.client_addr()); // this client responds to pings automatically
     let mut idle = grpc.stream(PUT);
-    assert!(idle.is_silent_for(Duration::from_millis(1500)));
+    assert!(idle.is_silent_for(Duration::from_secs(3)));
     assert!(grpc.ping().is_ok());
 }
 

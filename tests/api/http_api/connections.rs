@@ -264,8 +264,9 @@ async fn an_announced_body_that_is_too_long_is_rejected_at_once() {
         client
             .send_bytes(format!("{line} HTTP/1.1\r\nHost: x\r\n{headers}\r\nvalue=").as_bytes())
             .await;
+        // A server that waited for the body would do so for at least 5 seconds.
         let response =
-            timeout(Duration::from_secs(2), client.read_response("")).await.expect("no delay");
+            timeout(Duration::from_secs(4), client.read_response("")).await.expect("no delay");
         assert_eq!(
             (response.status, response.header("Connection")),
             (status, Some("close")),

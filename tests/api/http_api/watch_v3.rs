@@ -24,7 +24,10 @@ use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::member::{Limits, Member};
+use super::{
+    client::TIMEOUT,
+    member::{Limits, Member},
+};
 
 /// A client with one watch stream. At most one response waits in the channel until the client reads
 /// it.
@@ -105,7 +108,7 @@ impl Client {
     }
 
     pub async fn next_response(&mut self) -> WatchResponse {
-        let response = tokio::time::timeout(Duration::from_secs(5), self.responses.recv()).await;
+        let response = tokio::time::timeout(TIMEOUT, self.responses.recv()).await;
         response.expect("a response in time").expect("the stream continues").unwrap()
     }
 
@@ -486,7 +489,16 @@ async fn an_idle_watch_gets_progress_notifications() {
     client.watch(WatchCreateRequest { progress_notify: true, ..watch_range("b", "") });
     assert_responses!(client, ["0 @1 created", "1 @1 created", "1 @1"]);
     client.put("elsewhere", "").await;
-    assert_responses!(client, ["1 @2"]);
+    // More notifications may have been sent before the write was applied.
+    let changed = tokio::time::timeout(TIMEOUT, async {
+        loop {
+            let response = format_response(&client.next_response().await);
+            if response != "1 @1" {
+                break response;
+            }
+        }
+    });
+    assert_eq!(changed.await.expect("progress in time"), "1 @2");
 }
 
 /// A watch created after the last tick gets its progress at the next one.
