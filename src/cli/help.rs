@@ -6,6 +6,7 @@ use clap::{Command, CommandFactory as _, ValueEnum as _};
 use clap_complete::Shell;
 
 use super::with_server_commands;
+use crate::config::flags::{self, HelpLength};
 
 /// All commands grouped by task, with an example for each task.
 const TASKS: [(&str, &str, &[&str]); 9] = [
@@ -85,7 +86,10 @@ pub(super) const COMMON_OPTIONS: [&str; 13] = [
 ];
 
 const SERVE_INTRODUCTION: &str = "Without flags, this starts a single member on localhost:2379. \
-    Most deployments need only the flags under Options; the other sections are for reference.";
+    Most deployments need only the flags under Options.";
+
+const SERVE_OTHER_OPTIONS: &str = "`callboard serve --help` lists all options, including those for \
+    mailbox sizes, authentication and limits.";
 
 /// Commands of etcdctl v2 and of other tools, each with its equivalent.
 const SYNONYMS: [(&[&str], &str); 7] = [
@@ -144,15 +148,21 @@ pub(super) fn of_command(path: &[String]) -> Option<String> {
 }
 
 /// Returns the help for `serve`, with the common options ahead of the sections of all others.
-pub(super) fn of_serve(mut command: Command) -> String {
+pub(super) fn of_serve(length: HelpLength) -> String {
+    let mut command = flags::command();
     for (index, name) in COMMON_OPTIONS.into_iter().enumerate() {
         command = command.mut_arg(name, |arg| arg.help_heading(None).display_order(index));
     }
-    let command = command.mut_args(|arg| {
+    command = command.mut_args(|arg| {
         let is_common = COMMON_OPTIONS.contains(&arg.get_id().as_str());
         let order = arg.get_display_order() + if is_common { 0 } else { COMMON_OPTIONS.len() };
         arg.display_order(order)
     });
+    if length == HelpLength::Short {
+        command = command
+            .mut_args(|arg| if arg.get_help_heading().is_some() { arg.hide(true) } else { arg })
+            .after_help(SERVE_OTHER_OPTIONS);
+    }
     let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
     let about = format!("{about}\n\n{SERVE_INTRODUCTION}");
     command.about(about).bin_name("callboard serve").render_help().to_string()

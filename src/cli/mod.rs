@@ -285,7 +285,7 @@ fn print_help(args: impl Iterator<Item = OsString>, streams: &mut StdStreams<'_>
     let path: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
     let text = match path.first().map(String::as_str) {
         None => Some(help::overview()),
-        Some("serve") => Some(serve_help()),
+        Some("serve") => Some(help::of_serve(flags::HelpLength::Full)),
         Some("proxy") => Some(proxy::help()),
         Some("gateway") => Some(gateway::help()),
         Some(_) => help::of_command(&path),
@@ -336,10 +336,6 @@ fn write_man_pages(mut args: impl Iterator<Item = OsString>, streams: &mut StdSt
 fn with_server_commands(root: Command) -> Command {
     let servers = [flags::command(), proxy::ProxyArgs::command(), gateway::GatewayArgs::command()];
     Information::augment_subcommands(Tool::augment_subcommands(root.subcommands(servers)))
-}
-
-fn serve_help() -> String {
-    help::of_serve(flags::command())
 }
 
 /// Returns four lines in etcd's format. Tools read the first one.
@@ -404,7 +400,7 @@ mod tests {
 
     #[test]
     fn help_names_every_setting() {
-        for args in [&["help", "serve"][..], &["serve", "--help"], &["serve", "-h"]] {
+        for args in [&["help", "serve"][..], &["serve", "--help"]] {
             let (code, out, _) = run_with(args);
             assert_eq!(code, 0);
             for setting in crate::config::settings::SETTINGS {
@@ -422,6 +418,18 @@ mod tests {
         let flags = help.lines().filter_map(|line| line.strip_prefix("      --"));
         let names: Vec<&str> = flags.filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(names[..help::COMMON_OPTIONS.len()], help::COMMON_OPTIONS);
+    }
+
+    #[test]
+    fn the_short_help_of_serve_has_only_the_common_options() {
+        let (code, help, _) = run_with(&["serve", "-h"]);
+        assert_eq!(code, 0);
+        let flags = help.lines().filter_map(|line| line.strip_prefix("      --"));
+        let names: Vec<&str> = flags.filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(
+            names,
+            [&help::COMMON_OPTIONS[..], &["check-config", "help", "version"]].concat()
+        );
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub(super) fn run(
             return error.exit_status().code();
         }
     };
-    match load_config(serve_args, environment, &help, Some(readonly), streams) {
+    match load_config(serve_args, environment, &|_| help(), Some(readonly), streams) {
         Ok(loaded) => with_logging(loaded, streams, |config, _| {
             server::run(config, MemberSource::Endpoints(endpoints))
         }),

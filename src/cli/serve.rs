@@ -6,7 +6,7 @@ use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, process::C
 use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
 use super::startup::{load_config, verify_new_member_with_retries, with_logging};
-use super::{StdStreams, serve_help};
+use super::{StdStreams, help};
 use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::{self, Telemetry};
@@ -27,7 +27,7 @@ pub(super) fn run(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
     streams: &mut StdStreams<'_>,
 ) -> u8 {
-    let mut loaded = match load_config(args, environment, &serve_help, None, streams) {
+    let mut loaded = match load_config(args, environment, &help::of_serve, None, streams) {
         Ok(loaded) => loaded,
         Err(code) => return code,
     };

@@ -25,7 +25,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn load_config(
     args: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
-    help: &dyn Fn() -> String,
+    help: &dyn Fn(flags::HelpLength) -> String,
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
@@ -36,8 +36,8 @@ pub(super) fn load_config(
     let main_pid = environment.iter().find(|(name, _)| name == "MAINPID");
     let main_pid = main_pid.and_then(|(_, pid)| pid.to_str()?.parse().ok());
     let loaded = match flags::parse(args) {
-        Ok(ParsedArgs::Help) => {
-            streams.print(&help());
+        Ok(ParsedArgs::Help(length)) => {
+            streams.print(&help(length));
             return Err(0);
         }
         Ok(ParsedArgs::Version) => {

@@ -19,9 +19,18 @@ use callboard_common::go_values::parse_bool;
 pub enum ParsedArgs {
     Run(Flags),
     /// Print the help and exit.
-    Help,
+    Help(HelpLength),
     /// Print the version and exit.
     Version,
+}
+
+/// How many options the help lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HelpLength {
+    /// The everyday options, for `-h`.
+    Short,
+    /// All options, for `--help`.
+    Full,
 }
 
 /// The flags of a command line, with unparsed values.
@@ -40,6 +49,7 @@ pub struct Flags {
 const CONFIG_FILE: &str = "config-file";
 const CHECK_CONFIG: &str = "check-config";
 const HELP: &str = "help";
+const SHORT_HELP: &str = "h";
 const VERSION: &str = "version";
 
 /// Returns the `serve` command with all its flags, for parsing and for the help.
@@ -66,7 +76,13 @@ pub fn command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Validate the configuration and the certificates and keys that it names, then exit."),
         )
-        .arg(Arg::new(HELP).long(HELP).action(ArgAction::SetTrue).help("Print this help."))
+        .arg(
+            Arg::new(SHORT_HELP)
+                .short('h')
+                .action(ArgAction::SetTrue)
+                .help("List the everyday options."),
+        )
+        .arg(Arg::new(HELP).long(HELP).action(ArgAction::SetTrue).help("List all options."))
         .arg(Arg::new(VERSION).long(VERSION).action(ArgAction::SetTrue).help("Print the version."));
     for setting in SETTINGS {
         command = command.arg(argument(setting, setting.name));
@@ -127,7 +143,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<ParsedArgs, Con
     let matches =
         command().no_binary_name(true).try_get_matches_from(flags).map_err(config_error)?;
     if matches.get_flag(HELP) {
-        return Ok(ParsedArgs::Help);
+        return Ok(ParsedArgs::Help(HelpLength::Full));
+    }
+    if matches.get_flag(SHORT_HELP) {
+        return Ok(ParsedArgs::Help(HelpLength::Short));
     }
 
     let mut flags = Flags { is_check: matches.get_flag(CHECK_CONFIG), ..Flags::default() };
@@ -170,8 +189,7 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
         };
-        let name = if name == "h" { HELP } else { name };
-        let is_switch = matches!(name, CHECK_CONFIG | HELP | VERSION);
+        let is_switch = matches!(name, CHECK_CONFIG | HELP | SHORT_HELP | VERSION);
         let is_bare = by_name(name).map_or(is_switch, Setting::is_bare_flag);
         let is_known = is_bare || name == CONFIG_FILE || by_name(name).is_some();
         let value = match value {
@@ -188,6 +206,7 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
         };
         match name {
             HELP => flags.push(format!("--{HELP}")), // Go ignores the value here
+            SHORT_HELP => flags.push(format!("-{SHORT_HELP}")),
             CHECK_CONFIG | VERSION => match parse_bool(&value) {
                 Some(true) => flags.push(format!("--{name}")),
                 Some(false) => {}
