@@ -1,0 +1,50 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The deployment and packaging tests need namespaces, loop devices and cgroups.
+    container: &debian
+      image: rust:1.95-bookworm
+      options: --privileged --cgroupns=host --init --volume /dev:/dev
+    steps:
+      - &checkout
+        uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests build the previous release
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
+      - &prepare
+        name: Prepare Git and Rust
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+      - run: .ci/run
+
+  scheduled:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [cargo deny --locked check advisories, tests/long-runs]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container: *debian
+    steps:
+      - *checkout
+      - *micromamba
+      - *prepare
+      - run: .ci/run ${{ matrix.command }}
