@@ -101,5 +101,6 @@ fn aliases_and_a_load_balancer_of_a_busy_cluster_are_one_store() {
         is_done.store(true, Relaxed);
         outputs
     });
+    assert_eq!(writer.get("/v2/keys/key").unwrap().status(), 200);
     outputs.iter().for_each(check_same);
 }

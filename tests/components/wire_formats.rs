@@ -386,5 +386,6 @@ fn announced_lengths_allocate_no_memory() {
         let payload = if kind == 1 { &array[3..] } else { &array[..] };
         assert!(decode_frames(&build_frame(kind, 1, payload), 5, 1 << 30).is_err());
     }
-    assert!(peak() - before < 500_000, "{} kB allocated", peak() - before);
+    // Other tests reserve address space meanwhile. One of the arrays alone would take over 4 GB.
+    assert!(peak() - before < 4_000_000, "{} kB allocated", peak() - before);
 }

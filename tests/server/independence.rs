@@ -79,7 +79,7 @@ fn the_last_line_reaches_a_log_output_that_is_behind_and_a_stalled_one_prevents_
         let request = Request::new("PUT", "/config/local/log").body(r#"{"Level":"INFO"}"#);
         let mut client = server.client();
         for _ in 0..2000 {
-            client.send(&request).unwrap();
+            assert!(client.send(&request).unwrap().status() < 300);
         }
         server.signal(Signal::TERM);
         server.wait_for_log(r#""msg":"stopped""#);

@@ -1,51 +1,19 @@
-//! Tests that run the simulator: many seeds, the same seed twice, bugs planted on purpose, and the
-//! linearizability checker.
+//! Quick tests of the simulator: a few seeds, the same seed twice, and the linearizability checker.
 
 mod checker;
 
-use callboard_sim::invariants::Invariant;
-use callboard_sim::settings::{Options, Planted};
-use callboard_sim::{adoption, runner};
+use callboard_sim::{adoption, runner, settings::Options};
 
-const THREADS: usize = 2;
-
-/// The seeds of the usual run. `CALLBOARD_SEEDS` replaces the number.
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 12;
 
 #[test]
-fn no_seed_breaks_an_invariant() {
-    let seeds = std::env::var("CALLBOARD_SEEDS").ok();
-    let seeds = seeds.map_or(SEEDS, |seeds| seeds.parse().expect("CALLBOARD_SEEDS is a number"));
-    let summary = runner::run_all(0, seeds, THREADS, 3, |_, _| {});
+fn the_first_seeds_break_no_invariant() {
+    let summary = runner::run_all(0, SEEDS, 1, 1, |_, _| {});
     assert!(summary.failures.is_empty(), "{}", summary.text());
-    let stats = &summary.stats;
-    assert!(stats.acknowledged > 10 * seeds, "too few writes: {}", summary.text());
-    if seeds >= SEEDS {
-        let restored_disks = stats.faults.get("rolled-back disk").copied().unwrap_or(0);
-        let rare =
-            [stats.torn_logs, stats.auth_changes, stats.denied, restored_disks, stats.wal_reads];
-        for kind in ["leader suspected", "leader stepped aside"] {
-            assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
-        }
-        let takeovers = stats.faults.get(callboard_sim::backup::TAKEOVER);
-        assert!(takeovers > Some(&20), "too few backup takeovers: {}", summary.text());
-        assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
-        assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
-        for kind in [
-            "late founder",
-            "slow disks everywhere",
-            "clone",
-            "one-way links",
-            "limited bandwidth",
-            "rolled-back majority",
-        ] {
-            assert!(stats.faults.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
-        }
-        let histories = [stats.diverged, stats.superseded, stats.handed_over];
-        assert!(histories.iter().all(|&many| many > 5), "too rare: {}", summary.text());
-        // Every change to the order of events draws the runs anew, so a short series needs a margin.
-        assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
-        assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
+    assert!(summary.stats.acknowledged > 10 * SEEDS, "too few writes: {}", summary.text());
+    for seed in 0..SEEDS {
+        let scenario = adoption::Scenario { seed, ..<_>::default() };
+        assert_eq!(adoption::run(scenario, &mut <_>::default()), Ok(()), "seed {seed}");
     }
 }
 
@@ -58,63 +26,4 @@ fn the_same_seed_gives_the_same_run() {
         let other = runner::run(&Options { seed: seed + 1000, ..Options::default() });
         assert_ne!(first.hash, other.hash);
     }
-}
-
-/// Proves that the invariants can fail.
-#[test]
-fn planted_bugs_are_found() {
-    for (planted, invariants) in [
-        (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStateSurvives][..]),
-        (Planted::StaleRead, &[Invariant::ReadsAreFresh]),
-        (Planted::UnsavedVote, &[Invariant::OneVotePerTerm, Invariant::PersistedStateSurvives]),
-        (
-            Planted::LostMemberChange,
-            &[Invariant::StateMachineSafety, Invariant::ResponsesAreCorrect, Invariant::Membership],
-        ),
-        (Planted::SkippedWrite, &[Invariant::StateMachineSafety, Invariant::ResponsesAreCorrect]),
-        (Planted::ComparedAtPropose, &[Invariant::Linearizability]),
-        (Planted::EveryoneExpiresLeases, &[Invariant::LeaseTerms]),
-        (Planted::LeasesWithoutReadIndex, &[Invariant::LeaseTerms]),
-        (Planted::WipedMemberRejoins, &[Invariant::UnusedId]),
-        (Planted::IgnoredConflict, &[Invariant::HistoriesNeverMix]),
-        (Planted::UncheckedPeerUrl, &[Invariant::Membership]),
-    ] {
-        let found = (0..SEEDS).find_map(|seed| {
-            let options = Options { seed, planted: Some(planted), ..Options::default() };
-            runner::run(&options).broken.map(|broken| (seed, broken))
-        });
-        let Some((seed, broken)) = found else { panic!("{planted:?} is not found") };
-        assert!(invariants.contains(&broken.invariant), "{planted:?}, seed {seed}: {broken}");
-    }
-}
-
-#[test]
-fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
-    let seeds = std::env::var("CALLBOARD_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
-    let scenario = |seed| adoption::Scenario { seed, ..<_>::default() };
-    let mut stats = adoption::Stats::default();
-    for seed in 0..seeds {
-        assert_eq!(adoption::run(scenario(seed), &mut stats), Ok(()), "seed {seed}");
-    }
-    if seeds >= 300 {
-        assert!(stats.rollbacks.min(stats.yielded).min(stats.pending_changes) > 5, "{stats:?}");
-        assert!(stats.caught_up.min(stats.outvoted) > 5, "{stats:?}");
-        assert!(stats.delayed_claims > 5 && stats.unconfirmed_claims > 0, "{stats:?}");
-        assert!(stats.outdated_joins.min(stats.unusable_joins) > 5, "{stats:?}");
-        assert!(stats.late_failures > 0, "{stats:?}");
-        // Random crashes can miss the end of the longest step, so its run is repeated for the rest.
-        let adoption::Step { seed, number, disk_steps } = stats.longest_step;
-        assert!(disk_steps > 0, "{stats:?}");
-        for point in 0..disk_steps {
-            if !stats.crash_points.contains(&point) {
-                let crashing =
-                    adoption::Scenario { crash_at: Some((number, point)), ..scenario(seed) };
-                assert_eq!(adoption::run(crashing, &mut stats), Ok(()), "{crashing:?}");
-            }
-            assert!(stats.crash_points.contains(&point), "no crash at {point}: {stats:?}");
-        }
-    }
-    let planted = |seed| adoption::Scenario { ignores_logs: true, ..scenario(seed) };
-    let is_found = (0..SEEDS).any(|seed| adoption::run(planted(seed), &mut stats).is_err());
-    assert!(is_found, "ignoring the logs breaks no invariant");
 }

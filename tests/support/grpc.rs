@@ -19,7 +19,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::http::TIMEOUT;
+/// How long a call may block. Large responses and defragmentation are slow on a busy machine.
+pub const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// How an RPC ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -74,9 +74,9 @@ mod tests {
                 });
                 actix::spawn(async move {
                     if is_behind {
-                        take_turn().await
+                        take_turn().await;
                     } else {
-                        woken.await
+                        woken.await;
                     }
                     served.set(served.get() + 1);
                 });

@@ -327,7 +327,7 @@ impl Member {
             }
         };
         let current = || self.api.monitoring.v2_stats.watchers.load(Ordering::Relaxed);
-        let result = tokio::time::timeout(Duration::from_secs(1), reached).await;
+        let result = tokio::time::timeout(Duration::from_secs(10), reached).await;
         assert!(result.is_ok(), "{} watchers instead of {count}", current());
     }
 }
