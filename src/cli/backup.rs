@@ -1,6 +1,6 @@
 //! `callboard backup`: lists, verifies and restores the backups written with `--backup-to`.
 //!
-//! The steps that contact a running cluster are hidden client commands.
+//! [`BackupClient`] runs the steps that contact a running cluster.
 
 mod arguments;
 mod error;
@@ -11,12 +11,11 @@ mod progress;
 mod scratch;
 mod source;
 
-use std::{ffi::OsString, fs};
+use std::ffi::OsString;
 
 use callboard_common::sizes::format_size;
-use callboard_ctl::settings::Program;
+use callboard_ctl::backup::{BackupClient, BackupCompareArgs, PrefixOptions};
 use clap::ArgMatches;
-use prost::Message as _;
 
 pub(super) use self::arguments::{BackupArgs, after_client_options};
 use self::{
@@ -33,9 +32,6 @@ use crate::{
     storage::backup::{FileName, RestorePoint, Restored, lineage},
 };
 
-/// Runs a client command and returns its exit status.
-type ClientRunner<'a> = &'a dyn Fn(Vec<OsString>) -> u8;
-
 pub(super) fn run(
     args: &BackupArgs,
     matches: &ArgMatches,
@@ -46,13 +42,10 @@ pub(super) fn run(
     let is_format = |option: &OsString| {
         option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
     };
-    let run_client = |mut command: Vec<OsString>| {
-        command.extend_from_slice(&client_options);
-        callboard_ctl::run(Program::Callboard, command, environment.to_vec(), &StoredData)
-    };
+    let client = BackupClient { options: &client_options, environment, local_data: &StoredData };
     let open = |source, cluster| Source::open(source, cluster, environment);
     Ok(match &args.command {
-        BackupCommand::Now => run_client(vec!["backup-now".into()]),
+        BackupCommand::Now => client.back_up_now(),
         BackupCommand::Restore(args) if args.data_dir.is_none() && args.only.is_none() => {
             streams.print_error("backup: restore requires --data-dir DIR or --only PREFIX");
             ExitStatus::Usage.code()
@@ -68,12 +61,12 @@ pub(super) fn run(
         BackupCommand::Verify(args) => {
             // A member that verifies its own backup may not be able to read those of other clusters.
             let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
-            verify(open(&args.source, own)?, args, streams, &run_client)?
+            verify(open(&args.source, own)?, args, streams, &client)?
         }
         BackupCommand::Restore(args) => {
             let source = open(&args.source, None)?;
             match &args.only {
-                Some(prefix) => restore_prefix(source, args, prefix, streams, &run_client)?,
+                Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
                 None => restore_member(source, args, streams)?,
             }
         }
@@ -84,7 +77,7 @@ fn verify(
     mut source: Source,
     args: &VerifyArgs,
     streams: &mut StdStreams<'_>,
-    run_client: ClientRunner<'_>,
+    client: &BackupClient<'_>,
 ) -> Result<u8, CommandError> {
     background::lower_priority(); // members run this command in the background
     let scratch_dir = args.point.scratch_dir.as_ref();
@@ -104,10 +97,13 @@ fn verify(
     source.verify(&full, scratch.path())?;
     let (restored, warning) = restore(source, point, &scratch)?;
     streams.print(&format!("{} can be restored\n", describe(&restored)));
-    let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
-    let mut compare = vec!["backup-compare".into(), cluster.into(), revision.into()];
     let made = lineage::time_of(&restored.state, restored.state.revision);
-    compare.extend(made.map(|time| format!("--made={}", time.0).into()));
+    let mut compare = BackupCompareArgs {
+        cluster: full.cluster.0,
+        revision: restored.state.revision.0 as i64,
+        made: made.map(|time| time.0 as i64),
+        until: None,
+    };
     match warning {
         Some(Warning { text, has_keys: true, .. }) => {
             streams.print_error(format_args!("warning: {text}"));
@@ -116,12 +112,12 @@ fn verify(
         Some(Warning { text, after_end: None, .. }) => return Err(CommandError::Shortfall(text)),
         Some(Warning { text, after_end: Some(time), .. }) => {
             streams.print_error(format_args!("warning: {text}"));
-            compare.push(format!("--until={time}").into());
+            compare.until = Some(time);
         }
         None if point != RestorePoint::Latest => return Ok(0),
         None => {}
     }
-    Ok(run_client(compare))
+    Ok(client.compare(compare))
 }
 
 /// Returns the state at `point`, or an earlier state and a warning that says so.
@@ -180,7 +176,7 @@ fn restore_prefix(
     args: &RestoreArgs,
     prefix: &str,
     streams: &mut StdStreams<'_>,
-    run_client: ClientRunner<'_>,
+    client: &BackupClient<'_>,
 ) -> Result<u8, CommandError> {
     if prefix.is_empty() {
         return Err(CommandError::InvalidFlag("only", "the prefix is empty".into()));
@@ -194,7 +190,7 @@ fn restore_prefix(
         return Err(CommandError::Shortfall(text));
     }
     let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
-    let (restored, scratch, warning) = restore_selected(source, args, streams)?;
+    let (restored, _scratch, warning) = restore_selected(source, args, streams)?;
     let revision = restored.state.revision;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
     let contents = prefix::contents(&restored.state, prefix.as_bytes());
@@ -206,22 +202,17 @@ fn restore_prefix(
         return Err(CommandError::NoKeys(prefix, describe(&restored)));
     }
     streams.print_error(describe(&restored));
-    let path = scratch.path().join("prefix");
-    fs::write(&path, contents.encode_to_vec()).map_err(CommandError::of(&path))?;
-    drop((contents, restored));
-    let mut command = vec!["backup-restore-prefix".into(), path.into()];
-    command.extend(args.yes.then(|| "--yes".into()));
-    command.extend(args.dry_run.then(|| "--dry-run".into()));
-    if let Some(warning) = warning.filter(|it| !it.has_keys && !args.accept_earlier) {
-        command.push("--unconfirmed-earlier".into());
-        if let Some(time) = warning.after_end {
-            command.push(format!("--until={time}").into());
-            command.push(format!("--backup-cluster={cluster}").into());
-            command.push(format!("--backup-revision={revision}").into());
-        }
-    }
-    command.extend_from_slice(&args.client);
-    Ok(run_client(command))
+    drop(restored);
+    let unconfirmed = warning.filter(|it| !it.has_keys && !args.accept_earlier);
+    let options = PrefixOptions {
+        dry_run: args.dry_run,
+        yes: args.yes,
+        unconfirmed_earlier: unconfirmed.is_some(),
+        until: unconfirmed.and_then(|warning| warning.after_end),
+        backup_cluster: cluster,
+        backup_revision: revision.0 as i64,
+    };
+    Ok(client.restore_prefix(contents, options, &args.client))
 }
 
 fn describe(restored: &Restored) -> String {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-use callboard_ctl::{
+use callboard_client::{
     error::CommandError,
     local_data::{
         KeyspaceHash, LocalData, LocalDataError, PasswordHashes, RestoreRequest, SnapshotStatus,

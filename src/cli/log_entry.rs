@@ -1,6 +1,6 @@
 //! Formats a log entry as a line of JSON. Requests use the v3 API's JSON representation.
 
-use callboard_ctl::local_data::LocalDataError;
+use callboard_client::local_data::LocalDataError;
 use serde_json::{Value, json};
 
 use crate::{

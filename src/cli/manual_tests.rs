@@ -45,7 +45,14 @@ struct Code {
 impl Code {
     fn read() -> Code {
         let mut text = String::new();
-        for path in ["src", "crates/common/src", "crates/ctl/src"].into_iter().flat_map(files) {
+        let roots = [
+            "src",
+            "crates/client/src",
+            "crates/common/src",
+            "crates/ctl/src",
+            "crates/migrate/src",
+        ];
+        for path in roots.into_iter().flat_map(files) {
             let name = path.to_str().unwrap();
             if name.ends_with("tests.rs") || name.contains("/tests/") {
                 continue;

@@ -26,7 +26,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use callboard_ctl::settings::Program;
+use callboard_client::settings::Program;
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 

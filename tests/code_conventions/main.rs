@@ -75,7 +75,7 @@ fn is_pure(path: &str) -> bool {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
             is_engine || BESIDE_ENGINES.contains(&path)
         }
-        _ => path.contains("/migrate/engine/") && !path.contains("/tests/"),
+        _ => path.starts_with("crates/migrate/src/engine/") && !path.contains("/tests/"),
     }
 }
 
@@ -239,16 +239,19 @@ fn check_imports(file: &File) -> Vec<Violation> {
     file.named_paths().into_iter().filter_map(violation).collect()
 }
 
-/// Only `src/cli/` imports the client crate, and the crates under `crates/` do not import the
+/// Only `src/cli/` imports the client crates, and the crates under `crates/` do not import the
 /// server.
 fn check_crate_imports(file: &File) -> Vec<Violation> {
     if modules::module_path(file).is_none() {
         return Vec::new();
     }
-    let may_use_client = file.path.starts_with("src/cli/") || file.path.starts_with("crates/ctl/");
+    let client_crates = ["callboard_client", "callboard_ctl", "callboard_migrate"];
+    let may_use_client =
+        ["src/cli/", "crates/ctl/", "crates/migrate/"].iter().any(|dir| file.path.starts_with(dir));
     let may_use_server = file.path.starts_with("src/");
     let violation = |(line, path): (usize, String)| {
-        let is_forbidden = (!may_use_client && is_below(&path, "callboard_ctl"))
+        let is_forbidden = (!may_use_client
+            && client_crates.iter().any(|name| is_below(&path, name)))
             || (!may_use_server && path.starts_with("callboard::"));
         is_forbidden.then(|| file.violation(line, format!("may not use {path} from that crate")))
     };
@@ -482,6 +485,7 @@ fn each_rule_finds_violations() {
     let cases: [(Rule, &str, &str, usize); 21] = [
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
+        (check_crate_imports, "src/http/x.rs", "use callboard_client::rpc;", 1),
         (check_crate_imports, "crates/common/src/x.rs", "use callboard_ctl as ctl;", 1),
         (check_crate_imports, "crates/ctl/src/x.rs", "use callboard::storage;", 1),
         (check_imports, "src/storage/x.rs", "use crate::{types::Index as _, http};", 1),

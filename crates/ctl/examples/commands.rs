@@ -9,7 +9,7 @@ use std::{
     process::ExitCode,
 };
 
-use callboard_ctl::{
+use callboard_client::{
     error::CommandError,
     local_data::{
         KeyspaceHash, LocalData, LocalDataError, PasswordHashes, RestoreRequest, SnapshotStatus,

@@ -3,23 +3,15 @@
 //! `commands` has one module per command. A command receives its arguments and a `Context`, sends
 //! requests with `Context::call`, and prints a `Report`, which implements the output formats.
 //!
-//! Imports go in one direction: `settings` ← `rpc` ← `error` ← `output` ← `input`, `system` ←
-//! `context` ← `keys`, `documents`, `cluster`, `v2` ← `commands`.
+//! Imports go in one direction: [`callboard_client`] ← [`callboard_migrate`], `keys`, `documents`,
+//! `cluster`, `v2` ← `commands` ← `backup`.
 
+pub mod backup;
 mod cluster;
 pub mod commands;
-mod context;
 mod documents;
-pub mod error;
-mod input;
+mod flag_errors;
 pub mod keys;
-pub mod local_data;
-mod output;
-mod progress;
-mod rpc;
-mod saved_contexts;
-pub mod settings;
-mod system;
 mod v2;
 
 use std::{
@@ -28,21 +20,22 @@ use std::{
     io::{self, Write as _},
 };
 
+use callboard_client::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    input::variables::option_value,
+    local_data::LocalData,
+    rpc::endpoints::split_endpoints,
+    saved_contexts,
+    settings::{self, GivenOptions, GlobalArgs, Program},
+};
 use callboard_common::go_values::unquoted;
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
-pub use self::system::signals::before_termination;
-use self::{
-    commands::{
-        Command,
-        etcdutl::{self, UtilityCommand, UtilityLine},
-    },
-    context::Context,
-    error::{CommandError, ExitStatus},
-    input::{flag_errors, variables::option_value},
-    local_data::LocalData,
-    rpc::endpoints::split_endpoints,
-    settings::{GivenOptions, GlobalArgs, Program},
+use self::commands::{
+    Command,
+    backup_prefix::{self, PrefixContents, PrefixOptions},
+    etcdutl::{self, UtilityCommand, UtilityLine},
 };
 
 /// A linearizable key-value store for configuration and service discovery
@@ -92,15 +85,23 @@ fn run_with(
         parse::<CommandLine>(program, args, &environment)
             .map(|(line, given)| (line.global, given, AnyCommand::Client(line.command)))
     };
-    let (mut global, given, command) = match parsed {
-        Ok(parsed) => parsed,
-        Err(error) if program == Program::Callboard => {
-            _ = error.print();
-            return if error.use_stderr() { 2 } else { 0 };
+    match parsed {
+        Ok((global, given, command)) => {
+            execute(program, command, GlobalArgs { given, ..global }, environment, local_data)
         }
-        Err(error) => return print_usage_as_etcdctl(&error),
-    };
-    global.given = given;
+        Err(error) if program == Program::Callboard => print_usage(&error),
+        Err(error) => print_usage_as_etcdctl(&error),
+    }
+}
+
+/// Applies the saved context, runs a command and prints any error. Returns the exit status.
+fn execute(
+    program: Program,
+    command: AnyCommand,
+    mut global: GlobalArgs,
+    environment: HashMap<OsString, OsString>,
+    local_data: &'static dyn LocalData,
+) -> u8 {
     global.is_etcdctl = program != Program::Callboard;
     if let AnyCommand::Client(command) = &command {
         global.observer_agent = command.observer_agent();
@@ -122,6 +123,9 @@ fn run_with(
                 match command {
                     AnyCommand::Client(command) => commands::run(&context, command).await,
                     AnyCommand::Etcdutl(command) => etcdutl::run(&context, command).await,
+                    AnyCommand::RestorePrefix(contents, options) => {
+                        Box::pin(backup_prefix::restore(&context, &contents, &options)).await
+                    }
                 }
             })
         });
@@ -153,6 +157,8 @@ fn run_with(
 enum AnyCommand {
     Client(Command),
     Etcdutl(UtilityCommand),
+    /// `backup-restore-prefix` with contents that are already in memory.
+    RestorePrefix(PrefixContents, PrefixOptions),
 }
 
 /// Returns the definition of all client commands, for help, completion and manual pages.
@@ -210,6 +216,12 @@ fn parse<L: Parser>(
     })?;
     let given = GivenOptions::new(&command, &matches, |option| variable(option).is_some());
     Ok((L::from_arg_matches_mut(&mut matches)?, given))
+}
+
+/// Prints help or an error, and returns the exit status.
+fn print_usage(error: &clap::Error) -> u8 {
+    _ = error.print();
+    if error.use_stderr() { 2 } else { 0 }
 }
 
 /// Prints help or an error as Go's flag parser does, and returns the exit status. A command group

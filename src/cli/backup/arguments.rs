@@ -2,7 +2,8 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use callboard_ctl::{keys::revision_times::RevisionOrTime, settings};
+use callboard_client::settings;
+use callboard_ctl::keys::revision_times::RevisionOrTime;
 use clap::{Arg, ArgMatches, Command, parser::ValueSource, value_parser};
 
 use super::error::CommandError;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use callboard_ctl::commands::backup_prefix::{PrefixContents, RestoredKey};
+use callboard_ctl::backup::{PrefixContents, RestoredKey};
 
 use crate::storage::mvcc::{State, auth::KeySpan};
 

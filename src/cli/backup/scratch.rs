@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use callboard_client::system::signals::before_termination;
+
 use super::error::CommandError;
 use crate::clock;
 
@@ -31,7 +33,7 @@ impl Scratch {
         let failed = |error| CommandError::Scratch(parent.display().to_string(), error);
         fs::DirBuilder::new().mode(0o700).create(&path).map_err(failed)?;
         let scratch = Scratch(path.clone());
-        callboard_ctl::before_termination(move || remove(&path)).map_err(failed)?;
+        before_termination(move || remove(&path)).map_err(failed)?;
         Ok(scratch)
     }
 

@@ -3,6 +3,11 @@
 
 use std::{cell::Cell, time::Duration};
 
+use callboard_client::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    output::without_control_characters,
+};
 use callboard_common::activity::Unavailable;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::StatusCode;
@@ -11,11 +16,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::metrics_client::MetricsClient;
-use crate::{
-    context::Context,
-    error::{CommandError, ExitStatus},
-    output::without_control_characters,
-};
 
 /// How long an endpoint may take before the next one is tried as well.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);

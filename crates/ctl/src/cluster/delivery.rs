@@ -3,18 +3,18 @@
 
 use std::time::{Duration, Instant};
 
+use callboard_client::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    progress::Progress,
+    settings::parse_duration,
+};
 use callboard_common::activity::{
     Unavailable, WatcherState, WatcherStatus, WatchersReport, encode_key,
 };
 use tokio::time::{sleep, timeout_at};
 
 use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
-use crate::{
-    context::Context,
-    error::{CommandError, ExitStatus},
-    progress::Progress,
-    settings::parse_duration,
-};
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -1,6 +1,6 @@
 //! Resolves member arguments to member IDs and finds the members' client endpoints.
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     output::go_quoted,

@@ -9,6 +9,13 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use callboard_client::{
+    rpc::{
+        RpcError, api::etcdserverpb::Member, client::Client, endpoints::address_of,
+        http_client::dialer, tls::is_secure_by_default,
+    },
+    settings::GlobalArgs,
+};
 use callboard_common::{
     cluster::{ClockOffset, Metrics, ProbeError, Unavailable},
     http1::HttpClient,
@@ -19,16 +26,6 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use serde::Deserialize;
 use tokio::{net::lookup_host, time::timeout};
-
-use crate::{
-    rpc::{
-        RpcError,
-        api::etcdserverpb::Member,
-        client::{Client, address_of, is_secure_by_default},
-        http_client::dialer,
-    },
-    settings::GlobalArgs,
-};
 
 /// A client for a member's non-gRPC routes. Connections are kept open.
 pub struct MetricsClient {

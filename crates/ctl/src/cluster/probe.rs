@@ -8,19 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard_common::{
-    cluster::{ClusterState, MemberState, ProbeError, Role, certificates},
-    tls::PeerAddress,
-};
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use tonic::Code;
-
-use super::{
-    MetricsClient, metrics_client,
-    reports::{EndpointReport, cause, combine},
-    separate_stores,
-};
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     progress::Progress,
@@ -35,6 +23,18 @@ use crate::{
         },
         client::Client,
     },
+};
+use callboard_common::{
+    cluster::{ClusterState, MemberState, ProbeError, Role, certificates},
+    tls::PeerAddress,
+};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tonic::Code;
+
+use super::{
+    MetricsClient, metrics_client,
+    reports::{EndpointReport, cause, combine},
+    separate_stores,
 };
 
 /// The default timeout for a member's response.

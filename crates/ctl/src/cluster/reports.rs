@@ -7,6 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::rpc::{
+    RpcError,
+    api::etcdserverpb::{MemberListResponse, StatusResponse},
+    server_error::ServerErrorKind,
+};
 use callboard_common::{
     cluster::{
         Alarm, ClockOffset, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
@@ -16,11 +21,6 @@ use callboard_common::{
 };
 
 use super::metrics_client::request_error;
-use crate::rpc::{
-    RpcError,
-    api::etcdserverpb::{MemberListResponse, StatusResponse},
-    server_error::ServerErrorKind,
-};
 
 /// The responses of one endpoint.
 pub(super) struct EndpointReport {
@@ -251,8 +251,9 @@ fn parse_alarm(error: &str) -> Option<Alarm> {
 
 #[cfg(test)]
 mod tests {
+    use callboard_client::rpc::api::etcdserverpb::{Member, ResponseHeader};
+
     use super::*;
-    use crate::rpc::api::etcdserverpb::{Member, ResponseHeader};
 
     fn address(url: &str) -> Option<PeerAddress> {
         PeerAddress::parse(&format!("http://{}", url.trim_start_matches("http://")))

@@ -8,14 +8,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use callboard_client::rpc::{
+    api::etcdserverpb::{MemberListRequest, StatusRequest},
+    client::Client,
+};
 use callboard_common::cluster::SeparateStore;
 use futures_util::future::join_all;
 
 use super::{MetricsClient, reports::EndpointReport};
-use crate::rpc::{
-    api::etcdserverpb::{MemberListRequest, StatusRequest},
-    client::Client,
-};
 
 /// The values that an endpoint reports, by the name of the property and the member ID. Each ID comes
 /// from the same response as its value, because a load balancer may choose a member per request.

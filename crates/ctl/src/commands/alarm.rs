@@ -2,9 +2,7 @@
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::exactly,
@@ -14,6 +12,7 @@ use crate::{
         alarm_request::AlarmAction,
     },
 };
+use prost::Message as _;
 
 /// List and clear alarms
 #[derive(clap::Args, Debug)]

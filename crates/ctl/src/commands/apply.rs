@@ -7,18 +7,18 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::{
+    context::Context, error::CommandError, input::arguments::to_bytes, output::shown,
+    rpc::api::etcdserverpb::RangeRequest,
+};
 
 use crate::{
     cluster::delivery::{DeliveryWait, WaitOptions, key_parameter, prefix_parameter},
-    context::Context,
     documents::source::{self, SourceOptions},
-    error::CommandError,
-    input::arguments::to_bytes,
     keys::{
         changes::{self, PlannedChange},
-        folders::{folder_prefix, shown},
+        folders::folder_prefix,
     },
-    rpc::api::etcdserverpb::RangeRequest,
 };
 
 /// Sync a prefix to match a file

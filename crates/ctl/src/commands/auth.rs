@@ -2,9 +2,7 @@
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::exactly,
@@ -17,6 +15,7 @@ use crate::{
         server_error::ServerErrorKind,
     },
 };
+use prost::Message as _;
 
 /// Enable or disable authentication
 #[derive(clap::Args, Debug)]
@@ -61,7 +60,7 @@ pub async fn run(context: &Context, args: AuthArgs) -> Result<(), CommandError> 
         }
         AuthCommand::Status(NoArgs { args }) => {
             let [] = exactly(args, "auth status command does not accept any arguments")?;
-            context.print(&context.call(AuthStatusRequest {}).await?)
+            context.print(&AuthStatus(context.call(AuthStatusRequest {}).await?))
         }
     }
 }
@@ -94,14 +93,17 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
     Ok(())
 }
 
-impl Report for AuthStatusResponse {
+/// The result of `auth status`.
+struct AuthStatus(AuthStatusResponse);
+
+impl Report for AuthStatus {
     fn simple(&self, text: &mut Text) {
-        _ = writeln!(text, "Authentication Status: {}", self.enabled);
-        _ = writeln!(text, "AuthRevision: {}", self.auth_revision);
+        _ = writeln!(text, "Authentication Status: {}", self.0.enabled);
+        _ = writeln!(text, "AuthRevision: {}", self.0.auth_revision);
     }
 
     fn terminal(&self, text: &mut Text) {
-        if self.enabled {
+        if self.0.enabled {
             text.colored(TextColor::Green, "on");
             _ = writeln!(
                 text,
@@ -114,10 +116,10 @@ impl Report for AuthStatusResponse {
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(&self.0)
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
+        Some(self.0.encode_to_vec())
     }
 }

@@ -2,19 +2,21 @@
 
 use std::cmp::Ordering;
 
-use futures_util::future::join_all;
-use jiff::Timestamp;
-
-use crate::{
-    cluster::{members, metrics_client::MetricsClient},
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::revision_times::{RevisionOrTime, times},
     rpc::{
         RpcError,
         api::etcdserverpb::{ResponseHeader, StatusRequest},
         server_error::ServerErrorKind,
     },
+};
+use futures_util::future::join_all;
+use jiff::Timestamp;
+
+use crate::{
+    cluster::{members, metrics_client::MetricsClient},
+    keys::revision_times::{RevisionOrTime, times},
 };
 
 /// Report how far a backup is behind the cluster
@@ -22,15 +24,15 @@ use crate::{
 #[command(after_help = "Examples:\n  callboard backup verify")]
 pub struct BackupCompareArgs {
     /// The ID of the backup's cluster, in decimal
-    cluster: u64,
+    pub cluster: u64,
     /// The latest revision in the backup
-    revision: i64,
+    pub revision: i64,
     /// When that revision was made, in Unix nanoseconds
     #[arg(long)]
-    made: Option<i64>,
+    pub made: Option<i64>,
     /// Instead, fail if the backup lacks changes that were made up to this time
     #[arg(long)]
-    until: Option<Timestamp>,
+    pub until: Option<Timestamp>,
 }
 
 /// Why no endpoint has reported its status.

@@ -1,12 +1,13 @@
 //! `callboard backup now`: asks the leader to take a full backup.
 
-use crate::{
-    cluster::members,
+use callboard_client::{
     context::Context,
     error::CommandError,
     output::responses::Confirmation,
     rpc::api::{callboardpb::StoreCopyRequest, etcdserverpb::StatusRequest},
 };
+
+use crate::cluster::members;
 
 /// Take a full backup now
 #[derive(clap::Args, Debug)]

@@ -10,6 +10,13 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::shown,
+    progress::Progress,
+    rpc::{client::Client, endpoints::address_of, http_client, tls::is_secure_by_default},
+};
 use callboard_common::{
     http1::{HttpClient, HttpError},
     percent::encode_path,
@@ -21,19 +28,7 @@ use jiff::Timestamp;
 use prost::Message as _;
 
 use super::backup_compare;
-use crate::{
-    context::Context,
-    error::CommandError,
-    keys::{
-        changes::{self, PlannedChange},
-        folders::shown,
-    },
-    progress::Progress,
-    rpc::{
-        client::{Client, address_of, is_secure_by_default},
-        http_client,
-    },
-};
+use crate::keys::changes::{self, PlannedChange};
 
 /// The v2 API's error codes for a missing node, and for one that is in the way.
 const KEY_NOT_FOUND: i64 = 100;
@@ -89,31 +84,51 @@ pub struct RestoredKey {
 pub struct BackupPrefixArgs {
     /// The contents of the prefix
     file: PathBuf,
-    /// Show the differences without applying them
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not prompt for confirmation
-    #[arg(long, short)]
-    yes: bool,
-    /// The contents may predate the requested restore point, and the user has not accepted that
-    #[arg(long)]
-    unconfirmed_earlier: bool,
-    /// The requested time, if it is after the end of the backup
-    #[arg(long)]
-    until: Option<Timestamp>,
-    /// With --until, the ID of the backup's cluster, in decimal
-    #[arg(long, default_value_t)]
-    backup_cluster: u64,
-    /// With --until, the latest revision in the backup
-    #[arg(long, default_value_t)]
-    backup_revision: i64,
+    #[command(flatten)]
+    options: PrefixOptions,
 }
 
-/// Runs the command. As with `apply`, exit status 2 means that a dry run found differences.
+/// How a prefix is restored.
+#[derive(clap::Args, Debug)]
+pub struct PrefixOptions {
+    /// Show the differences without applying them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    /// The contents may predate the requested restore point, and the user has not accepted that
+    #[arg(long)]
+    pub unconfirmed_earlier: bool,
+    /// The requested time, if it is after the end of the backup
+    #[arg(long)]
+    pub until: Option<Timestamp>,
+    /// With --until, the ID of the backup's cluster, in decimal
+    #[arg(long, default_value_t)]
+    pub backup_cluster: u64,
+    /// With --until, the latest revision in the backup
+    #[arg(long, default_value_t)]
+    pub backup_revision: i64,
+}
+
+/// Runs the command.
 pub async fn run(context: &Context, args: BackupPrefixArgs) -> Result<(), CommandError> {
+    let file =
+        fs::read(&args.file).map_err(|error| CommandError::io(args.file.display(), &error))?;
+    let contents = PrefixContents::decode(Bytes::from(file));
+    let contents = contents.map_err(|error| CommandError::input(error.to_string()))?;
+    restore(context, &contents, &args.options).await
+}
+
+/// Restores the prefix. As with `apply`, exit status 2 means that a dry run found differences.
+pub async fn restore(
+    context: &Context,
+    contents: &PrefixContents,
+    options: &PrefixOptions,
+) -> Result<(), CommandError> {
     let with_status = |error, status| CommandError { program_status: Some(status), ..error };
-    match restore(context, &args).await {
-        Ok(true) if args.dry_run => Err(with_status(CommandError::failure(""), 2)),
+    match apply_differences(context, contents, options).await {
+        Ok(true) if options.dry_run => Err(with_status(CommandError::failure(""), 2)),
         Ok(_) => Ok(()),
         Err(error) if error.exit_code() == 2 => Err(with_status(error, 1)),
         Err(error) => Err(error),
@@ -121,15 +136,15 @@ pub async fn run(context: &Context, args: BackupPrefixArgs) -> Result<(), Comman
 }
 
 /// Returns whether there were differences.
-async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, CommandError> {
-    let file =
-        fs::read(&args.file).map_err(|error| CommandError::io(args.file.display(), &error))?;
-    let contents = PrefixContents::decode(Bytes::from(file));
-    let contents = contents.map_err(|error| CommandError::input(error.to_string()))?;
-    let mut changes = plan_keys(context, &contents).await?;
+async fn apply_differences(
+    context: &Context,
+    contents: &PrefixContents,
+    options: &PrefixOptions,
+) -> Result<bool, CommandError> {
+    let mut changes = plan_keys(context, contents).await?;
     let (client, http) = (context.client().await?, http_client::from_settings(&context.global)?);
     let directories = Directories { context, client, http };
-    directories.keep_expiring_keys(&contents, &mut changes).await?;
+    directories.keep_expiring_keys(contents, &mut changes).await?;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
     let missing = missing.unwrap_or_else(|| {
@@ -154,25 +169,28 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
         (_, count) if changes.is_empty() => format!("empty directories: {count}"),
         (keys, count) => format!("{keys}; empty directories: {count}"),
     };
-    if args.dry_run {
+    if options.dry_run {
         context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
     changes::warn_if_split(context, &changes, true);
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
-    let mut is_earlier = args.unconfirmed_earlier;
-    if let Some(time) = args.until.filter(|_| is_earlier) {
-        let (cluster, revision) = (args.backup_cluster, args.backup_revision);
+    let mut is_earlier = options.unconfirmed_earlier;
+    if let Some(time) = options.until.filter(|_| is_earlier) {
+        let (cluster, revision) = (options.backup_cluster, options.backup_revision);
         is_earlier =
             backup_compare::is_complete(context, cluster, revision, time).await != Some(true);
     }
-    if is_earlier && !(is_interactive && !args.yes && context.ask(question)?) {
+    if is_earlier && !(is_interactive && !options.yes && context.ask(question)?) {
         let message = "nothing was restored: the backup does not reach the restore point";
         return Err(CommandError::failure(message)
             .with_hint("--accept-earlier restores the earlier state that is shown above"));
     }
-    if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
+    if is_interactive
+        && !options.yes
+        && !context.ask(&format!("{summary}. Apply these changes?"))?
+    {
         return Err(CommandError::failure("nothing was restored"));
     }
     changes::write(context, &changes, true).await?;

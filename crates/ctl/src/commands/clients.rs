@@ -1,13 +1,6 @@
 //! `callboard clients`: shows which clients cause the load.
 
-use callboard_common::{
-    activity::{ClientLoad, ClientOrder, ClientsReport},
-    sizes::format_size,
-};
-use clap::builder::PossibleValuesParser;
-
-use crate::{
-    cluster::activity::{ActivityClient, one_line, require_complete},
+use callboard_client::{
     context::Context,
     error::CommandError,
     output::{
@@ -16,6 +9,13 @@ use crate::{
         to_json,
     },
 };
+use callboard_common::{
+    activity::{ClientLoad, ClientOrder, ClientsReport},
+    sizes::format_size,
+};
+use clap::builder::PossibleValuesParser;
+
+use crate::cluster::activity::{ActivityClient, one_line, require_complete};
 
 /// Show which clients cause the load
 ///
@@ -39,7 +39,7 @@ pub struct ClientsArgs {
 pub async fn run(context: &Context, args: ClientsArgs) -> Result<(), CommandError> {
     let target = format!("/clients?sort={}&{}", args.sort, args.page.query());
     let report: ClientsReport = ActivityClient::new(context).await?.get(&target).await?;
-    context.print(&report)?;
+    context.print(&ClientList(&report))?;
     require_complete(&report.unavailable)
 }
 
@@ -76,19 +76,22 @@ fn table(report: &ClientsReport) -> Table {
     Table { headings: headings.map(str::to_owned).into(), rows }.without_empty_columns()
 }
 
-impl Report for ClientsReport {
+/// The result of `clients`.
+struct ClientList<'a>(&'a ClientsReport);
+
+impl Report for ClientList<'_> {
     fn simple(&self, text: &mut Text) {
-        text.table(&table(self), |heading, content| {
+        text.table(&table(self.0), |heading, content| {
             (heading == "Rejected/s" && content != "0").then_some(TextColor::Red)
         });
-        next_page_line(text, self.next.as_deref(), self.total);
+        next_page_line(text, self.0.next.as_deref(), self.0.total);
     }
 
     fn callboard_table(&self) -> Option<Table> {
-        Some(table(self))
+        Some(table(self.0))
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(self.0)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
+use callboard_client::{
     context::Context, error::CommandError, input::arguments::parse_number, progress::Progress,
     rpc::api::etcdserverpb::CompactionRequest, settings::Program,
 };

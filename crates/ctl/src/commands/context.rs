@@ -2,15 +2,14 @@
 
 use std::fmt::Write as _;
 
-use serde::Serialize;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::password,
     output::{Report, Table, Text, to_json},
     saved_contexts::{ContextFiles, SavedContext, SavedContexts},
 };
+use serde::Serialize;
 
 /// Manage named connection profiles
 ///

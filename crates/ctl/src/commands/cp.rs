@@ -1,7 +1,8 @@
 //! `callboard cp`: copies a key or a folder.
 
+use callboard_client::{context::Context, error::CommandError};
+
 use super::mv::{Transfer, TransferArgs};
-use crate::{context::Context, error::CommandError};
 
 /// Copy a key or a folder
 #[derive(clap::Args, Debug)]

@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    cluster::members,
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::arguments::reject_extra,
@@ -15,6 +14,8 @@ use crate::{
     rpc::{RpcError, api::etcdserverpb::DefragmentRequest},
     settings::Program,
 };
+
+use crate::cluster::members;
 
 /// The default timeout per member.
 const TIMEOUT: Duration = Duration::from_secs(600);

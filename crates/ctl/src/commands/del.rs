@@ -1,23 +1,18 @@
 //! `callboard del`: deletes keys.
 
-use std::{ffi::OsString, fmt::Write as _};
+use std::ffi::OsString;
 
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::range,
-    output::{
-        Report, Text,
-        responses::{header_fields, key_value_fields, key_value_lines},
-        to_json, without_control_characters,
-    },
+    output::without_control_characters,
     rpc::{
-        api::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
+        api::etcdserverpb::{DeleteRangeRequest, RangeRequest},
         server_error::ServerErrorKind,
     },
 };
+
+use crate::keys::range;
 
 /// Delete keys
 #[derive(clap::Args, Debug)]
@@ -91,30 +86,4 @@ async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool
     let first = context.call(first).await?.kvs.pop().unwrap_or_default();
     let first = without_control_characters(&first.key);
     context.confirm(&format!("Delete {count} keys, starting with {first}?"))
-}
-
-impl Report for DeleteRangeResponse {
-    fn simple(&self, text: &mut Text) {
-        _ = writeln!(text, "{}", self.deleted);
-        for previous in &self.prev_kvs {
-            key_value_lines(text, previous);
-        }
-    }
-
-    fn fields(&self, text: &mut Text) -> Option<()> {
-        header_fields(text, self.header.as_ref());
-        text.field("Deleted", self.deleted);
-        for previous in &self.prev_kvs {
-            key_value_fields(text, "Prev", previous);
-        }
-        Some(())
-    }
-
-    fn json(&self) -> Option<String> {
-        to_json(self)
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
-    }
 }

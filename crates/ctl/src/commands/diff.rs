@@ -3,18 +3,18 @@
 use std::{ffi::OsString, fmt::Write as _};
 
 use bytes::Bytes;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        folders::{missing, shown},
-        history::{self, HistoryTarget, RevisionDiff, revision_of},
-        revision_times::RevisionOrTime,
-    },
-    output::diff::DiffSummary,
+    output::{diff::DiffSummary, shown},
     settings::Format,
+};
+
+use crate::keys::{
+    folders::missing,
+    history::{self, HistoryTarget, RevisionDiff, revision_of},
+    revision_times::RevisionOrTime,
 };
 
 /// Show how a key or a folder has changed

@@ -3,6 +3,12 @@
 
 use std::fmt::Write as _;
 
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::{Report, Table, Text, TextColor, to_json},
+    rpc::api::etcdserverpb::AuthRoleGetRequest,
+};
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
     diagnostics::{self, Problem, RepairStep, Severity},
@@ -11,16 +17,10 @@ use callboard_common::{
 use serde::Serialize;
 
 use super::{role::described_range, usage::shown_prefix};
-use crate::{
-    cluster::{
-        MetricsClient, Scope,
-        activity::{ActivityClient, one_line},
-        measure_changes, probe_cluster,
-    },
-    context::Context,
-    error::CommandError,
-    output::{Report, Table, Text, TextColor, to_json},
-    rpc::api::etcdserverpb::AuthRoleGetRequest,
+use crate::cluster::{
+    MetricsClient, Scope,
+    activity::{ActivityClient, one_line},
+    measure_changes, probe_cluster,
 };
 
 /// The line width for problem explanations.

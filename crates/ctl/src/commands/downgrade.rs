@@ -1,6 +1,6 @@
 //! `callboard downgrade`: prepares etcd members for a downgrade.
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     output::responses::Confirmation,

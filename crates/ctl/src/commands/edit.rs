@@ -11,21 +11,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use similar::TextMerge;
-use tempfile::TempDir;
-use tokio::sync::oneshot;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        folders::{last_part, shown},
-        transactions::{Outcome, Transaction, Write, WriteLease, read_keys},
-    },
     output::{
         diff::KeyDiff,
         json_format::{compact, is_document, pretty_print},
+        shown,
     },
     rpc::api::mvccpb::KeyValue,
     system::{
@@ -33,6 +26,14 @@ use crate::{
         subprocess::{self, Input},
         supervisor,
     },
+};
+use similar::TextMerge;
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+
+use crate::keys::{
+    folders::last_part,
+    transactions::{Outcome, Transaction, Write, WriteLease, read_keys},
 };
 
 /// Single-line JSON documents longer than this are pretty-printed.

@@ -3,16 +3,10 @@
 use std::{ffi::OsString, pin::pin};
 
 use bytes::Bytes;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, interrupted},
-        range::prefix_end,
-        watcher::{WatchUpdate, Watcher},
-    },
     output::without_control_characters,
     rpc::api::{
         etcdserverpb::{
@@ -23,6 +17,12 @@ use crate::{
     },
     settings::Format,
     system::signals::StopSignals,
+};
+
+use crate::keys::{
+    lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, interrupted},
+    range::prefix_end,
+    watcher::{WatchUpdate, Watcher},
 };
 
 /// Campaign in an election, or observe its leader

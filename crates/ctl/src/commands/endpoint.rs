@@ -6,13 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard_common::sizes::format_size;
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use serde::Serialize;
-use tonic::Code;
-
-use crate::{
-    cluster::members,
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::reject_extra,
@@ -30,6 +24,12 @@ use crate::{
     },
     settings::Format,
 };
+use callboard_common::sizes::format_size;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use serde::Serialize;
+use tonic::Code;
+
+use crate::cluster::members;
 
 /// Show endpoint health and status
 #[derive(clap::Args, Debug)]

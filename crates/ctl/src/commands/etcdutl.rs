@@ -2,19 +2,19 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
-use serde::Serialize;
-
-use crate::{
-    commands::{
-        defrag,
-        snapshot::{self, SnapshotArgs},
-    },
+use callboard_client::{
     context::Context,
     error::CommandError,
     local_data::KeyspaceHash,
     output::{Report, Table, Text, to_json},
     settings::GlobalArgs,
+};
+use clap::{Parser, Subcommand};
+use serde::Serialize;
+
+use crate::commands::{
+    defrag,
+    snapshot::{self, SnapshotArgs},
 };
 
 /// Operate on the files of stopped members
@@ -56,7 +56,7 @@ pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), Comma
         UtilityCommand::Defrag { data_dir } => defrag::defragment_offline(&data_dir),
         UtilityCommand::Hashkv { file, rev } => {
             let hash = context.local_data.hash_kv(&file, rev)?;
-            context.print(&hash)
+            context.print(&HashReport(hash))
         }
     }
 }
@@ -71,21 +71,24 @@ struct HashJson {
     compact_revision: i64,
 }
 
-impl KeyspaceHash {
+/// The result of `hashkv`.
+struct HashReport(KeyspaceHash);
+
+impl HashReport {
     fn cells(&self) -> [String; 3] {
-        [self.hash.to_string(), self.revision.to_string(), self.compact_revision.to_string()]
+        [self.0.hash.to_string(), self.0.revision.to_string(), self.0.compact_revision.to_string()]
     }
 }
 
-impl Report for KeyspaceHash {
+impl Report for HashReport {
     fn simple(&self, text: &mut Text) {
         text.data_line(self.cells().join(", ").as_bytes());
     }
 
     fn fields(&self, text: &mut Text) -> Option<()> {
-        text.field("Hash", self.hash);
-        text.field("Hash revision", self.revision);
-        text.field("Compact revision", self.compact_revision);
+        text.field("Hash", self.0.hash);
+        text.field("Hash revision", self.0.revision);
+        text.field("Compact revision", self.0.compact_revision);
         Some(())
     }
 
@@ -96,7 +99,7 @@ impl Report for KeyspaceHash {
     }
 
     fn json(&self) -> Option<String> {
-        let KeyspaceHash { hash, revision, compact_revision } = *self;
+        let KeyspaceHash { hash, revision, compact_revision } = self.0;
         to_json(&HashJson { hash, revision, compact_revision })
     }
 }

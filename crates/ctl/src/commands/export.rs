@@ -7,24 +7,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
+use callboard_client::{
     context::Context,
+    error::{CommandError, ExitStatus},
+    input::arguments::{parse_option_number, to_bytes},
+    output::shown,
+    progress::Progress,
+    rpc::api::etcdserverpb::RangeRequest,
+    settings::Format,
+    system::atomic_file::{AtomicFile, is_stream, open_stream},
+};
+
+use crate::{
     documents::{
         DocumentFormat,
         files::FilesWriter,
         flat_writer::FlatWriter,
         writer::{DocumentWriter, Syntax},
     },
-    error::{CommandError, ExitStatus},
-    input::arguments::{parse_option_number, to_bytes},
     keys::{
-        folders::{folder_prefix, missing, range_of, shown},
+        folders::{folder_prefix, missing, range_of},
         range::Pages,
     },
-    progress::Progress,
-    rpc::api::etcdserverpb::RangeRequest,
-    settings::Format,
-    system::atomic_file::{AtomicFile, is_stream, open_stream},
 };
 
 /// Export a folder to a file or directory

@@ -2,21 +2,21 @@
 
 use std::{collections::HashMap, ffi::OsString, fmt::Write as _};
 
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    input::arguments::to_bytes,
+    output::{Report, Text, diff::KeyDiff, to_json},
+    rpc::api::mvccpb::Event,
+};
 use jiff::{Timestamp, tz::TimeZone};
 use ratatui::crossterm::terminal;
 
 use super::diff::find_target;
-use crate::{
-    context::Context,
-    error::CommandError,
-    input::arguments::to_bytes,
-    keys::{
-        history::{self, is_deletion, revision_of},
-        revision_times,
-        transactions::read_keys,
-    },
-    output::{Report, Text, diff::KeyDiff, to_json},
-    rpc::api::mvccpb::Event,
+use crate::keys::{
+    history::{self, is_deletion, revision_of},
+    revision_times,
+    transactions::read_keys,
 };
 
 /// The width of a timestamp plus two spaces.

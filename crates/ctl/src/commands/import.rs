@@ -2,11 +2,10 @@
 
 use std::ffi::OsString;
 
+use callboard_client::{context::Context, error::CommandError, input::arguments::to_bytes};
+
 use crate::{
-    context::Context,
     documents::source::{self, SourceOptions},
-    error::CommandError,
-    input::arguments::to_bytes,
     keys::{changes, folders::folder_prefix},
 };
 

@@ -11,17 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, future::FusedFuture};
-use tokio::time::{Instant, sleep_until};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{parse_seconds, to_bytes},
-    keys::{
-        deletion,
-        lease_session::{DEFAULT_TTL_SECONDS, LeaseRenewer, LeaseSession, QueueHead, interrupted},
-    },
     output::without_control_characters,
     settings::{Format, Program},
     system::{
@@ -29,6 +22,13 @@ use crate::{
         subprocess::{self, Input, ProgramError},
         supervisor::{self, STOP_TIMEOUT},
     },
+};
+use futures_util::{FutureExt as _, future::FusedFuture};
+use tokio::time::{Instant, sleep_until};
+
+use crate::keys::{
+    deletion,
+    lease_session::{DEFAULT_TTL_SECONDS, LeaseRenewer, LeaseSession, QueueHead, interrupted},
 };
 
 /// Hold a lock until Ctrl-C, or while a program runs

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     local_data::LocalDataError,

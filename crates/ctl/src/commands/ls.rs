@@ -2,25 +2,25 @@
 
 use std::{ffi::OsString, fmt::Write as _, mem};
 
-use callboard_common::sizes::format_size;
-use ratatui::{crossterm::terminal, text::Span};
-use serde::Serialize;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        folders::{self, Entry, FolderWalk, shown},
-        range::Pages,
-        transactions::{OPERATIONS_MAX, read_keys},
-    },
-    output::{Table, Text, to_json},
+    output::{Table, Text, shown, to_json},
     rpc::{
         api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
         server_error::ServerErrorKind,
     },
     settings::Format,
+};
+use callboard_common::sizes::format_size;
+use ratatui::{crossterm::terminal, text::Span};
+use serde::Serialize;
+
+use crate::keys::{
+    folders::{self, Entry, FolderWalk},
+    range::Pages,
+    transactions::{OPERATIONS_MAX, read_keys},
 };
 
 /// The maximum number of entries to arrange in columns on a terminal.

@@ -5,19 +5,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message as _;
-use tokio::time::sleep;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::{
         arguments::{exactly, to_bytes},
         password,
-    },
-    keys::{
-        range::{NO_END, Pages, prefix_end},
-        watcher::Watcher,
     },
     progress::Progress,
     rpc::{
@@ -27,12 +20,18 @@ use crate::{
                 DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
                 WatchCreateRequest, request_op::Request,
             },
-            mvccpb::KeyValue,
-            mvccpb::event::EventType,
+            mvccpb::{KeyValue, event::EventType},
         },
         client::Client,
     },
     settings::{GlobalArgs, Program},
+};
+use prost::Message as _;
+use tokio::time::sleep;
+
+use crate::keys::{
+    range::{NO_END, Pages, prefix_end},
+    watcher::Watcher,
 };
 
 /// How often the number of changes is printed, if standard output is not a terminal.
@@ -332,6 +331,6 @@ fn range_of(prefix: &Bytes) -> (Bytes, Bytes) {
     if prefix.is_empty() { (NO_END, NO_END) } else { (prefix.clone(), prefix_end(prefix)) }
 }
 
-fn revision_of(event: &crate::rpc::api::mvccpb::Event) -> i64 {
+fn revision_of(event: &callboard_client::rpc::api::mvccpb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }

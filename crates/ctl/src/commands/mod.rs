@@ -3,9 +3,9 @@
 mod alarm;
 mod apply;
 mod auth;
-mod backup_compare;
-mod backup_now;
-pub mod backup_prefix;
+pub(crate) mod backup_compare;
+pub(crate) mod backup_now;
+pub(crate) mod backup_prefix;
 mod check;
 mod clients;
 mod compaction;
@@ -30,8 +30,6 @@ mod log;
 mod ls;
 mod make_mirror;
 mod member;
-mod migrate;
-mod migrate_v2;
 mod move_leader;
 mod mv;
 mod put;
@@ -51,10 +49,9 @@ mod user;
 mod watch;
 mod watchers;
 
+use callboard_client::{context::Context, error::CommandError};
 use callboard_common::activity::{REGISTER_AGENT, TOP_AGENT};
 use futures_util::future::LocalBoxFuture;
-
-use crate::{context::Context, error::CommandError};
 
 /// A command with its arguments.
 #[derive(clap::Subcommand, Debug)]
@@ -83,8 +80,8 @@ pub enum Command {
     BackupRestorePrefix(backup_prefix::BackupPrefixArgs),
     Snapshot(snapshot::SnapshotArgs),
     MakeMirror(make_mirror::MakeMirrorArgs),
-    Migrate(migrate::MigrateArgs),
-    MigrateV2(migrate_v2::MigrateV2Args),
+    Migrate(callboard_migrate::MigrateArgs),
+    MigrateV2(callboard_migrate::MigrateV2Args),
     Downgrade(downgrade::DowngradeArgs),
     Check(check::CheckArgs),
     #[command(aliases = ["u", "us"])]
@@ -163,8 +160,8 @@ pub fn run(context: &Context, command: Command) -> LocalBoxFuture<'_, Result<(),
         Command::BackupRestorePrefix(args) => Box::pin(backup_prefix::run(context, args)),
         Command::Snapshot(args) => Box::pin(snapshot::run(context, args)),
         Command::MakeMirror(args) => Box::pin(make_mirror::run(context, args)),
-        Command::Migrate(args) => Box::pin(migrate::run(context, args)),
-        Command::MigrateV2(args) => Box::pin(migrate_v2::run(context, args)),
+        Command::Migrate(args) => callboard_migrate::run(context, args),
+        Command::MigrateV2(args) => callboard_migrate::run_v2(context, args),
         Command::Downgrade(args) => Box::pin(downgrade::run(context, args)),
         Command::Check(args) => Box::pin(check::run(context, args)),
         Command::User(args) => Box::pin(user::run(context, args)),

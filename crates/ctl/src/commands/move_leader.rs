@@ -1,7 +1,6 @@
 //! `callboard move-leader`: transfers leadership to another member.
 
-use crate::{
-    cluster::members,
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::exactly,
@@ -9,6 +8,8 @@ use crate::{
     rpc::api::etcdserverpb::{MoveLeaderRequest, StatusRequest},
     settings::Program,
 };
+
+use crate::cluster::members;
 
 /// Transfer leadership to another member
 #[derive(clap::Args, Debug)]

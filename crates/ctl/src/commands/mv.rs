@@ -3,27 +3,27 @@
 use std::{ffi::OsString, fmt::Write as _, mem};
 
 use bytes::Bytes;
-use serde::Serialize;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        changes::note_undo_revision,
-        expiring::{is_v2_lease, lease_like},
-        folders::{self, KeyOrPrefix, number_of_keys, shown},
-        range::Pages,
-        transactions::{
-            BYTES_MAX, OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease,
-            accepted_operations, read_keys,
-        },
-    },
-    output::{Report, Text, to_json},
+    output::{Report, Text, shown, to_json},
     progress::Progress,
     rpc::{
         api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
         server_error::ServerErrorKind,
+    },
+};
+use serde::Serialize;
+
+use crate::keys::{
+    changes::note_undo_revision,
+    expiring::{is_v2_lease, lease_like},
+    folders::{self, KeyOrPrefix, number_of_keys},
+    range::Pages,
+    transactions::{
+        BYTES_MAX, OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, accepted_operations,
+        read_keys,
     },
 };
 

@@ -6,20 +6,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use crate::{
-    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter},
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{parse_lease_id, parse_seconds, to_bytes},
+    rpc::api::etcdserverpb::{PutRequest, RangeRequest},
+};
+
+use crate::{
+    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter},
     keys::{expiring::put_with_ttl, lease_ids::resolve_lease_id},
-    output::{
-        Report, Text,
-        responses::{header_fields, key_value_fields, key_value_lines},
-        to_json,
-    },
-    rpc::api::etcdserverpb::{PutRequest, PutResponse, RangeRequest},
 };
 
 /// Store a value under a key
@@ -157,29 +153,4 @@ fn read_value(is_interactive: bool) -> io::Result<Vec<u8>> {
         value.pop();
     }
     Ok(value)
-}
-
-impl Report for PutResponse {
-    fn simple(&self, text: &mut Text) {
-        text.line("OK");
-        if let Some(previous) = &self.prev_kv {
-            key_value_lines(text, previous);
-        }
-    }
-
-    fn fields(&self, text: &mut Text) -> Option<()> {
-        header_fields(text, self.header.as_ref());
-        if let Some(previous) = &self.prev_kv {
-            key_value_fields(text, "Prev", previous);
-        }
-        Some(())
-    }
-
-    fn json(&self) -> Option<String> {
-        to_json(self)
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
-    }
 }

@@ -2,20 +2,21 @@
 
 use std::ffi::OsString;
 
-use super::diff::{before_last_change, find_target};
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        changes::{self, PlannedChange},
-        folders::{number_of_keys, shown},
-        history::{self, RevisionDiff},
-        revision_times::RevisionOrTime,
-    },
-    output::diff::DiffSummary,
+    output::{diff::DiffSummary, shown},
     rpc::api::mvccpb::KeyValue,
     settings::Format,
+};
+
+use super::diff::{before_last_change, find_target};
+use crate::keys::{
+    changes::{self, PlannedChange},
+    folders::number_of_keys,
+    history::{self, RevisionDiff},
+    revision_times::RevisionOrTime,
 };
 
 /// The maximum number of differences shown before the prompt.

@@ -3,20 +3,14 @@
 use std::{ffi::OsString, fmt::Write as _};
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{exactly, to_bytes},
-    keys::{
-        folders::shown,
-        range::{NO_END, prefix_end},
-    },
     output::{
         Report, Table, Text, go_quoted,
         responses::{Confirmation, header_fields},
-        to_json,
+        shown, to_json,
     },
     rpc::api::{
         authpb::{Permission, permission},
@@ -27,6 +21,9 @@ use crate::{
         },
     },
 };
+use prost::Message as _;
+
+use crate::keys::range::{NO_END, prefix_end};
 
 /// Manage roles and their permissions
 #[derive(clap::Args, Debug)]
@@ -115,7 +112,7 @@ pub async fn run(context: &Context, args: RoleArgs) -> Result<(), CommandError> 
         }
         RoleCommand::List { args } => {
             let [] = exactly(args, "role list command requires no arguments")?;
-            context.print(&context.call(AuthRoleListRequest {}).await?)
+            context.print(&RoleList(context.call(AuthRoleListRequest {}).await?))
         }
         RoleCommand::GrantPermission { args, range } => grant(context, args, &range).await,
         RoleCommand::RevokePermission { args, range } => revoke(context, args, &range).await,
@@ -331,27 +328,31 @@ pub(super) fn described_range(Permission { key, range_end, .. }: &Permission) ->
     }
 }
 
-impl Report for AuthRoleListResponse {
+/// The result of `role list`.
+struct RoleList(AuthRoleListResponse);
+
+impl Report for RoleList {
     fn simple(&self, text: &mut Text) {
-        for role in &self.roles {
+        for role in &self.0.roles {
             text.label(format!("{role}\n"));
         }
     }
 
     fn fields(&self, text: &mut Text) -> Option<()> {
-        header_fields(text, self.header.as_ref());
-        let roles: Vec<String> = self.roles.iter().map(|role| go_quoted(role.as_bytes())).collect();
+        header_fields(text, self.0.header.as_ref());
+        let roles: Vec<String> =
+            self.0.roles.iter().map(|role| go_quoted(role.as_bytes())).collect();
         let blank = if roles.is_empty() { "" } else { " " };
         _ = writeln!(text, "\"Roles\" :{blank}{}", roles.join(" "));
         Some(())
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(&self.0)
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
+        Some(self.0.encode_to_vec())
     }
 }
 

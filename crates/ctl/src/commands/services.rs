@@ -5,19 +5,16 @@ mod drain;
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::{Report, Table, Text, shown, to_json},
+    rpc::{api::mvccpb::KeyValue, server_error::ServerErrorKind},
+};
 use callboard_common::services::{self, DEFAULT_PREFIX, DRAINS_NAME, Drain, Drains, Instance};
 use serde_json::json;
 
-use crate::{
-    context::Context,
-    error::CommandError,
-    keys::{
-        folders::{range_of, shown},
-        range::Pages,
-    },
-    output::{Report, Table, Text, to_json},
-    rpc::{api::mvccpb::KeyValue, server_error::ServerErrorKind},
-};
+use crate::keys::{folders::range_of, range::Pages};
 
 /// List services and their instances, or drain instances
 ///

@@ -13,13 +13,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::sizes::format_size;
-use clap::Subcommand;
-use futures_util::stream;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde::Serialize;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus, go_cause},
     input::arguments::exactly,
@@ -31,6 +25,11 @@ use crate::{
     },
     system::atomic_file,
 };
+use callboard_common::sizes::format_size;
+use clap::Subcommand;
+use futures_util::stream;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 
 /// Save, inspect and restore snapshots
 #[derive(clap::Args, Debug)]
@@ -119,7 +118,7 @@ pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandErr
             let [file] = exactly(files, "snapshot status requires exactly one argument")?;
             check_exists("stat", &file)?;
             let status = context.local_data.snapshot_status(&file)?;
-            context.print(&status)
+            context.print(&StatusReport(status))
         }
         SnapshotCommand::Restore(args) => restore(context, args),
     }
@@ -296,17 +295,31 @@ struct StatusJson {
     total_size: u64,
 }
 
-impl Report for SnapshotStatus {
+/// The result of `snapshot status`.
+struct StatusReport(SnapshotStatus);
+
+impl StatusReport {
+    fn cells(&self) -> [String; 4] {
+        [
+            format!("{:x}", self.0.hash),
+            self.0.revision.to_string(),
+            self.0.total_keys.to_string(),
+            format_size(self.0.total_size),
+        ]
+    }
+}
+
+impl Report for StatusReport {
     fn simple(&self, text: &mut Text) {
         let cells = self.cells();
         text.data_line(cells.join(", ").as_bytes());
     }
 
     fn fields(&self, text: &mut Text) -> Option<()> {
-        text.field("Hash", self.hash);
-        text.field("Revision", self.revision);
-        text.field("Keys", self.total_keys);
-        text.field("Size", self.total_size);
+        text.field("Hash", self.0.hash);
+        text.field("Revision", self.0.revision);
+        text.field("Keys", self.0.total_keys);
+        text.field("Size", self.0.total_size);
         Some(())
     }
 
@@ -317,22 +330,11 @@ impl Report for SnapshotStatus {
     }
 
     fn json(&self) -> Option<String> {
-        crate::output::to_json(&StatusJson {
-            hash: self.hash,
-            revision: self.revision,
-            total_key: self.total_keys,
-            total_size: self.total_size,
+        callboard_client::output::to_json(&StatusJson {
+            hash: self.0.hash,
+            revision: self.0.revision,
+            total_key: self.0.total_keys,
+            total_size: self.0.total_size,
         })
-    }
-}
-
-impl SnapshotStatus {
-    fn cells(&self) -> [String; 4] {
-        [
-            format!("{:x}", self.hash),
-            self.revision.to_string(),
-            self.total_keys.to_string(),
-            format_size(self.total_size),
-        ]
     }
 }

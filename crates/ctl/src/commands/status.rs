@@ -2,18 +2,18 @@
 
 use std::fmt::Write as _;
 
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::{Report, Table, Text, TextColor, to_json},
+};
 use callboard_common::{
     cluster::{ClusterJson, ClusterState, EndpointState, MemberState, Role, format_time},
     diagnostics::{self, Problem, SNAPSHOT_CHECK, Severity},
     sizes::format_size,
 };
 
-use crate::{
-    cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
-    context::Context,
-    error::CommandError,
-    output::{Report, Table, Text, TextColor, to_json},
-};
+use crate::cluster::{MetricsClient, Scope, measure_changes, probe_cluster};
 
 const EXAMPLES: &str = "\
 Exits with status 0 if the cluster is healthy, and 1 if there are problems.

@@ -2,16 +2,13 @@
 
 use std::{ffi::OsString, fmt::Write as _};
 
+use callboard_client::{
+    context::Context, error::CommandError, input::arguments::to_bytes, settings::Format,
+};
 use callboard_common::sizes::format_size;
 
 use super::ls::{next_rows, print_name};
-use crate::{
-    context::Context,
-    error::CommandError,
-    input::arguments::to_bytes,
-    keys::folders::{self, FolderWalk, number_of_keys},
-    settings::Format,
-};
+use crate::keys::folders::{self, FolderWalk, number_of_keys};
 
 /// Show the keys and folders in a folder as a tree
 #[derive(clap::Args, Debug)]

@@ -2,6 +2,16 @@
 
 use std::ffi::OsString;
 
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    input::arguments::to_bytes,
+    output::{
+        Report, Table, Text,
+        paging::{PageOptions, format_rate, next_page_line},
+        to_json,
+    },
+};
 use callboard_common::{
     activity::{KeyWrites, PrefixUsage, UsageOrder, UsageReport},
     sizes::format_size,
@@ -13,15 +23,7 @@ use crate::{
         activity::{ActivityClient, shown_key},
         delivery::prefix_parameter,
     },
-    context::Context,
-    error::CommandError,
-    input::arguments::to_bytes,
     keys::folders::number_of_keys,
-    output::{
-        Report, Table, Text,
-        paging::{PageOptions, format_rate, next_page_line},
-        to_json,
-    },
 };
 
 /// Show which prefixes take the space and the writes
@@ -53,7 +55,7 @@ pub async fn run(context: &Context, args: UsageArgs) -> Result<(), CommandError>
     let prefix = prefix_parameter(&to_bytes(&prefix.unwrap_or_default()));
     let target = format!("/usage?{prefix}&depth={depth}&sort={sort}&{}", page.query());
     let report: UsageReport = ActivityClient::new(context).await?.get(&target).await?;
-    context.print(&report)
+    context.print(&Usage(report))
 }
 
 /// Formats a prefix of a report.
@@ -88,31 +90,34 @@ fn most_rewritten(report: &UsageReport) -> Table {
     Table { headings, rows: report.most_rewritten.iter().map(row).collect() }
 }
 
-impl Report for UsageReport {
+/// The result of `usage`.
+struct Usage(UsageReport);
+
+impl Report for Usage {
     fn simple(&self, text: &mut Text) {
-        if !self.prefixes.is_empty() {
-            text.table(&prefixes(self), |_, _| None);
-            next_page_line(text, self.next.as_deref(), self.total);
+        if !self.0.prefixes.is_empty() {
+            text.table(&prefixes(&self.0), |_, _| None);
+            next_page_line(text, self.0.next.as_deref(), self.0.total);
             text.line("");
         }
-        if !self.most_rewritten.is_empty() {
-            text.table(&most_rewritten(self), |_, _| None);
+        if !self.0.most_rewritten.is_empty() {
+            text.table(&most_rewritten(&self.0), |_, _| None);
             text.line("");
         }
         text.line(&format!(
             "In total: {}, {}, {} of history, {} writes/s",
-            number_of_keys(self.sum.keys),
-            format_size(self.sum.bytes),
-            format_size(self.sum.history_bytes),
-            format_rate(self.sum.writes_per_second)
+            number_of_keys(self.0.sum.keys),
+            format_size(self.0.sum.bytes),
+            format_size(self.0.sum.history_bytes),
+            format_rate(self.0.sum.writes_per_second)
         ));
     }
 
     fn callboard_table(&self) -> Option<Table> {
-        Some(prefixes(self))
+        Some(prefixes(&self.0))
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(&self.0)
     }
 }

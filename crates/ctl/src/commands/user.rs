@@ -2,10 +2,7 @@
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-
-use crate::{
-    commands::role::Role,
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::{arguments::exactly, password},
@@ -21,6 +18,9 @@ use crate::{
     },
     settings::Program,
 };
+use prost::Message as _;
+
+use crate::commands::role::Role;
 
 /// Manage users
 #[derive(clap::Args, Debug)]
@@ -109,7 +109,7 @@ pub async fn run(context: &Context, args: UserArgs) -> Result<(), CommandError> 
         UserCommand::Get { args, detail } => get(context, args, detail).await,
         UserCommand::List { args } => {
             let [] = exactly(args, "user list command requires no arguments")?;
-            context.print(&context.call(AuthUserListRequest {}).await?)
+            context.print(&UserList(context.call(AuthUserListRequest {}).await?))
         }
         UserCommand::Passwd { args, interactive } => {
             let [name] = exactly(args, "user passwd command requires user name as its argument")?;
@@ -207,18 +207,21 @@ impl Report for User {
     }
 }
 
-impl Report for AuthUserListResponse {
+/// The result of `user list`.
+struct UserList(AuthUserListResponse);
+
+impl Report for UserList {
     fn simple(&self, text: &mut Text) {
-        for user in &self.users {
+        for user in &self.0.users {
             text.label(format!("{user}\n"));
         }
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(&self.0)
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
+        Some(self.0.encode_to_vec())
     }
 }

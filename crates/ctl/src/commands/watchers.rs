@@ -3,16 +3,7 @@
 
 use std::{ffi::OsString, time::Duration};
 
-use callboard_common::{
-    activity::{WatcherStatus, WatchersReport},
-    go_values::format_duration,
-};
-
-use crate::{
-    cluster::{
-        activity::{ActivityClient, one_line, require_complete},
-        delivery::{self, DeliveryWait, WaitOptions, count_watchers},
-    },
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
@@ -22,6 +13,15 @@ use crate::{
         to_json,
     },
     settings::Format,
+};
+use callboard_common::{
+    activity::{WatcherStatus, WatchersReport},
+    go_values::format_duration,
+};
+
+use crate::cluster::{
+    activity::{ActivityClient, one_line, require_complete},
+    delivery::{self, DeliveryWait, WaitOptions, count_watchers},
 };
 
 /// List the watchers of a prefix, or wait until they have been sent a change
@@ -54,13 +54,15 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
     let Some(revision) = args.wait_for else {
         let target = format!("/watchers?{keys}&{}", args.page.query());
         let report: WatchersReport = ActivityClient::new(context).await?.get(&target).await?;
-        context.print(&report)?;
+        context.print(&WatcherList(&report))?;
         return require_complete(&report.unavailable);
     };
     let (report, outcome) =
         DeliveryWait::new(args.wait_options).run(context, &keys, revision).await;
     match report {
-        Some(report) if context.output.format != Format::Simple => context.print(&report)?,
+        Some(report) if context.output.format != Format::Simple => {
+            context.print(&WatcherList(&report))?
+        }
         Some(report) if outcome.is_ok() => {
             let line = delivery::confirmation(revision, report.total) + "\n";
             context.output.write(line.as_bytes())?;
@@ -103,17 +105,21 @@ fn table(report: &WatchersReport) -> Table {
     Table { headings: headings.map(str::to_owned).into(), rows }.without_empty_columns()
 }
 
-impl Report for WatchersReport {
+/// The result of `watchers`.
+struct WatcherList<'a>(&'a WatchersReport);
+
+impl Report for WatcherList<'_> {
     fn simple(&self, text: &mut Text) {
-        if !self.watchers.is_empty() {
-            text.table(&table(self), |heading, content| {
+        if !self.0.watchers.is_empty() {
+            text.table(&table(self.0), |heading, content| {
                 (heading == "State" && content.starts_with("behind")).then_some(TextColor::Red)
             });
         }
-        next_page_line(text, self.next.as_deref(), self.total);
-        let (watchers, revision) = (count_watchers(self.total), self.revision);
-        let scope = if self.unavailable.is_empty() { "" } else { " on the members that responded" };
-        text.line(&match (self.total, self.behind) {
+        next_page_line(text, self.0.next.as_deref(), self.0.total);
+        let (watchers, revision) = (count_watchers(self.0.total), self.0.revision);
+        let scope =
+            if self.0.unavailable.is_empty() { "" } else { " on the members that responded" };
+        text.line(&match (self.0.total, self.0.behind) {
             (0, _) => format!("No watchers{scope}."),
             (_, 0) => format!("{watchers}{scope}, all current at revision {revision}."),
             (_, behind) => format!("{watchers}{scope}, {behind} behind at revision {revision}."),
@@ -121,10 +127,10 @@ impl Report for WatchersReport {
     }
 
     fn callboard_table(&self) -> Option<Table> {
-        Some(table(self))
+        Some(table(self.0))
     }
 
     fn json(&self) -> Option<String> {
-        to_json(self)
+        to_json(self.0)
     }
 }

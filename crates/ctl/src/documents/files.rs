@@ -10,13 +10,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::system::atomic_file::{copy_access, overwrite};
 use tempfile::TempDir;
 
 use super::{
     Document,
     file_names::{add_name, file_of_key},
 };
-use crate::system::atomic_file::{copy_access, overwrite};
 
 /// Writes one file per key. The files are moved into the target once all are complete.
 pub struct FilesWriter {

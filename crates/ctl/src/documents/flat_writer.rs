@@ -6,8 +6,9 @@ use std::{
     io::{self, Write},
 };
 
+use callboard_client::{output::without_control_characters, system::subprocess::variable_name};
+
 use super::DocumentFormat;
-use crate::{output::without_control_characters, system::subprocess::variable_name};
 
 /// Writes one assignment per key. A key that the format cannot represent causes an error of the
 /// kind `InvalidData`.

@@ -7,7 +7,6 @@
 //! an empty value. Non-UTF-8 values are written as `!!binary` in YAML and as `{"$base64": "…"}`
 //! otherwise; non-UTF-8 names are prefixed with `$base64:`.
 
-pub mod encoding;
 mod escape;
 mod file_names;
 pub mod files;
@@ -19,9 +18,8 @@ pub mod writer;
 use std::path::Path;
 
 use bytes::Bytes;
+use callboard_client::error::CommandError;
 use clap::ValueEnum;
-
-use crate::error::CommandError;
 
 /// A map with this as its only name represents a base64-encoded value.
 const BASE64_VALUE: &str = "$base64";

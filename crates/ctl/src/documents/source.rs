@@ -9,12 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
-
-use super::{Document, DocumentFormat, files, reader};
-use crate::{
+use callboard_client::{
     context::Context, error::CommandError, output::without_control_characters,
     system::atomic_file::is_device,
 };
+
+use super::{Document, DocumentFormat, files, reader};
 
 /// The options that control how a document is read.
 #[derive(clap::Args, Debug)]

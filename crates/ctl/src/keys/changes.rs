@@ -3,22 +3,25 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{
-        folders::{range_of, shown},
-        range::Pages,
-        transactions::{
-            OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, lower_operations_max,
-            operations_max, read_keys,
-        },
+    output::{
+        diff::{DiffSummary, KeyDiff},
+        shown,
     },
-    output::diff::{DiffSummary, KeyDiff},
     progress::Progress,
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
+use futures_util::{StreamExt as _, stream};
+
+use crate::keys::{
+    folders::range_of,
+    range::Pages,
+    transactions::{
+        OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, lower_operations_max,
+        operations_max, read_keys,
+    },
 };
 
 /// The number of concurrent transactions when ordering does not matter.

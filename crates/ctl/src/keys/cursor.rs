@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{
-        range::{NO_END, Pages, prefix_end},
-        readable::ReadableKeys,
-    },
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
+
+use crate::keys::{
+    range::{NO_END, Pages, prefix_end},
+    readable::ReadableKeys,
 };
 
 /// A position in a range. All keys are read at the revision of the first page.

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::watcher::Watcher,
     rpc::api::{
         etcdserverpb::{RangeRequest, WatchCreateRequest},
         mvccpb::event::EventType,
     },
 };
+use tokio::time::sleep;
+
+use crate::keys::watcher::Watcher;
 
 /// The delay before reading the key after the watch has ended.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -5,12 +5,9 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use callboard_common::key_lease::{is_key_lease, key_lease_id};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::lease_session::renew_with_failover,
     rpc::{
         RpcError,
         api::{
@@ -26,6 +23,9 @@ use crate::{
         server_error::ServerErrorKind,
     },
 };
+use callboard_common::key_lease::{is_key_lease, key_lease_id};
+
+use crate::keys::lease_session::renew_with_failover;
 
 /// How often to start over because a new lease expired before the key was written.
 const ATTEMPTS_MAX: usize = 3;

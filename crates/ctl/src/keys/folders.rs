@@ -1,18 +1,18 @@
 //! Presents keys as a folder tree: the key `/app/db/host` is `host` in the folder `/app/db/`.
 
 use bytes::Bytes;
-use strsim::damerau_levenshtein;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{cursor::Cursor, range::prefix_end, readable::ReadableKeys},
-    output::without_control_characters,
+    output::shown,
     rpc::{
         api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
         server_error::ServerErrorKind,
     },
 };
+use strsim::damerau_levenshtein;
+
+use crate::keys::{cursor::Cursor, range::prefix_end, readable::ReadableKeys};
 
 /// The maximum number of entries to search for a similar name.
 const SIMILAR_ENTRIES_MAX: usize = 1000;
@@ -101,14 +101,6 @@ pub async fn missing(context: &Context, name: &Bytes) -> CommandError {
         Ok(Some(similar)) => error.with_hint(format!("did you mean {}?", shown(&similar))),
         _ => error,
     }
-}
-
-/// Formats a name for messages: on one line, without control characters.
-pub fn shown(name: &[u8]) -> String {
-    if name.is_empty() {
-        return "\"\"".to_owned();
-    }
-    without_control_characters(name).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 /// Returns `1 key` or `2 keys`.

@@ -3,17 +3,9 @@
 use std::{cmp::Ordering, collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{
-        cursor::Cursor,
-        folders::{self, KeyOrPrefix, range_of},
-        transactions::{OPERATIONS_MAX, read_keys},
-        watcher::{Watcher, is_progress_exact},
-    },
     output::diff::KeyDiff,
     rpc::{
         api::{
@@ -22,6 +14,14 @@ use crate::{
         },
         server_error::ServerErrorKind,
     },
+};
+use tokio::time::{Instant, sleep};
+
+use crate::keys::{
+    cursor::Cursor,
+    folders::{self, KeyOrPrefix, range_of},
+    transactions::{OPERATIONS_MAX, read_keys},
+    watcher::{Watcher, is_progress_exact},
 };
 
 /// How long to wait for the first event from servers that do not report whether any exist.

@@ -1,6 +1,6 @@
 //! Resolves lease IDs. The CLI prints them in hexadecimal; `/kv` and JSON output use decimal.
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{parse_decimal_lease_id, parse_lease_id},

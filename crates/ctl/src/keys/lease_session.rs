@@ -7,17 +7,9 @@
 use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
-use futures_util::stream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Streaming;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{
-        range::prefix_end,
-        watcher::{WatchUpdate, Watcher},
-    },
     output::without_control_characters,
     rpc::{
         RpcError,
@@ -36,6 +28,14 @@ use crate::{
         client::Client,
     },
     system::signals::StopSignals,
+};
+use futures_util::stream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Streaming;
+
+use crate::keys::{
+    range::prefix_end,
+    watcher::{WatchUpdate, Watcher},
 };
 
 /// The default session TTL.

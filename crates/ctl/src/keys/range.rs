@@ -3,18 +3,18 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::readable::ReadableKeys,
     rpc::api::etcdserverpb::{
         RangeRequest, RangeResponse,
         range_request::{SortOrder, SortTarget},
     },
 };
+use prost::Message as _;
+
+use crate::keys::readable::ReadableKeys;
 
 /// The range end that selects all keys from the start key onward.
 pub const NO_END: Bytes = Bytes::from_static(&[0]);

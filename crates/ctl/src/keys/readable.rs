@@ -4,9 +4,7 @@
 use std::{fs, rc::Rc};
 
 use bytes::Bytes;
-use callboard_common::tls::{identity_of, pem};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::api::{
@@ -14,6 +12,7 @@ use crate::{
         etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, RangeRequest, RangeResponse},
     },
 };
+use callboard_common::tls::{identity_of, pem};
 
 /// A half-open range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,15 +3,7 @@
 
 use std::{collections::HashMap, env};
 
-use callboard_common::go_values;
-use jiff::{
-    Span, Timestamp, ZonedDateTime,
-    civil::{DateTime, Time},
-    tz::TimeZone,
-};
-use tonic::Code;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
@@ -19,6 +11,13 @@ use crate::{
         api::callboardpb::{RevisionTimesRequest, RevisionTimesResponse},
     },
 };
+use callboard_common::go_values;
+use jiff::{
+    Span, Timestamp, ZonedDateTime,
+    civil::{DateTime, Time},
+    tz::TimeZone,
+};
+use tonic::Code;
 
 /// The maximum number of revisions per request.
 const REVISIONS_MAX: usize = 1000;

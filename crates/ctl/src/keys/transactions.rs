@@ -1,9 +1,7 @@
 //! Batches reads and writes of many keys into as few transactions as possible.
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
@@ -19,6 +17,7 @@ use crate::{
         server_error::ServerErrorKind,
     },
 };
+use prost::Message as _;
 
 /// The maximum number of operations per transaction under the default server configuration.
 pub const OPERATIONS_MAX: usize = 128;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
+};
 use futures_util::future::select_all;
 use tokio::time::timeout;
 
-use crate::{
-    context::Context,
-    error::CommandError,
-    keys::watcher::{WatchUpdate, Watcher},
-    rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
-};
+use crate::keys::watcher::{WatchUpdate, Watcher};
 
 /// The debounce interval: changes this close together count as one.
 const QUIET_TIME: Duration = Duration::from_millis(100);

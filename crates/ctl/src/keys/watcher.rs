@@ -3,15 +3,7 @@
 
 use std::{mem, time::Duration};
 
-use futures_util::{FutureExt as _, future::LocalBoxFuture};
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep, timeout, timeout_at},
-};
-use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Streaming;
-
-use crate::{
+use callboard_client::{
     context::Context,
     rpc::{
         RpcError,
@@ -26,6 +18,13 @@ use crate::{
         server_error::ServerErrorKind,
     },
 };
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Streaming;
 
 /// How long to wait after all endpoints failed. Doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -413,8 +412,9 @@ fn next_revision(next: i64, response: &WatchResponse, is_progress_exact: bool) -
 
 #[cfg(test)]
 mod tests {
+    use callboard_client::rpc::api::mvccpb::KeyValue;
+
     use super::*;
-    use crate::rpc::api::mvccpb::KeyValue;
 
     #[test]
     fn only_recent_etcd_versions_report_exact_progress() {

@@ -1,16 +1,18 @@
 //! The `user`, `role` and `auth` commands.
 
+use callboard_client::v2::{
+    client::{Action, Client, ClientError},
+    node::to_go_json,
+    url::canonical_path,
+};
 use callboard_common::percent::encode_path;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    client::{Action, Client, ClientError},
     context::{V2CommandError, V2Context, user_and_password},
     flags::Parsed,
-    node::to_go_json,
     response::{check_status, read_json},
-    url::canonical_path,
 };
 
 /// A request to create or modify a user.
@@ -172,8 +174,10 @@ pub async fn user_add(context: &V2Context, args: &Parsed) -> Result<(), V2Comman
 pub async fn user_passwd(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let user = user_of(args)?;
     let client = context.client().await?;
-    let password =
-        crate::input::password::ask(crate::settings::Program::Etcdctl, "New password: ")?;
+    let password = callboard_client::input::password::ask(
+        callboard_client::settings::Program::Etcdctl,
+        "New password: ",
+    )?;
     let request = UserRequest { user: &user, password: &password, ..UserRequest::default() };
     let action = Action::with_json(Method::PUT, path("users", &user), to_go_json(&request));
     change(context, &client, &action).await?;

@@ -9,23 +9,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+use callboard_client::{
+    error::CommandError,
+    output::{Output, Text},
+    rpc::discovery,
+    settings::{self, Format},
+    v2::client::{Client, ClientError, Endpoint, go_text},
+};
 use callboard_common::{
     go_values::parse_bool,
     http1::HttpClient,
     tls::{Dialer, FileSetting, TlsConfig, TlsError},
 };
 
-use super::{
-    client::{Client, ClientError, Endpoint, go_text},
-    flags::Parsed,
-    member_list,
-};
-use crate::{
-    error::CommandError,
-    output::{Output, Text},
-    rpc::discovery,
-    settings::{self, Format},
-};
+use super::{flags::Parsed, member_list};
 
 /// Exit status: the arguments are invalid.
 pub const BAD_ARGUMENTS: u8 = 128;
@@ -253,7 +250,10 @@ pub fn user_and_password(text: &str, prompt: &str) -> Result<(String, String), V
         Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
         None => Ok((
             text.to_owned(),
-            crate::input::password::ask(crate::settings::Program::Etcdctl, prompt)?,
+            callboard_client::input::password::ask(
+                callboard_client::settings::Program::Etcdctl,
+                prompt,
+            )?,
         )),
     }
 }

@@ -6,17 +6,22 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
+use callboard_client::{
+    output::Text,
+    v2::{
+        client::{Action, Client},
+        node::{self, Node, Response},
+        url::{canonical_path, encode_form},
+    },
+};
 use callboard_common::percent::encode_path;
 use http::Method;
 
 use super::{
-    client::{Action, Client},
     context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
-    node::{self, Node, Response},
-    url::{canonical_path, encode_form},
+    output,
 };
-use crate::output::Text;
 
 /// The existence precondition for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,14 +73,14 @@ pub async fn get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandErro
     if response.node.dir {
         return Err(V2CommandError::new(format!("{}: is a directory", response.node.key)));
     }
-    node::print(context, &response)
+    output::print(context, &response)
 }
 
 pub async fn ls(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let key = args.arguments.first().map_or(OsStr::new("/"), OsString::as_os_str);
     let response = read(context, key, args).await?;
     if context.format() != "simple" {
-        return node::print(context, &response);
+        return output::print(context, &response);
     }
     context.print(|text| {
         if !response.node.dir {
@@ -108,7 +113,7 @@ pub async fn mk(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError
     let path = path_of(key_of(args)?);
     let body = body(args, Some(&value_of(args)?));
     let action = Action { body: Some(body), ..Action::new(Method::POST, path) };
-    node::print(context, &request(context, &action).await?)
+    output::print(context, &request(context, &action).await?)
 }
 
 pub async fn mkdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
@@ -131,7 +136,7 @@ async fn write_value(
     let path = path_of(key_of(args)?);
     let body = body(args, Some(&value_of(args)?));
     let action = put(path, body, false, prev_exist, args);
-    node::print(context, &request(context, &action).await?)
+    output::print(context, &request(context, &action).await?)
 }
 
 async fn write_directory(
@@ -141,7 +146,7 @@ async fn write_directory(
 ) -> Result<(), V2CommandError> {
     let action = put(path_of(key_of(args)?), body(args, None), true, prev_exist, args);
     let response = request(context, &action).await?;
-    if context.format() == "simple" { Ok(()) } else { node::print(context, &response) }
+    if context.format() == "simple" { Ok(()) } else { output::print(context, &response) }
 }
 
 fn put(
@@ -203,7 +208,7 @@ async fn remove(
     if response.node.dir && context.format() == "simple" {
         return Ok(());
     }
-    node::print(context, &response)
+    output::print(context, &response)
 }
 
 /// Returns the index that the key must have, if the user gives one.

@@ -2,13 +2,11 @@
 
 use std::time::Instant;
 
+use callboard_client::v2::client::{Action, Client, ClientError, Endpoint};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::{
-    client::{Action, Client, ClientError, Endpoint},
-    response::read_json,
-};
+use super::response::read_json;
 
 /// The path of the members API.
 pub const PATH: &str = "/v2/members";

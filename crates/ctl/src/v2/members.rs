@@ -2,6 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use callboard_client::{
+    output::go_quoted,
+    v2::{
+        client::{Action, Client, ClientError, Endpoint, EndpointError},
+        node::to_go_json,
+        url::canonical_path,
+    },
+};
 use callboard_common::percent::encode_path;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
@@ -9,15 +17,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    client::{Action, Client, ClientError, Endpoint, EndpointError},
     context::{NOT_HEALTHY, SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     member_list::{PATH, V2Member, list},
-    node::to_go_json,
     response::{check_status, read_json},
-    url::canonical_path,
 };
-use crate::output::go_quoted;
 
 /// The interval between checks in `cluster-health --forever`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,19 +1,17 @@
 //! The `etcdctl` commands for the v2 API, selected with `ETCDCTL_API=2`.
 //!
-//! `commands` defines the command lines, `context` holds the options and `client` manages the
-//! endpoints. The other modules implement the commands.
+//! `commands` defines the command lines and `context` holds the options. The other modules
+//! implement the commands.
 
 mod auth;
-pub(crate) mod client;
 mod commands;
 mod context;
 mod flags;
 mod keys;
 mod member_list;
 mod members;
-pub(crate) mod node;
+mod output;
 mod response;
-pub(crate) mod url;
 mod watch;
 
 use std::{

@@ -1,10 +1,9 @@
 //! Checks and decodes responses of the v2 APIs for members, users and roles.
 
 use bytes::Bytes;
+use callboard_client::v2::client::ClientError;
 use http::{Response, StatusCode};
 use serde::Deserialize;
-
-use super::client::ClientError;
 
 /// The body of a rejected request.
 #[derive(Debug, Deserialize)]

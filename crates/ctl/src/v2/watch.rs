@@ -8,17 +8,22 @@ use std::{
     time::Duration,
 };
 
+use callboard_client::{
+    output::go_quoted,
+    v2::{
+        client::{Action, Client, go_text},
+        node::{self, Response},
+        url::encode_form,
+    },
+};
 use http::Method;
 
 use super::{
-    client::{Action, Client, go_text},
     context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     keys::{key_of, path_of},
-    node::{self, Response},
-    url::encode_form,
+    output,
 };
-use crate::output::go_quoted;
 
 /// The delay before a poll that the server has broken off is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -104,7 +109,7 @@ pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandEr
             let line = format!("[{}] {}", response.action, response.node.key);
             context.print(|text| text.data_line(line.as_bytes()))?;
         }
-        node::print(context, &response)?;
+        output::print(context, &response)?;
         if !args.is_on("forever") {
             return Ok(());
         }

@@ -3,15 +3,15 @@
 
 use std::{cell::Cell, time::Duration};
 
-use tokio::time::timeout;
-
-use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     progress::Progress,
     rpc::http_client,
 };
+use tokio::time::timeout;
+
+use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
 
 const METRIC: &str = "process_resident_memory_bytes";
 /// The timeout for fetching the server's metrics.

@@ -7,9 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::rpc::{api::etcdserverpb::PutRequest, client::Client};
 use futures_util::future::join_all;
-
-use crate::rpc::{api::etcdserverpb::PutRequest, client::Client};
 
 /// The timeout for a single write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);

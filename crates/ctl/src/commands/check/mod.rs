@@ -7,11 +7,9 @@ mod perf;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
-    keys::range::prefix_end,
     output::{TextColor, go_quoted},
     rpc::{
         RpcError,
@@ -21,6 +19,8 @@ use crate::{
         client::Client,
     },
 };
+
+use crate::keys::range::prefix_end;
 
 /// The timeout for compaction, defragmentation and each deletion.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,14 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::time::sleep_until;
-
-use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     progress::Progress,
 };
+use tokio::time::sleep_until;
+
+use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
 
 const DURATION: Duration = Duration::from_secs(60);
 /// How early a write may start, to allow for timer imprecision.

@@ -4,23 +4,23 @@ mod responses;
 
 use std::{fmt::Write as _, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
-
-use self::responses::{Granted, LeaseResponse, LeaseTable, Leases, Renewed, TimeToLive};
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::arguments::{exactly, parse_number, parse_seconds, reject_extra},
-    keys::{
-        lease_ids::resolve_lease_id,
-        lease_session::{LeaseRenewer, renew_with_failover},
-    },
     output::{Table, responses::Confirmation},
     rpc::api::etcdserverpb::{
         LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
         LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     },
     settings::{Format, Program},
+};
+use futures_util::{StreamExt as _, stream};
+
+use self::responses::{Granted, LeaseResponse, LeaseTable, Leases, Renewed, TimeToLive};
+use crate::keys::{
+    lease_ids::resolve_lease_id,
+    lease_session::{LeaseRenewer, renew_with_failover},
 };
 
 /// The maximum number of leases for which interactive output shows TTLs and keys.

@@ -2,15 +2,14 @@
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-use serde::{Serialize, Serializer};
-
-use crate::{
+use callboard_client::{
     output::{Report, Table, Text, responses::header_fields, to_json},
     rpc::api::etcdserverpb::{
         LeaseKeepAliveResponse, LeaseStatus, LeaseTimeToLiveResponse, ResponseHeader,
     },
 };
+use prost::Message as _;
+use serde::{Serialize, Serializer};
 
 /// A response with its header. In JSON, etcdctl flattens the header fields into the response; in
 /// Protobuf, it prints only the header.
@@ -132,7 +131,7 @@ fn list_or_null<S: Serializer>(keys: &[bytes::Bytes], serializer: S) -> Result<S
     if keys.is_empty() {
         serializer.serialize_none()
     } else {
-        crate::rpc::api::base64_list(keys, serializer)
+        callboard_client::rpc::api::base64_list(keys, serializer)
     }
 }
 

@@ -4,10 +4,7 @@ mod replace;
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-
-use crate::{
-    cluster::members,
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{exactly, is_serializable, reject_extra},
@@ -22,6 +19,9 @@ use crate::{
     },
     settings::Format,
 };
+use prost::Message as _;
+
+use crate::cluster::members;
 
 /// List, add, remove and replace members
 #[derive(clap::Args, Debug)]
@@ -123,7 +123,7 @@ fn confirm<R: prost::Message + serde::Serialize>(
     context: &Context,
     id: u64,
     change: &str,
-    header: Option<crate::rpc::api::etcdserverpb::ResponseHeader>,
+    header: Option<callboard_client::rpc::api::etcdserverpb::ResponseHeader>,
     response: R,
 ) -> Result<(), CommandError> {
     let cluster = header.map_or(0, |header| header.cluster_id);

@@ -8,12 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use callboard_common::cluster::{ClusterState, Role};
-use futures_util::future::join_all;
-use tokio::time::sleep;
-
-use crate::{
-    cluster::{MetricsClient, Scope, members, probe_cluster},
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::quoting::shell_quoted,
@@ -28,6 +23,11 @@ use crate::{
         server_error::ServerErrorKind,
     },
 };
+use callboard_common::cluster::{ClusterState, Role};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::cluster::{MetricsClient, Scope, members, probe_cluster};
 
 /// The timeout for a single member's response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,6 +12,11 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use callboard_client::{
+    error::CommandError,
+    output::without_control_characters,
+    system::{subprocess, supervisor::Probe},
+};
 use callboard_common::{
     http1::Connection,
     tls::{Dialer, FileSetting, MaybeTlsStream, PeerAddress, TlsConfig},
@@ -21,12 +26,6 @@ use http_body_util::Empty;
 use percent_encoding::percent_decode_str;
 use prost::Message as _;
 use tokio::{io::AsyncReadExt as _, net::unix::pipe};
-
-use crate::{
-    error::CommandError,
-    output::without_control_characters,
-    system::{subprocess, supervisor::Probe},
-};
 
 /// How much of a command's output is shown when it fails.
 const OUTPUT_BYTES_MAX: u64 = 200;

@@ -2,13 +2,13 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use callboard_client::context::Context;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 use super::check_target::{CheckError, CheckTarget};
-use crate::context::Context;
 
 /// The longest interval between checks until the instance is healthy for the first time, so that a
 /// service with a long TTL is still registered soon after it has started.

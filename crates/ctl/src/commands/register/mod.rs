@@ -13,12 +13,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::services::{self, DEFAULT_PREFIX, DEFAULT_WEIGHT, Instance};
-use tokio::{sync::watch, time::timeout};
-
-use self::{check_target::CheckTarget, health_check::HealthCheck, registration::Registration};
-use super::services::{check_name, parse_prefix};
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::parse_seconds,
@@ -29,6 +24,11 @@ use crate::{
         supervisor::{self, Program},
     },
 };
+use callboard_common::services::{self, DEFAULT_PREFIX, DEFAULT_WEIGHT, Instance};
+use tokio::{sync::watch, time::timeout};
+
+use self::{check_target::CheckTarget, health_check::HealthCheck, registration::Registration};
+use super::services::{check_name, parse_prefix};
 
 /// Register a service instance for as long as it is healthy
 ///

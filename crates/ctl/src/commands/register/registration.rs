@@ -3,19 +3,10 @@
 use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, sleep_until},
-};
-
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::{
-        folders::shown,
-        lease_session::LeaseRenewer,
-        watcher::{WatchUpdate, Watcher},
-    },
+    output::shown,
     rpc::{
         RpcError,
         api::etcdserverpb::{
@@ -28,6 +19,15 @@ use crate::{
         client::Client,
         server_error::ServerErrorKind,
     },
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::keys::{
+    lease_session::LeaseRenewer,
+    watcher::{WatchUpdate, Watcher},
 };
 
 /// The delay before another attempt to register or deregister.

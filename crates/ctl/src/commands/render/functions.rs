@@ -6,6 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::{
+    output::shown,
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
 use callboard_common::services::Instance;
 use minijinja::{
     Environment, Error, ErrorKind, Value,
@@ -16,8 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::filters::failed;
 use crate::{
     commands::services::{check_name, drain_folders, folder_of, parse_drains},
-    keys::folders::{folder_prefix, range_of, shown},
-    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    keys::folders::{folder_prefix, range_of},
 };
 
 /// A request from the rendering thread, which blocks until it has the keys.

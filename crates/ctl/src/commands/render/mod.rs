@@ -13,16 +13,9 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::services::DEFAULT_PREFIX;
-use rustix::process::Signal;
-use tokio::time::sleep;
-
-use self::{reload::Reload, template::Template};
-use super::services::parse_prefix;
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::watched_ranges::WatchedRanges,
     settings::parse_duration,
     system::{
         atomic_file::{self, AtomicFile, is_stream},
@@ -30,6 +23,13 @@ use crate::{
         supervisor,
     },
 };
+use callboard_common::services::DEFAULT_PREFIX;
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use self::{reload::Reload, template::Template};
+use super::services::parse_prefix;
+use crate::keys::watched_ranges::WatchedRanges;
 
 /// The retry delay after a failure to read the keys or to write the file, and after a check that timed
 /// out.

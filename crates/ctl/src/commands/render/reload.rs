@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{error::CommandError, system::subprocess};
+use callboard_client::{error::CommandError, system::subprocess};
 
 /// The delay after the first failure. It doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

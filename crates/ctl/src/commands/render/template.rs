@@ -16,6 +16,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    input::encoding,
+    rpc::{
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        server_error::ServerErrorKind,
+    },
+};
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
 };
@@ -26,15 +35,8 @@ use super::{
     functions::{self, Fetch},
 };
 use crate::{
-    commands::services::note_unreadable_drains,
-    context::Context,
-    documents::{encoding, reader::suspect_character},
-    error::CommandError,
+    commands::services::note_unreadable_drains, documents::reader::suspect_character,
     keys::range::Pages,
-    rpc::{
-        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-        server_error::ServerErrorKind,
-    },
 };
 
 /// The stack size of the rendering thread, which matches that of a main thread.

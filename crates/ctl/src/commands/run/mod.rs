@@ -7,25 +7,25 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::process::getpid;
-use tokio::time::sleep;
-
-use self::variables::Variables;
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    keys::{
-        folders::{folder_prefix, missing, range_of},
-        range::Pages,
-        watched_ranges::WatchedRanges,
-    },
     rpc::api::mvccpb::KeyValue,
     settings::parse_duration,
     system::{
         subprocess::{exit_with, start_failed},
         supervisor::{self, Program},
     },
+};
+use rustix::process::getpid;
+use tokio::time::sleep;
+
+use self::variables::Variables;
+use crate::keys::{
+    folders::{folder_prefix, missing, range_of},
+    range::Pages,
+    watched_ranges::WatchedRanges,
 };
 
 /// The retry delay after a failure to read the keys.

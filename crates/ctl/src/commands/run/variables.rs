@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _};
 
 use bytes::Bytes;
-
-use crate::{
+use callboard_client::{
     error::CommandError,
-    keys::folders::{number_of_keys, shown},
+    output::shown,
     rpc::api::mvccpb::KeyValue,
     system::subprocess::{is_valid_variable, variable_name},
 };
+
+use crate::keys::folders::number_of_keys;
 
 /// A program's environment variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,15 +1,16 @@
 //! `callboard services drain` and `resume`: write and delete the keys of drains.
 
 use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::shown,
+    rpc::api::etcdserverpb::{DeleteRangeRequest, PutRequest},
+};
 use callboard_common::services::{self, Drain, Instance};
 
 use super::{drain_folders, read, read_drains};
-use crate::{
-    context::Context,
-    error::CommandError,
-    keys::{folders::shown, transactions::read_keys},
-    rpc::api::etcdserverpb::{DeleteRangeRequest, PutRequest},
-};
+use crate::keys::transactions::read_keys;
 
 /// Drains an instance or a host. Without `force`, it must be registered, which catches typing errors.
 pub async fn drain(

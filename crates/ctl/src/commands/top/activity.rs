@@ -3,6 +3,7 @@
 
 use std::{pin::Pin, time::Duration};
 
+use callboard_client::error::CommandError;
 use callboard_common::activity::{
     ClientLoad, ClientsReport, TOP_AGENT, UsageReport, WatchersReport,
 };
@@ -15,7 +16,6 @@ use crate::{
         delivery::{self, count_watchers},
     },
     commands::usage::shown_prefix,
-    error::CommandError,
 };
 
 /// The interval between reports. Each makes a member read all its keys.

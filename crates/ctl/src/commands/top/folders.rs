@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-
-use crate::rpc::api::etcdserverpb::WatchResponse;
+use callboard_client::rpc::api::etcdserverpb::WatchResponse;
 
 /// The minimum share of all changes for a folder to be shown. Folders below it count toward their
 /// parent.
@@ -72,8 +71,9 @@ impl FolderActivity {
 
 #[cfg(test)]
 mod tests {
+    use callboard_client::rpc::api::mvccpb::{Event, KeyValue};
+
     use super::*;
-    use crate::rpc::api::mvccpb::{Event, KeyValue};
 
     #[test]
     fn folders_with_few_changes_count_for_the_one_above() {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use callboard_client::output::without_control_characters;
 use callboard_common::{
     cluster::{ClusterState, MemberState, MetricsDelta},
     diagnostics::overload,
@@ -13,7 +14,6 @@ use super::{
     folders::Activity,
     metrics_table::{Column, MetricsTable, Unit, Value, column},
 };
-use crate::output::without_control_characters;
 
 const MEMBERS: &[Column] = &[
     column("Member", "name", Unit::Text),

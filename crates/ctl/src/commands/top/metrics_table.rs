@@ -2,10 +2,9 @@
 
 use std::cmp::Ordering;
 
+use callboard_client::output::Table;
 use callboard_common::sizes::format_size;
 use serde_json::{Map, Value as Json};
-
-use crate::output::Table;
 
 /// A table of numbers.
 #[derive(Clone, Debug, Default)]

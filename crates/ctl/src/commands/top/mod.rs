@@ -16,6 +16,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    output::{Report, Table, Text},
+    rpc::{RpcError, api::etcdserverpb::WatchCreateRequest, client::Client},
+    settings::Format,
+};
 use callboard_common::cluster::{ClusterState, MemberState};
 use futures_util::{FutureExt as _, future::OptionFuture};
 use serde_json::{Map, Value as Json};
@@ -30,12 +37,7 @@ use self::{
 };
 use crate::{
     cluster::{MetricsClient, Scope, activity::ActivityClient, probe_cluster, read_metrics},
-    context::Context,
-    error::{CommandError, ExitStatus},
     keys::watcher::Watcher,
-    output::{Report, Table, Text},
-    rpc::{RpcError, api::etcdserverpb::WatchCreateRequest, client::Client},
-    settings::Format,
 };
 
 /// The sampling interval.

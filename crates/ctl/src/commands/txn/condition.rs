@@ -1,6 +1,6 @@
 //! Parses transaction conditions entered by the user.
 
-use crate::{
+use callboard_client::{
     error::CommandError,
     input::{arguments::parse_number, quoting::unquote},
     output::go_quoted,

@@ -8,20 +8,16 @@ use std::{
     os::unix::ffi::OsStringExt as _,
 };
 
-use clap::{Command, FromArgMatches as _, Subcommand as _};
-use prost::Message as _;
-
-use crate::{
-    commands::{del::DelArgs, get::GetArgs, put::PutArgs},
+use callboard_client::{
     context::Context,
     error::CommandError,
     input::quoting::split_words,
-    output::{Report, Text, responses::header_fields, to_json},
-    rpc::api::etcdserverpb::{
-        RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
-    },
+    rpc::api::etcdserverpb::{RequestOp, TxnRequest, request_op::Request},
     settings::{Program, accept_values_of_etcdctl},
 };
+use clap::{Command, FromArgMatches as _, Subcommand as _};
+
+use crate::commands::{del::DelArgs, get::GetArgs, put::PutArgs};
 
 /// Run a conditional, atomic transaction
 #[derive(clap::Args, Debug)]
@@ -168,42 +164,6 @@ fn parse_operation(line: &[u8], is_strict: bool) -> Result<RequestOp, CommandErr
         Operation::Del(args) => Request::RequestDeleteRange(args.request()?),
     };
     Ok(RequestOp { request: Some(request) })
-}
-
-impl Report for TxnResponse {
-    fn simple(&self, text: &mut Text) {
-        text.line(if self.succeeded { "SUCCESS" } else { "FAILURE" });
-        for report in self.reports() {
-            text.line("");
-            report.simple(text);
-        }
-    }
-
-    fn fields(&self, text: &mut Text) -> Option<()> {
-        header_fields(text, self.header.as_ref());
-        text.field("Succeeded", self.succeeded);
-        self.reports().try_for_each(|report| report.fields(text))
-    }
-
-    fn json(&self) -> Option<String> {
-        to_json(self)
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.encode_to_vec())
-    }
-}
-
-impl TxnResponse {
-    /// Returns the results of the commands.
-    fn reports(&self) -> impl Iterator<Item = &dyn Report> {
-        self.responses.iter().filter_map(|response| match response.response.as_ref()? {
-            Response::ResponseRange(response) => Some(response as &dyn Report),
-            Response::ResponsePut(response) => Some(response),
-            Response::ResponseDeleteRange(response) => Some(response),
-            Response::ResponseTxn(response) => Some(response),
-        })
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
     output::{go_quoted, without_control_characters},

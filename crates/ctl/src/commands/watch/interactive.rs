@@ -7,18 +7,16 @@ use std::{
     thread,
 };
 
+use callboard_client::{
+    context::Context, error::CommandError, input::quoting::split_words,
+    output::without_control_characters, settings::accept_values_of_etcdctl,
+};
 use clap::{Args as _, FromArgMatches as _};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::sync::mpsc;
 
 use super::{Variables, Watch, WatchArgs, WatchEnd, follow};
-use crate::{
-    context::Context,
-    error::CommandError,
-    input::{flag_errors, quoting::split_words},
-    output::without_control_characters,
-    settings::accept_values_of_etcdctl,
-};
+use crate::flag_errors;
 
 pub async fn run(context: &Context, variables: &Variables) -> Result<(), CommandError> {
     if context.is_interactive() {

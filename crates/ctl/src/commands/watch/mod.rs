@@ -11,17 +11,10 @@ use std::{
     future::pending,
 };
 
-use tokio::sync::mpsc;
-
-use self::{event_program::run_program, responses::WatchReport};
-use crate::{
+use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::arguments::parse_option_number,
-    keys::{
-        range,
-        watcher::{WatchUpdate, Watcher, is_progress},
-    },
     output::go_quoted,
     rpc::{
         RpcError,
@@ -29,6 +22,13 @@ use crate::{
         server_error::ServerErrorKind,
     },
     settings::{self, Program},
+};
+use tokio::sync::mpsc;
+
+use self::{event_program::run_program, responses::WatchReport};
+use crate::keys::{
+    range,
+    watcher::{WatchUpdate, Watcher, is_progress},
 };
 
 /// Watch keys and print each change, or run a program for it

@@ -2,10 +2,7 @@
 
 use std::fmt::Write as _;
 
-use prost::Message as _;
-use serde::Serialize;
-
-use crate::{
+use callboard_client::{
     output::{
         Report, Table, Text, TextColor,
         responses::{header_fields, key_value_fields, key_value_lines},
@@ -16,6 +13,8 @@ use crate::{
         mvccpb::{Event, event::EventType},
     },
 };
+use prost::Message as _;
+use serde::Serialize;
 
 /// A watch response, with the fields that etcdctl prints.
 pub struct WatchReport<'a>(pub &'a WatchResponse);

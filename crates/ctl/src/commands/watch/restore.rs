@@ -1,14 +1,15 @@
 //! Detects that a watch has reconnected to a cluster that was restored or replaced.
 
-use crate::{
+use callboard_client::{
     context::Context,
     error::CommandError,
-    keys::range::Pages,
     rpc::api::{
         etcdserverpb::{RangeRequest, ResponseHeader, WatchCreateRequest, WatchResponse},
         mvccpb::Event,
     },
 };
+
+use crate::keys::range::Pages;
 
 /// Whether a response can come from the same history as an earlier one.
 pub fn continues(before: ResponseHeader, now: ResponseHeader) -> bool {

@@ -14,6 +14,7 @@ mod yaml;
 
 use std::borrow::Cow;
 
+use callboard_client::input::encoding::{self, EncodingError};
 use clap::ValueEnum as _;
 
 pub use self::problems::{Problem, suspect_character};
@@ -21,10 +22,7 @@ use self::{
     problems::Problems,
     tree::{ListStyle, Node},
 };
-use super::{
-    Document, DocumentFormat,
-    encoding::{self, EncodingError},
-};
+use super::{Document, DocumentFormat};
 
 /// The keys of a document, and the warnings about it.
 pub type Parsed = (Document, Vec<Problem>);

@@ -2,14 +2,15 @@
 
 use std::{collections::HashSet, rc::Rc};
 
-use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
+};
 use bytes::Bytes;
+use callboard_client::output::without_control_characters;
 
 use super::problems::Problems;
-use crate::{
-    documents::{BASE64_NAME, BASE64_VALUE, Document, escape},
-    output::without_control_characters,
-};
+use crate::documents::{BASE64_NAME, BASE64_VALUE, Document, escape};
 
 /// The maximum number of nodes that aliases may add to a document.
 pub const ALIASED_NODES_MAX: usize = 1_000_000;

@@ -1,0 +1,41 @@
+//! HTTP requests with the connection settings of a command, for routes such as `/metrics`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_common::{
+    http1::{HttpClient, HttpError},
+    tls::Dialer,
+};
+use futures_util::future::LocalBoxFuture;
+use http::Response;
+
+use super::{
+    ClientConfigError,
+    endpoints::address_of,
+    tls::{is_secure_by_default, tls_config},
+};
+use crate::settings::GlobalArgs;
+
+/// Creates a dialer for HTTP/1.1. Fails if certificate files are invalid.
+pub fn dialer(settings: &GlobalArgs) -> Result<Arc<Dialer>, ClientConfigError> {
+    Ok(Dialer::new(tls_config(settings)?, None)?)
+}
+
+/// Creates an HTTP client. Fails if certificate files are invalid.
+pub fn from_settings(settings: &GlobalArgs) -> Result<HttpClient, ClientConfigError> {
+    Ok(HttpClient::new(dialer(settings)?, settings.dial_timeout))
+}
+
+/// Sends a `GET` request to an endpoint as the user wrote it. The caller sets the timeout.
+pub fn get<'a>(
+    client: &'a HttpClient,
+    settings: &'a GlobalArgs,
+    endpoint: &'a str,
+    path: &'a str,
+) -> LocalBoxFuture<'a, Result<Response<Bytes>, HttpError>> {
+    Box::pin(async move {
+        let address = address_of(endpoint, is_secure_by_default(settings));
+        client.get(&address.ok_or_else(|| HttpError::Url(endpoint.to_owned()))?, path).await
+    })
+}

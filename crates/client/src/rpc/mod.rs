@@ -1,0 +1,20 @@
+//! Connections to the members of a cluster: etcd's v3 API over gRPC, and the plain HTTP routes.
+
+pub mod api;
+pub mod client;
+mod connect_error;
+mod connection;
+pub mod discovery;
+mod encoded_call;
+pub mod endpoints;
+mod error;
+mod etcdctl_log;
+pub mod http_client;
+mod pool;
+pub mod server_error;
+mod single_frame;
+mod status;
+pub mod tls;
+
+pub use connect_error::advice;
+pub use error::{ClientConfigError, RpcError};
