@@ -482,7 +482,7 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 21] = [
+    let cases: [(Rule, &str, &str, usize); 22] = [
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
         (check_crate_imports, "src/http/x.rs", "use callboard_client::rpc;", 1),

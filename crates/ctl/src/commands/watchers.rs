@@ -61,7 +61,7 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
         DeliveryWait::new(args.wait_options).run(context, &keys, revision).await;
     match report {
         Some(report) if context.output.format != Format::Simple => {
-            context.print(&WatcherList(&report))?
+            context.print(&WatcherList(&report))?;
         }
         Some(report) if outcome.is_ok() => {
             let line = delivery::confirmation(revision, report.total) + "\n";
