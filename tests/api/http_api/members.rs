@@ -217,7 +217,7 @@ async fn a_corrupt_member_serves_no_keys() {
     member.wait_for_watchers(2).await;
     member.propose(alarm(0xa, AlarmKind::Corrupt, true)).await;
     for client in &mut watches {
-        assert_eq!(client.read_chunk().await, None, "the watch ends");
+        assert!(client.is_closed().await, "the connection of the watch breaks");
     }
     let text = "{\"errorCode\":300,\"message\":\"Raft Internal Error\",\
                 \"cause\":\"etcdserver: corrupt cluster\",\"index\":0}\n";

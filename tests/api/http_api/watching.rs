@@ -123,7 +123,7 @@ async fn a_slow_stream_continues_from_the_history() {
 }
 
 #[actix::test]
-async fn a_shutdown_ends_open_watches_with_an_empty_body() {
+async fn a_shutdown_breaks_the_connections_of_open_watches() {
     let member = Member::start(Limits::default()).await;
     let mut poll = Client::connect(member.clients).await;
     poll.send_request("GET", "/v2/keys/a?wait=true", "").await;
@@ -135,8 +135,6 @@ async fn a_shutdown_ends_open_watches_with_an_empty_body() {
     idle.request("GET", "/v2/keys", "").await;
     member.wait_for_watchers(2).await;
     member.shut_down().await;
-    assert_eq!(poll.read_chunk().await, None);
-    assert_eq!(stream.read_chunk().await, None);
     assert!(poll.is_closed().await && stream.is_closed().await && idle.is_closed().await);
     member.wait_for_watchers(0).await;
 }
