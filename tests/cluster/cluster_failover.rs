@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use test_support::{
     clock::poll,
     cluster::{Cluster, FAST, SETTLE, value_of},
-    http::{Client, Request, Response, StreamingResponse, TIMEOUT},
+    http::{Request, Response, StreamingResponse, TIMEOUT},
     json::Json,
 };
 

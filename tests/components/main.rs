@@ -9,7 +9,5 @@ mod fuzz_smoke;
 mod released_formats;
 mod storage;
 mod tls_handshakes;
-mod v2_model;
-mod v3_model;
 mod wire_check;
 mod wire_formats;

@@ -46,6 +46,17 @@ fn no_seed_breaks_an_invariant() {
     }
 }
 
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    for seed in 0..6 {
+        let options = Options { seed, ..Options::default() };
+        let (first, second) = (runner::run(&options), runner::run(&options));
+        assert_eq!(first.hash, second.hash, "the runs of seed {seed} differ");
+        let other = runner::run(&Options { seed: seed + 1000, ..Options::default() });
+        assert_ne!(first.hash, other.hash);
+    }
+}
+
 /// Proves that the invariants can fail.
 #[test]
 fn planted_bugs_are_found() {

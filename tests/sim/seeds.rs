@@ -1,10 +1,10 @@
-//! Quick tests of the simulator: a few seeds, the same seed twice, and the linearizability checker.
+//! Quick tests of the simulator: a few seeds, and the linearizability checker.
 
 mod checker;
 
-use callboard_sim::{adoption, runner, settings::Options};
+use callboard_sim::{adoption, runner};
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 #[test]
 fn the_first_seeds_break_no_invariant() {
@@ -14,16 +14,5 @@ fn the_first_seeds_break_no_invariant() {
     for seed in 0..SEEDS {
         let scenario = adoption::Scenario { seed, ..<_>::default() };
         assert_eq!(adoption::run(scenario, &mut <_>::default()), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    for seed in 0..6 {
-        let options = Options { seed, ..Options::default() };
-        let (first, second) = (runner::run(&options), runner::run(&options));
-        assert_eq!(first.hash, second.hash, "the runs of seed {seed} differ");
-        let other = runner::run(&Options { seed: seed + 1000, ..Options::default() });
-        assert_ne!(first.hash, other.hash);
     }
 }

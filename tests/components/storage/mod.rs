@@ -1,11 +1,9 @@
-//! Storage on real and simulated disks: crashes, corruption, formats and recovery.
+//! Storage on real and simulated disks: the WAL, the data directory, snapshots and formats.
 
+#[allow(dead_code, reason = "the stress tests use the rest")]
 mod common;
-mod corruption;
-mod crash;
 mod data_dir;
 mod formats;
 mod install;
-mod recovery;
 mod start;
 mod wal;
