@@ -89,9 +89,10 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     wait_for_metric(full, "callboard_disk_leader_transfers_total 1");
     wait_for_metric(full, "callboard_disk_unwritable 1");
 
-    let ends = watches.each_mut().map(|watch| watch.read_rest(TIMEOUT).expect("the watch ends"));
-    let ends = ends.map(|end| String::from_utf8(end).unwrap());
-    assert!(ends[0].contains(UNWRITABLE) && !ends[3].contains("event: error"), "{ends:?}");
+    let [v3, v2 @ .., plain] = watches.each_mut().map(|watch| watch.read_rest(TIMEOUT));
+    assert_eq!(v2.map(|end| end.unwrap_err().kind()), [std::io::ErrorKind::UnexpectedEof; 2]);
+    let ends = [v3, plain].map(|end| String::from_utf8(end.expect("the watch ends")).unwrap());
+    assert!(ends[0].contains(UNWRITABLE) && !ends[1].contains("event: error"), "{ends:?}");
     let requests = [
         post("/v3/kv/put", r#"{"key":"L2s="}"#),
         post("/v3/kv/range", r#"{"key":"L2s="}"#),

@@ -42,12 +42,7 @@ fn a_member_with_different_data_stops_serving() {
     cluster.put(leader, "/k2", "meanwhile");
 
     cluster.links.heal();
-    let events = watch.read_rest(SETTLE).unwrap();
-    assert!(
-        events.is_empty(),
-        "the watch ends without an event: {}",
-        String::from_utf8_lossy(&events)
-    );
+    assert_eq!(watch.read_rest(SETTLE).unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     let rejected = cluster.eventually(corrupt_member, |client| {
         client.get("/health").ok().filter(|response| response.text().contains("ALARM CORRUPT"))
     });
