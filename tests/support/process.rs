@@ -237,7 +237,7 @@ impl PortBlock {
         const FIRST_PORT: u16 = 10_000;
         const BLOCK_LEN: u16 = 20;
         const BLOCKS: u32 = 1100;
-        // Processes start at different blocks, so that a released port is rarely reused at once.
+        // Processes start at different blocks, so that a released port is rarely reused soon.
         let reserved = (std::process::id()..).take(BLOCKS as usize).find_map(|number| {
             let first = FIRST_PORT + (number % BLOCKS) as u16 * BLOCK_LEN;
             let name = format!("callboard-test-ports-{first}");

@@ -33,7 +33,7 @@ impl Responses<'_> {
         self.has_adopted_cluster() || !self.has_pending_peer
     }
 
-    /// Returns whether an adoption has either finished or is not under way.
+    /// Returns whether an adoption has either finished or is not running.
     pub fn is_settled(&self) -> bool {
         self.has_adopted_cluster()
             || !(self.has_pending_peer || self.has_busy_peer || self.has_pledged_peer())
