@@ -2,9 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use test_support::server::Server;
+use test_support::{gate, server::Server};
 
-use crate::harness::{command, command_as_etcdctl, output_of};
+use crate::harness::{command, command_as_etcdctl, output_of, run};
 
 #[test]
 fn flags_override_variables_which_override_contexts() {
@@ -43,7 +43,7 @@ fn flags_override_variables_which_override_contexts() {
         (&["--context=bad"], &[], "bad"),
         (&[], &[("CALLBOARD_CONTEXT", "bad")], "bad"),
         (&["--context=good"], &[("CALLBOARD_CONTEXT", "bad")], "good"),
-        (&["--context=bad"], &[("ETCDCTL_ENDPOINTS", good)], "good"),
+        (&[], &[("CALLBOARD_CONTEXT", "bad"), ("ETCDCTL_ENDPOINTS", good)], "good"),
         (&[], &[("ETCDCTL_ENDPOINTS", "bad:x")], "bad"),
         (&[], &[("ETCDCTL_ENDPOINTS", "bad:x"), ("CALLBOARD_ENDPOINTS", good)], "good"),
         (&["--endpoints=bad:x"], &[("CALLBOARD_ENDPOINTS", good)], "bad"),
@@ -85,4 +85,43 @@ fn passwords_are_saved_only_on_demand() {
     assert!(!passwords.exists());
     assert_eq!(run(&["delete", "prod"]).stdout, "deleted prod\n");
     assert_eq!(run(&["show"]).status, 1);
+}
+
+#[test]
+fn a_variable_cannot_direct_a_change_out_of_the_named_cluster() {
+    // The same configuration gives the first two the same cluster ID.
+    let [production, twin, staging] = [1, 1, 2].map(|port| {
+        let url = format!("http://127.0.0.1:{port}");
+        Server::start(&[
+            &format!("--initial-advertise-peer-urls={url}"),
+            &format!("--initial-cluster=n1={url}"),
+        ])
+    });
+    // `ETCDCTL_ENDPOINTS` names `production`.
+    let run = |line: &str| run(&production, &line.split(' ').collect::<Vec<_>>());
+    for (name, endpoint, is_accepted) in [
+        ("same", production.endpoint(), true),
+        ("alias", gate::start(production.client_addr().to_string(), |_| false), true),
+        ("twin", twin.endpoint(), false),
+        ("staging", staging.endpoint(), false),
+        ("invalid", "bad:x".to_owned(), false),
+    ] {
+        assert_eq!(run(&format!("context save {name} --endpoints={endpoint}")).status, 0);
+        let output = run(&format!("--context={name} put /{name} 1"));
+        assert_eq!(output.stderr.contains("unset ETCDCTL_ENDPOINTS"), !is_accepted, "{output:?}");
+    }
+    for (line, status) in [
+        ("del --prefix /", 128),
+        ("lease grant 60", 128),
+        ("services drain web a --force", 128),
+        ("revert /same", 128),
+        ("revert /same --dry-run", 0),
+        ("lease list", 0),
+        ("services", 0),
+        (&format!("put /flag 1 --endpoints={}", production.endpoint()), 0),
+    ] {
+        assert_eq!(run(&format!("{line} --context=staging")).status, status, "{line}");
+    }
+    assert_eq!(run("ls /").stdout, "alias\nflag\nsame\n");
+    assert_eq!(run("lease list").stdout, "found 0 leases\n");
 }

@@ -214,7 +214,10 @@ pub fn with_defaults(
 
 /// The names of the global options set through flags or environment variables.
 #[derive(Clone, Debug, Default)]
-pub struct GivenOptions(Vec<String>);
+pub struct GivenOptions {
+    flags: Vec<String>,
+    variables: Vec<String>,
+}
 
 impl GivenOptions {
     /// Collects the options set in a command's `matches`.
@@ -224,16 +227,25 @@ impl GivenOptions {
         has_variable: impl Fn(&str) -> bool,
     ) -> GivenOptions {
         let options = command.get_arguments().filter_map(|arg| Some((arg.get_long()?, arg)));
-        let given = options.filter(|(name, arg)| {
-            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-                || has_variable(name)
-        });
-        GivenOptions(given.map(|(name, _)| name.to_owned()).collect())
+        let mut given = GivenOptions::default();
+        for (name, arg) in options {
+            if matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+                given.flags.push(name.to_owned());
+            } else if has_variable(name) {
+                given.variables.push(name.to_owned());
+            }
+        }
+        given
     }
 
     /// Whether the user has set `option`.
     pub fn contains(&self, option: &str) -> bool {
-        self.0.iter().any(|given| given == option)
+        self.is_flag(option) || self.variables.iter().any(|given| given == option)
+    }
+
+    /// Whether `option` is on the command line.
+    pub fn is_flag(&self, option: &str) -> bool {
+        self.flags.iter().any(|given| given == option)
     }
 }
 

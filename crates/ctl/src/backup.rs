@@ -73,10 +73,9 @@ impl BackupClient<'_> {
         let (program, environment) =
             (Program::Callboard, self.environment.iter().cloned().collect());
         match parse::<ClientOptions>(program, [trailing, self.options].concat(), &environment) {
-            Ok((parsed, given)) => {
+            Ok((parsed, invocation)) => {
                 let command = step(&parsed);
-                let global = GlobalArgs { given, ..parsed.global };
-                execute(program, command, global, environment, self.local_data)
+                execute(program, command, parsed.global, invocation, environment, self.local_data)
             }
             Err(error) => print_usage(&error),
         }

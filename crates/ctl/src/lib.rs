@@ -9,6 +9,7 @@
 pub mod backup;
 mod cluster;
 pub mod commands;
+mod context_check;
 mod documents;
 mod flag_errors;
 pub mod keys;
@@ -80,14 +81,14 @@ fn run_with(
     }
     let parsed = if program == Program::Etcdutl {
         parse::<UtilityLine>(program, args, &environment)
-            .map(|(line, given)| (line.global, given, AnyCommand::Etcdutl(line.command)))
+            .map(|(line, invocation)| (line.global, invocation, AnyCommand::Etcdutl(line.command)))
     } else {
         parse::<CommandLine>(program, args, &environment)
-            .map(|(line, given)| (line.global, given, AnyCommand::Client(line.command)))
+            .map(|(line, invocation)| (line.global, invocation, AnyCommand::Client(line.command)))
     };
     match parsed {
-        Ok((global, given, command)) => {
-            execute(program, command, GlobalArgs { given, ..global }, environment, local_data)
+        Ok((global, invocation, command)) => {
+            execute(program, command, global, invocation, environment, local_data)
         }
         Err(error) if program == Program::Callboard => print_usage(&error),
         Err(error) => print_usage_as_etcdctl(&error),
@@ -99,9 +100,15 @@ fn execute(
     program: Program,
     command: AnyCommand,
     mut global: GlobalArgs,
+    invocation: Invocation,
     environment: HashMap<OsString, OsString>,
     local_data: &'static dyn LocalData,
 ) -> u8 {
+    let changes_data = match &command {
+        AnyCommand::RestorePrefix(_, options) => !options.dry_run,
+        _ => invocation.changes_data,
+    };
+    global.given = invocation.given;
     global.is_etcdctl = program != Program::Callboard;
     if let AnyCommand::Client(command) = &command {
         global.observer_agent = command.observer_agent();
@@ -120,6 +127,9 @@ fn execute(
         runtime.map_err(|error| CommandError::io("cannot start", &error)).and_then(|runtime| {
             context.output.check_destination()?;
             runtime.block_on(async {
+                if uses_contexts && changes_data {
+                    Box::pin(context_check::require_named_cluster(&context)).await?;
+                }
                 match command {
                     AnyCommand::Client(command) => commands::run(&context, command).await,
                     AnyCommand::Etcdutl(command) => etcdutl::run(&context, command).await,
@@ -151,6 +161,12 @@ fn execute(
             error.exit_code()
         }
     }
+}
+
+/// What a command line says apart from the values of its arguments.
+struct Invocation {
+    given: GivenOptions,
+    changes_data: bool,
 }
 
 /// A command of any of the supported tools.
@@ -192,7 +208,7 @@ fn parse<L: Parser>(
     program: Program,
     args: Vec<OsString>,
     environment: &HashMap<OsString, OsString>,
-) -> Result<(L, GivenOptions), clap::Error> {
+) -> Result<(L, Invocation), clap::Error> {
     let name = match program {
         Program::Callboard => "callboard",
         Program::Etcdctl => "etcdctl",
@@ -215,7 +231,8 @@ fn parse<L: Parser>(
         help.filter(|help| help.kind() == ErrorKind::DisplayHelp).unwrap_or(error)
     })?;
     let given = GivenOptions::new(&command, &matches, |option| variable(option).is_some());
-    Ok((L::from_arg_matches_mut(&mut matches)?, given))
+    let invocation = Invocation { given, changes_data: context_check::changes_data(&matches) };
+    Ok((L::from_arg_matches_mut(&mut matches)?, invocation))
 }
 
 /// Prints help or an error, and returns the exit status.

@@ -1,0 +1,137 @@
+//! Keeps a variable such as `ETCDCTL_ENDPOINTS` from directing a change to another cluster than the
+//! one that `--context` names.
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    rpc::{
+        api::etcdserverpb::{
+            LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, StatusRequest,
+        },
+        endpoints::address_of,
+        tls::is_secure_by_default,
+    },
+    saved_contexts::{ContextFiles, SavedContext},
+    settings::{GlobalArgs, variables},
+};
+use clap::ArgMatches;
+
+/// The commands that change nothing in a cluster's data. A group stands for all of its subcommands.
+const READ_ONLY_COMMANDS: &[&str] = &[
+    "alarm list",
+    "auth status",
+    "backup-compare",
+    "backup-now",
+    "clients",
+    "context",
+    "defrag",
+    "diff",
+    "doctor",
+    "downgrade validate",
+    "endpoint",
+    "export",
+    "get",
+    "history",
+    "lease list",
+    "lease timetolive",
+    "log",
+    "ls",
+    "member list",
+    "render",
+    "role get",
+    "role list",
+    "run",
+    "snapshot",
+    "status",
+    "top",
+    "tree",
+    "usage",
+    "user get",
+    "user list",
+    "watch",
+    "watchers",
+];
+/// The IDs of the flags with which any command changes nothing.
+const READ_ONLY_FLAGS: [&str; 3] = ["dry_run", "listen", "verify"];
+/// The TTL of the lease that identifies a cluster.
+const PROBE_TTL_SECONDS: i64 = 60;
+
+/// Whether a command line can change keys, leases, users or members.
+pub fn changes_data(matches: &ArgMatches) -> bool {
+    let Some((name, args)) = matches.subcommand() else { return false };
+    if name == "services" {
+        // `drain` and `resume` need a host or further words.
+        return args.contains_id("host") || args.get_raw("words").is_some_and(|it| it.len() > 1);
+    }
+    let full_name = format!("{name} {}", args.subcommand_name().unwrap_or_default());
+    let is_set = |id: &&str| matches!(args.try_get_one::<bool>(id), Ok(Some(true)));
+    !READ_ONLY_COMMANDS.iter().any(|&known| known == name || known == full_name)
+        && !READ_ONLY_FLAGS.iter().any(is_set)
+}
+
+/// Fails if the command has `--context`, and a variable selects endpoints that cannot be shown to
+/// belong to the cluster of that context.
+pub async fn require_named_cluster(context: &Context) -> Result<(), CommandError> {
+    let GlobalArgs { given, discovery_srv, .. } = &context.global;
+    let option = match discovery_srv.as_deref() {
+        None | Some("") => "endpoints",
+        Some(_) if given.contains("discovery-srv") => "discovery-srv",
+        Some(_) => "discovery-srv-name",
+    };
+    let is_overridden =
+        given.is_flag("context") && given.contains(option) && !given.is_flag(option);
+    let (true, Some(name), Some(files)) =
+        (is_overridden, &context.global.context, ContextFiles::find(&context.environment))
+    else {
+        return Ok(());
+    };
+    let saved = files.load()?;
+    let mut names = variables(option).into_iter();
+    let variable = names.find(|name| context.variable(name).is_some()).unwrap_or_default();
+    let error = match reaches_cluster(context, saved.get(name)?).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => CommandError::arguments(format!(
+            "{variable} selects a different cluster than --context {name}"
+        )),
+        Err(cause) => CommandError::arguments(format!(
+            "cannot confirm that {variable} selects the cluster of --context {name}: {}",
+            cause.explanation.unwrap_or(cause.message)
+        )),
+    };
+    Err(error.with_hint(format!(
+        "unset {variable} to use the context, or pass --{option} to override the context"
+    )))
+}
+
+/// Whether the command's endpoints belong to the cluster of `saved`.
+async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool, CommandError> {
+    // A context with only credentials names no cluster.
+    if saved.endpoints.is_empty() && saved.discovery_srv.is_none() {
+        return Ok(true);
+    }
+    let SavedContext { endpoints, discovery_srv, discovery_srv_name, .. } = saved.clone();
+    let settings =
+        GlobalArgs { endpoints, discovery_srv, discovery_srv_name, ..context.global.clone() };
+    let named =
+        Context::new(settings, context.program, context.environment.clone(), context.local_data);
+    let named = named.endpoints().await?;
+    let address = |endpoint: &String| address_of(endpoint, is_secure_by_default(&context.global));
+    let is_named = |endpoint: &String| named.iter().any(|it| address(it) == address(endpoint));
+    if context.endpoints().await?.iter().all(is_named) {
+        return Ok(true);
+    }
+    let (used, limit) = (context.client().await?, context.global.command_timeout());
+    let named = used.with_endpoints(named);
+    let named_id = named.call(StatusRequest {}, limit).await?.header.map(|it| it.cluster_id);
+    if used.call(StatusRequest {}, limit).await?.header.map(|it| it.cluster_id) != named_id {
+        return Ok(false);
+    }
+    // Clusters with the same configuration have the same ID, but do not see each other's leases.
+    let id = (RandomState::new().hash_one(named_id) >> 3) as i64;
+    let id = named.call(LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, limit).await?.id;
+    let seen = used.call(LeaseTimeToLiveRequest { id, keys: false }, limit).await;
+    _ = named.call(LeaseRevokeRequest { id }, limit).await;
+    Ok(seen?.ttl > 0)
+}
