@@ -97,14 +97,17 @@ fn run_does_not_restart_the_program_when_a_value_is_rewritten_unchanged() {
         }
         false
     });
-    let wait_for_read_and_watch = || (0..2).for_each(|_| requests.recv_timeout(WAIT).unwrap());
+    let wait_for_requests = |count| (0..count).for_each(|_| requests.recv_timeout(WAIT).unwrap());
     let script = "echo host $HOST; exec sleep 100";
     let args = ["--endpoints", &proxy, "run", "/app/", "--restart", "--", "sh", "-c", script];
     let mut program = running::start(&server, &args);
     program.wait_for_line("host a");
-    wait_for_read_and_watch();
-    put();
-    wait_for_read_and_watch();
+    wait_for_requests(2);
+    // The second read shows that the first one has been acted on.
+    for _ in 0..2 {
+        put();
+        wait_for_requests(1);
+    }
     program.terminate();
     let lines: Vec<String> = iter::from_fn(|| program.next_line(WAIT)).collect();
     assert!(!lines.iter().any(|line| line.contains("restarting")), "{lines:?}");

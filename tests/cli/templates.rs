@@ -283,3 +283,16 @@ fn a_mounted_file_is_written_in_place() {
         }
     }
 }
+
+#[test]
+fn render_remains_a_watcher_during_its_reload() {
+    let server = start_server();
+    fs::write(server.dir().join("t.j2"), "{{ key('/app/hosts') }}").unwrap();
+    let reload = "--reload=cat out; echo; until test -e done; do sleep 0.1; done";
+    let render = running::start(&server, &["render", "t.j2", "out", reload, "--exec-timeout=0"]);
+    render.wait_for_line("a,b");
+    let put = run(&server, &["put", "/app/hosts", "c,d", "--wait-for-watchers", "--at-least=1"]);
+    assert_eq!(put.status, 0, "{put:?}");
+    fs::write(server.dir().join("done"), "").unwrap();
+    render.wait_for_line("c,d");
+}

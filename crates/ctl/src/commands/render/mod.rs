@@ -131,8 +131,9 @@ async fn keep_current(
 ) -> Result<(), CommandError> {
     let mut reload = Reload::new(args.reload.as_deref(), args.exec_timeout(), &args.file);
     let mut is_first = true;
+    let mut ranges = WatchedRanges::default();
     loop {
-        let rendered = match template.render(context).await {
+        let rendered = match ranges.during(template.render(context)).await {
             Err(error) if !is_first => {
                 context.note_error(&error);
                 sleep(RETRY_DELAY).await;
@@ -140,9 +141,14 @@ async fn keep_current(
             }
             rendered => rendered?,
         };
+        if !args.once {
+            ranges.watch(context, rendered.requests, rendered.revision).await?;
+        }
         let mut may_retry = false;
         let result = match rendered.text {
-            Ok(text) => write(context, args, &text, &mut reload, &mut may_retry).await,
+            Ok(text) => {
+                ranges.during(write(context, args, &text, &mut reload, &mut may_retry)).await
+            }
             Err(error) => Err(error),
         };
         match result {
@@ -156,7 +162,7 @@ async fn keep_current(
                 error.with_hint("the next run retries the reload, even if the file is unchanged")
             });
         }
-        let retry_delay = reload.run_if_pending().await.err().map(|error| {
+        let retry_delay = ranges.during(reload.run_if_pending()).await.err().map(|error| {
             let delay = reload.retry_delay();
             context.note_error(&error.with_hint(format!("retrying in {delay:?}")));
             delay
@@ -169,7 +175,6 @@ async fn keep_current(
                 None => pending().await,
             }
         };
-        let mut ranges = WatchedRanges::new(context, rendered.requests, rendered.revision).await?;
         tokio::select! {
             changed = ranges.changed() => if let Err(error) = changed {
                 context.note_error(&error);

@@ -66,7 +66,9 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     // PID 1 must reap orphans and is immune to unhandled signals, which few programs expect.
     if !args.restart && !getpid().is_init() {
         // The program replaces this process and keeps its PID, terminal and signals.
-        return Err(start_failed(&args.command[0], &command(&args.command, &variables).exec()));
+        let mut program = command(&args.command, &variables);
+        let error = callboard_client::system::huge_pages::with_original_setting(|| program.exec());
+        return Err(start_failed(&args.command[0], &error));
     }
     supervise(context, &folder, &args, variables, revision).await
 }
@@ -100,12 +102,13 @@ async fn supervise(
 ) -> Result<(), CommandError> {
     let name = &args.command[0];
     let mut signals = supervisor::start()?;
+    let mut ranges = WatchedRanges::default();
     loop {
         let program = Program::start(&mut command(&args.command, &variables))
             .map_err(|error| start_failed(name, &error))?;
         variables = tokio::select! {
             status = program.supervise(&mut signals, args.stop_timeout) => return exit_with(status),
-            changed = next_variables(context, folder, &variables, &mut revision),
+            changed = next_variables(context, folder, &variables, &mut revision, &mut ranges),
                 if args.restart => changed,
         };
         // A change must not bring back a program that is already shutting down.
@@ -113,7 +116,7 @@ async fn supervise(
             return exit_with(program.supervise(&mut signals, args.stop_timeout).await);
         }
         context.note(format_args!("the keys have changed; restarting {}", name.display()));
-        let mut stopped = pin!(supervisor::stop_all(args.stop_timeout));
+        let mut stopped = pin!(ranges.during(supervisor::stop_all(args.stop_timeout)));
         let mut is_exit_requested = false;
         let has_killed = loop {
             tokio::select! {
@@ -135,21 +138,22 @@ async fn supervise(
 }
 
 /// Waits until the variables change.
-async fn next_variables(
-    context: &Context,
+async fn next_variables<'a>(
+    context: &'a Context,
     folder: &Bytes,
     before: &Variables,
     revision: &mut i64,
+    ranges: &mut WatchedRanges<'a>,
 ) -> Variables {
     let mut has_failed = false;
     loop {
         let changed = async {
             // After a failure, a change may already have been reported.
             if !has_failed {
-                let ranges = vec![range_of(folder)];
-                WatchedRanges::new(context, ranges, *revision).await?.changed().await?;
+                ranges.watch(context, vec![range_of(folder)], *revision).await?;
+                ranges.changed().await?;
             }
-            read(context, folder).await
+            ranges.during(read(context, folder)).await
         };
         let changed = changed.await;
         has_failed = changed.is_err();
