@@ -18,7 +18,7 @@ const FILES: [&str; 8] = [
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.
-const READS: [&str; 15] = [
+const READS: [&str; 16] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -34,6 +34,7 @@ const READS: [&str; 15] = [
     "RoleList",
     "Leader",
     "RevisionTimes",
+    "ExpiringDirectories",
 ];
 
 /// Streaming RPCs that a member without a leader should reject, because it would never send

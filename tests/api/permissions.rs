@@ -8,7 +8,8 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
         callboardpb::{
-            ImportUserRequest, RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest,
+            ExpiringDirectoriesRequest, ImportUserRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -21,6 +22,8 @@ use serde::Serialize;
 pub enum Access {
     /// None: works without a user name.
     Anyone,
+    /// A user, or a certificate that names none.
+    Credentials,
     AnyUser,
     /// Read and write access to `in/`.
     Bob,
@@ -80,16 +83,19 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::MemberAdd => of!(Root pb::MemberAddRequest::default()),
         Unary::MemberRemove => of!(Root pb::MemberRemoveRequest { id: 404 }),
         Unary::MemberUpdate => of!(Root pb::MemberUpdateRequest { id: 404, ..Default::default() }),
-        Unary::MemberList => of!(AnyUser pb::MemberListRequest::default()),
+        Unary::MemberList => of!(Credentials pb::MemberListRequest::default()),
         Unary::MemberPromote => of!(Root pb::MemberPromoteRequest { id: 404 }),
         Unary::Alarm => of!(Root pb::AlarmRequest { action: 2, alarm: 1, member_id: 404 }),
-        Unary::Status => of!(AnyUser pb::StatusRequest {}),
+        Unary::Status => of!(Credentials pb::StatusRequest {}),
         Unary::Defragment => of!(Root pb::DefragmentRequest {}),
         Unary::Hash => of!(Root pb::HashRequest {}),
         Unary::HashKV => of!(Root pb::HashKvRequest { revision: 0 }),
         Unary::RevisionTimes => {
             let request = RevisionTimesRequest { revisions: vec![2], ..Default::default() };
             of!(AnyUser request)
+        }
+        Unary::ExpiringDirectories => {
+            of!(Bob ExpiringDirectoriesRequest { key: key(), ..Default::default() })
         }
         Unary::StoreCopy => of!(Root StoreCopyRequest {}),
         Unary::RaiseRevision => of!(Root RaiseRevisionRequest { revision: 0 }),
@@ -171,6 +177,9 @@ pub fn forbidden_request(rpc: Unary, name: &str) -> Option<SampleRequest> {
     }
     match rpc {
         Unary::Range => of!(pb::RangeRequest { key: key(), ..Default::default() }),
+        Unary::ExpiringDirectories => {
+            of!(ExpiringDirectoriesRequest { key: key(), ..Default::default() })
+        }
         Unary::Put => of!(put("out/k")),
         Unary::DeleteRange => of!(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
         Unary::Txn => of!(pb::TxnRequest {

@@ -6,6 +6,7 @@ mod contexts;
 mod documents;
 mod etcdctl_options;
 mod expiring_keys;
+mod folder_safety;
 mod folders;
 mod harness;
 mod hints;

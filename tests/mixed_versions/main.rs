@@ -1,6 +1,7 @@
 //! Runs members of the previous release and of this build in one cluster, under load.
 
 mod backup;
+mod folders;
 
 use std::path::Path;
 use std::sync::Arc;

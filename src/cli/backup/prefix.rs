@@ -1,9 +1,10 @@
 //! Selects what `backup restore --only` restores.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use callboard_ctl::backup::{PrefixContents, RestoredKey};
+use callboard_ctl::{
+    backup::{PrefixContents, RestoredKey},
+    keys::lifetime::Lifetimes,
+};
 
 use crate::storage::mvcc::{State, auth::KeySpan};
 
@@ -11,12 +12,8 @@ use crate::storage::mvcc::{State, auth::KeySpan};
 /// lease or a TTL are set apart, because they would become permanent.
 pub(super) fn contents(state: &State, prefix: &[u8]) -> PrefixContents {
     let expiring_dirs = state.dirs.iter().filter(|dir| dir.lease.0 != 0);
-    let expiring_dirs: BTreeSet<&[u8]> = expiring_dirs.map(|dir| &dir.path[..]).collect();
-    let is_in_expiring_dir = |path: &[u8]| {
-        let mut slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
-        slashes.any(|(at, _)| expiring_dirs.contains(&path[..at]))
-    };
-    let is_permanent = |key: &[u8], lease: i64| lease == 0 && !is_in_expiring_dir(key);
+    let lifetimes = Lifetimes { directories: expiring_dirs.map(|dir| dir.path.clone()).collect() };
+    let is_permanent = |key: &[u8], lease: i64| !lifetimes.of(key, lease).expires();
 
     let mut contents =
         PrefixContents { prefix: prefix.to_vec().into(), ..PrefixContents::default() };
@@ -34,7 +31,7 @@ pub(super) fn contents(state: &State, prefix: &[u8]) -> PrefixContents {
         let next_key = contents.keys.partition_point(|restored| restored.key[..] < children[..]);
         let has_key =
             contents.keys.get(next_key).is_some_and(|next| next.key.starts_with(&children));
-        if children.starts_with(prefix) && !has_key && is_permanent(&children, dir.lease.0) {
+        if children.starts_with(prefix) && !has_key && is_permanent(&dir.path, dir.lease.0) {
             contents.directories.push(dir.path.clone());
         }
     }

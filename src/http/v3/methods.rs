@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{
     RequestStream, ResponseStream, Services,
@@ -24,7 +24,6 @@ use crate::{
     http::chunked::EncodedResponse,
     published::Unavailable,
     service::{
-        auth::login::OPERATOR_WAIT,
         caller::RequestContext,
         limits::{Permit, RequestClass},
     },
@@ -182,11 +181,8 @@ impl Unary {
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             services.reject_learner()?;
         }
-        if self == Unary::Status {
-            // Clients send the same token to all members. A partitioned member must reject the
-            // token early enough for the client to log in there.
-            _ = Box::pin(timeout(OPERATOR_WAIT, services.api.wait_for_token(caller))).await;
-        } else {
+        // `Status` waits only briefly for an unknown token.
+        if self != Unary::Status {
             services.api.wait_for_token(caller).await;
         }
         let UnaryCall { only_reads, mut audit, handler } =
@@ -234,6 +230,7 @@ unary! {
     Hash "/etcdserverpb.Maintenance/Hash" ["/v3/maintenance/hash"] hash;
     HashKV "/etcdserverpb.Maintenance/HashKV" ["/v3/maintenance/hashkv"] hash_kv;
     RevisionTimes "/callboardpb.History/RevisionTimes" ["/v3/history/revisiontimes"] revision_times;
+    ExpiringDirectories "/callboardpb.History/ExpiringDirectories" ["/v3/history/expiringdirectories"] expiring_directories;
     StoreCopy "/callboardpb.Backup/StoreCopy" ["/v3/backup/storecopy"] store_copy;
     RaiseRevision "/callboardpb.Migration/RaiseRevision" ["/v3/migration/raiserevision"] raise_revision;
     ImportUser "/callboardpb.Migration/ImportUser" ["/v3/migration/importuser"] import_user;
@@ -359,16 +356,21 @@ impl Streaming {
                 let responses = started_stream?;
                 let Some(audit) = audit else { return Ok(responses) };
                 Ok(Box::pin(responses.inspect(move |response| {
-                    if let Err(error) = response {
+                    // A denial has already been logged with the keys of its watch.
+                    if let Err(error @ (RpcError::TooManyRequests | RpcError::TooManyStreams)) =
+                        response
+                    {
                         audit.failed(error);
                     }
                 })))
             }
             Streaming::LeaseKeepAlive => {
                 let requests = decoded(codec, requests);
-                let started_stream = enter(RequestClass::KeepAlives)
-                    .map_err(RpcError::from)
-                    .and_then(|permit| Ok((services.lease_keep_alive(caller, requests)?, permit)));
+                let call = async {
+                    let permit = enter(RequestClass::KeepAlives)?;
+                    Ok((services.lease_keep_alive(caller, requests).await?, permit))
+                };
+                let started_stream = call.await;
                 let operation = || AuditedOperation::rejections_only("lease-keep-alive");
                 let audit = services.audit_stream(caller, &started_stream, operation);
                 Ok(encoded(services, codec, started_stream?, audit))
@@ -388,18 +390,22 @@ impl Streaming {
             }
             Streaming::Snapshot => {
                 let request: SnapshotRequest = decode(codec, single_request(requests).await?)?;
-                let started_stream = enter(RequestClass::Held)
-                    .map_err(RpcError::from)
-                    .and_then(|permit| Ok((services.snapshot(caller, request)?, permit)));
+                let call = async {
+                    let permit = enter(RequestClass::Held)?;
+                    Ok((services.snapshot(caller, request).await?, permit))
+                };
+                let started_stream = call.await;
                 let audit = services.audit_stream(caller, &started_stream, || request.operation());
                 Ok(encoded(services, codec, started_stream?, audit))
             }
             Streaming::Observe => {
                 let request: LeaderRequest = decode(codec, single_request(requests).await?)?;
                 let name = request.name.clone();
-                let started_stream = enter(RequestClass::Held)
-                    .map_err(RpcError::from)
-                    .and_then(|permit| Ok((services.observe(caller, request)?, permit)));
+                let call = async {
+                    let permit = enter(RequestClass::Held)?;
+                    Ok((services.observe(caller, request).await?, permit))
+                };
+                let started_stream = call.await;
                 let operation = || AuditedOperation::rejections_only("observe").key(&name);
                 let audit = services.audit_stream(caller, &started_stream, operation);
                 Ok(encoded(services, codec, started_stream?, audit))

@@ -8,10 +8,13 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 
-use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
+use self::{
+    error::{Code, RpcError},
+    pb::etcdserverpb::ResponseHeader,
+};
 use crate::{
     command::{Command, V3Command, V3Op},
-    service::{ApiContext, caller::RequestContext, quota},
+    service::{ApiContext, access::Confirm, caller::RequestContext, quota},
     storage::{
         apply::Applied,
         v3::{V3Applied, V3Outcome},
@@ -30,6 +33,7 @@ mod contender;
 mod convert;
 mod election;
 pub mod error;
+mod expiring_directories;
 pub(crate) mod hash;
 #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
 mod kv;
@@ -63,6 +67,11 @@ pub type RequestStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 /// Messages to the client of a streaming RPC. An error is the last item.
 pub type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 
+const COPIES_TOO_MUCH: RpcError = RpcError::new(
+    Code::ResourceExhausted,
+    "callboard: the values that ignore_value copies do not fit in memory; split the transaction",
+);
+
 impl Services {
     /// Creates the services of a member.
     pub fn new(api: Arc<ApiContext>) -> Services {
@@ -93,13 +102,17 @@ impl Services {
         op: V3Op,
     ) -> Result<(Revision, V3Outcome), RpcError> {
         let (client, cost) = (|| self.api.budget_client(caller), quota::v3_cost(&op));
-        let caller = self.api.authorize(caller, &op)?;
+        let caller =
+            self.api.confirm_denial(Confirm::Always, || self.api.authorize(caller, &op)).await?;
         let copied_bytes = quota::v3_copied_bytes(&self.api, &op);
         let _turn = self.api.write_turn(client, cost.unwrap_or(0), copied_bytes).await?;
         if let Some(bytes) = cost
             && !quota::has_room(&self.api, bytes).await
         {
             return Err(RpcError::NoSpace);
+        }
+        if !quota::has_memory_for_copies(&self.api, copied_bytes).await {
+            return Err(COPIES_TOO_MUCH);
         }
         match self.api.propose(Command::V3(V3Command { caller, op })).await? {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),

@@ -4,6 +4,7 @@
 //! `permissions` authorizes requests.
 
 mod error;
+pub mod expiry;
 pub(super) mod lease_id;
 pub mod node;
 pub mod permissions;

@@ -1,9 +1,16 @@
 //! Tests what the restore of a prefix leaves alone, and what it leaves behind.
 
-use std::{fs, net::TcpListener, os::unix::process::ExitStatusExt as _, process::Command};
+use std::{
+    fs, net::TcpListener, os::unix::process::ExitStatusExt as _, process::Command, sync::Once,
+};
 
 use rustix::process::Signal;
-use test_support::{gate, http::Request, process::Process, server::Server};
+use test_support::{
+    gate,
+    http::{Client, Request},
+    process::Process,
+    server::Server,
+};
 
 use super::{WAIT, backup, endpoint, get, put, succeed, text};
 
@@ -58,12 +65,36 @@ fn a_signal_leaves_no_copy_of_the_data() {
 }
 
 #[test]
-fn nothing_is_deleted_if_the_read_of_a_directory_times_out() {
+fn a_later_ttl_of_a_directory_is_seen_without_the_v2_api() {
     let (server, [from, revision]) = start_with_backup();
-    put(&server, "app/new/a", "new");
+    let fields = [("dir", "true"), ("prevExist", "true"), ("ttl", "600")];
+    assert_eq!(server.client().put("/app/dir", &fields).unwrap().status(), 200);
+    let keys = ["app/dir/a", "app/new/b"];
+    for key in keys {
+        put(&server, key, "new");
+    }
     let proxy = gate::start(server.client_addr().to_string(), |it| it.starts_with(b"GET /v2/"));
+    succeed(&["restore", &from, &revision, "--only=/app", "--endpoints", &proxy]);
+    assert_eq!(keys.map(|key| get(&server, key) == "new"), [true, false]);
+}
+
+#[test]
+fn a_busy_key_is_reported_and_the_others_are_restored() {
+    let (server, [from, revision]) = start_with_backup();
+    let keys = ["app/busy", "app/dir/plain"];
+    for key in keys {
+        put(&server, key, "new");
+    }
+    let (address, once) = (server.client_addr(), Once::new());
+    // Only the transaction that restores the keys contains the old value.
+    let proxy = gate::start(address.to_string(), move |chunk| {
+        if chunk.windows(4).any(|it| it == b"\x03old") {
+            once.call_once(|| _ = Client::new(address).put("/app/busy", &[("value", "newer")]));
+        }
+        false
+    });
     let output = backup(&["restore", &from, &revision, "--only=/app", "--endpoints", &proxy], &[]);
-    assert_eq!(get(&server, "app/new/a"), "new");
+    assert_eq!(keys.map(|key| get(&server, key)), ["newer", "old"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output).contains("cannot read the directory /app/new"), "{}", text(&output));
+    assert!(text(&output).contains("/app/busy was modified concurrently"), "{}", text(&output));
 }

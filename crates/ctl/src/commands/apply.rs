@@ -18,6 +18,7 @@ use crate::{
     keys::{
         changes::{self, PlannedChange},
         folders::folder_prefix,
+        writer::OnConflict,
     },
 };
 
@@ -41,8 +42,8 @@ pub struct ApplyArgs {
     /// Show the differences without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Delete keys missing from the file, in FOLDER or else in the file's top-level folders. Leased
-    /// keys are kept
+    /// Delete keys missing from the file, in FOLDER or else in the file's top-level folders. Keys
+    /// that expire are kept
     #[arg(long)]
     prune: bool,
     /// Do not prompt for confirmation
@@ -90,7 +91,7 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         differences.program_status = Some(2);
         return Err(differences);
     }
-    changes::warn_if_split(context, &changes, true);
+    changes::warn_if_split(context, &changes, OnConflict::KeepAtomic);
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));
@@ -100,9 +101,10 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     } else {
         None
     };
-    let revisions = changes::write(context, &changes, true).await?;
+    let report = changes::write(context, &changes, OnConflict::KeepAtomic).await?;
+    report.check()?;
     context.note(format_args!("written: {summary}"));
-    let Some(wait) = wait else { return Ok(()) };
+    let (Some(wait), Some(revisions)) = (wait, report.revisions) else { return Ok(()) };
     let keys = covering_parameter(changes.iter().map(|change| &change.key));
     let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
     wait.after_write(context, &parameters, *revisions.end()).await

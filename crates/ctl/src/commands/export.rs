@@ -4,7 +4,9 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, BufWriter, Stdout, Write},
+    mem,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use callboard_client::{
@@ -15,7 +17,10 @@ use callboard_client::{
     progress::Progress,
     rpc::api::etcdserverpb::RangeRequest,
     settings::Format,
-    system::atomic_file::{AtomicFile, is_stream, open_stream},
+    system::{
+        atomic_file::{AtomicFile, is_stream, open_stream},
+        signals::before_termination,
+    },
 };
 
 use crate::{
@@ -27,6 +32,7 @@ use crate::{
     },
     keys::{
         folders::{folder_prefix, missing, range_of},
+        lifetime::{Lifetime, Lifetimes},
         range::Pages,
     },
 };
@@ -34,7 +40,8 @@ use crate::{
 /// Export a folder to a file or directory
 ///
 /// Names are relative to FOLDER. In YAML, JSON and TOML, each subfolder is a map. `callboard import`
-/// and `callboard apply` read the result. Leases are not exported.
+/// and `callboard apply` read the result. The keys of locks and elections are omitted. Other keys
+/// that expire are exported without their lease or TTL.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard export /app/ app.yaml
@@ -51,6 +58,9 @@ pub struct ExportArgs {
     /// Delete files in the target directory that no longer have a matching key
     #[arg(long)]
     prune: bool,
+    /// Omit all keys that expire. `import` and `apply` would recreate them as permanent keys
+    #[arg(long)]
+    skip_expiring: bool,
     /// Do not prompt before deleting files
     #[arg(long, short)]
     yes: bool,
@@ -89,13 +99,26 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         None => CommandError::io("standard output", &error),
         Some(target) => CommandError::io(target.display(), &error),
     };
-    let count = page.count as u64;
-    let progress = Progress::counting(context, count, "Exporting");
-    let mut export = Export::create(target, format).map_err(failed)?;
-    let mut leased = 0;
+    let revision = if args.rev > 0 { args.rev } else { page.header.map_or(0, |it| it.revision) };
+    let lifetimes =
+        Lifetimes::read(context, RangeRequest { revision, ..range_of(&folder) }).await?;
+    let progress = Progress::counting(context, page.count as u64, "Exporting");
+    let temporary = TemporaryPath::default();
+    if target.is_some_and(|target| !is_stream(target)) {
+        temporary.remove_on_signal().map_err(failed)?;
+    }
+    let mut export = Export::create(target, format, &mut temporary.lock()).map_err(failed)?;
+    let (mut count, mut expiring, mut skipped) = (0_u64, 0, 0);
     loop {
         for key_value in &page.kvs {
-            leased += u64::from(key_value.lease != 0);
+            let lifetime = lifetimes.of(&key_value.key, key_value.lease);
+            if lifetime == Lifetime::Lock || (lifetime.expires() && args.skip_expiring) {
+                skipped += 1;
+                continue;
+            }
+            count += 1;
+            expiring += u64::from(lifetime.expires());
+            let _in_use = temporary.lock();
             let name = &key_value.key[folder.len()..];
             export.add(name, &key_value.value).map_err(|error| match &export {
                 Export::Flat(_) if error.kind() != io::ErrorKind::InvalidData => failed(error),
@@ -111,6 +134,16 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         page = next;
     }
     drop(progress);
+    if skipped > 0 && !args.skip_expiring {
+        context.note(format_args!("skipping keys of locks and elections: {skipped}"));
+    }
+    if expiring > 0 {
+        context.note(format_args!(
+            "warning: keys whose lease or TTL is not exported: {expiring}\n  \
+             `import` and `apply` would recreate them as permanent keys; --skip-expiring omits them"
+        ));
+    }
+    let in_use = temporary.lock();
     match export {
         Export::Document(writer) => {
             writer.finish().and_then(Destination::commit).map_err(failed)?;
@@ -124,12 +157,13 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
             Destination::commit(writer.finish()).map_err(failed)?;
         }
         Export::Files(writer) => {
-            delete_outdated(context, &writer.outdated().map_err(failed)?, &args)?;
+            let outdated = writer.outdated().map_err(failed)?;
+            // A signal must be able to end the prompt.
+            drop(in_use);
+            delete_outdated(context, &outdated, &args)?;
+            let _in_use = temporary.lock();
             writer.commit().map_err(failed)?;
         }
-    }
-    if leased > 0 {
-        context.note(format_args!("keys whose lease or TTL is not exported: {leased}"));
     }
     if let (Some(target), true) = (target, context.output.is_human_readable) {
         let noun = if count == 1 { "key" } else { "keys" };
@@ -171,6 +205,29 @@ fn delete_outdated(
     Ok(())
 }
 
+/// The file or directory that holds an incomplete export.
+#[derive(Clone, Default)]
+struct TemporaryPath(Arc<Mutex<Option<PathBuf>>>);
+
+impl TemporaryPath {
+    /// Delays the removal, so that a partly removed directory is never taken for the export.
+    fn lock(&self) -> MutexGuard<'_, Option<PathBuf>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remove_on_signal(&self) -> io::Result<()> {
+        let temporary = self.clone();
+        before_termination(move || {
+            let guard = temporary.lock();
+            if let Some(path) = &*guard {
+                _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
+            }
+            // The export must not continue until the process has ended.
+            mem::forget(guard);
+        })
+    }
+}
+
 enum Export {
     Document(DocumentWriter<BufWriter<Destination>>),
     Flat(FlatWriter<BufWriter<Destination>>),
@@ -178,14 +235,25 @@ enum Export {
 }
 
 impl Export {
-    fn create(target: Option<&Path>, format: DocumentFormat) -> io::Result<Export> {
+    /// Opens the destination, and stores the path of any temporary file or directory.
+    fn create(
+        target: Option<&Path>,
+        format: DocumentFormat,
+        temporary: &mut Option<PathBuf>,
+    ) -> io::Result<Export> {
         let output = match target {
             Some(target) if format == DocumentFormat::Files => {
-                return FilesWriter::create(target).map(Export::Files);
+                let writer = FilesWriter::create(target)?;
+                *temporary = Some(writer.staging_path().to_owned());
+                return Ok(Export::Files(writer));
             }
             None => Destination::Stdout(io::stdout()),
             Some(target) if is_stream(target) => Destination::Device(open_stream(target)?),
-            Some(target) => Destination::New(AtomicFile::create(target, 0o666)?),
+            Some(target) => {
+                let file = AtomicFile::create(target, 0o666)?;
+                *temporary = Some(file.path().to_owned());
+                Destination::New(file)
+            }
         };
         let output = BufWriter::new(output);
         let syntax = match format {

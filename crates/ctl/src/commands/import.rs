@@ -6,7 +6,7 @@ use callboard_client::{context::Context, error::CommandError, input::arguments::
 
 use crate::{
     documents::source::{self, SourceOptions},
-    keys::{changes, folders::folder_prefix},
+    keys::{changes, folders::folder_prefix, writer::OnConflict},
 };
 
 /// Import keys from a file or directory
@@ -43,14 +43,14 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
     let count = entries.len();
     let changes = changes::to_write(context, entries).await?;
     let summary = changes::summary(&changes);
-    changes::warn_if_split(context, &changes, false);
+    changes::warn_if_split(context, &changes, OnConflict::Overwrite);
     if summary.changed > 1 && !args.yes {
         let question = format!("Overwrite {} keys that have different values?", summary.changed);
         if !context.confirm(&question)? {
             return Err(CommandError::failure("aborted; nothing was written"));
         }
     }
-    changes::write(context, &changes, false).await?;
+    changes::write(context, &changes, OnConflict::Overwrite).await?.check()?;
     match count as u64 - summary.total() {
         0 => context.note(summary),
         _ if summary.total() == 0 => context.note("no differences"),

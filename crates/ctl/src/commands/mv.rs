@@ -1,6 +1,6 @@
 //! `callboard mv`: moves a key or a folder. `cp` is the same without the deletions.
 
-use std::{ffi::OsString, fmt::Write as _, mem};
+use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _};
 
 use bytes::Bytes;
 use callboard_client::{
@@ -9,26 +9,20 @@ use callboard_client::{
     input::arguments::to_bytes,
     output::{Report, Text, shown, to_json},
     progress::Progress,
-    rpc::{
-        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-        server_error::ServerErrorKind,
-    },
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 use serde::Serialize;
 
 use crate::keys::{
-    changes::note_undo_revision,
     expiring::{is_v2_lease, lease_like},
     folders::{self, KeyOrPrefix, number_of_keys},
+    lifetime::{Lifetime, Lifetimes},
     range::Pages,
     transactions::{
-        BYTES_MAX, OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, accepted_operations,
-        read_keys,
+        BYTES_MAX, OPERATIONS_MAX, Transaction, Write, WriteLease, accepted_operations, read_keys,
     },
+    writer::{OnConflict, Replanned, WritePlan, Writer},
 };
-
-/// The maximum number of attempts when the same keys are modified concurrently.
-const ATTEMPTS_MAX: usize = 10;
 
 /// Move a key or a folder
 #[derive(clap::Args, Debug)]
@@ -55,7 +49,8 @@ pub(super) struct TransferArgs {
     /// Overwrite existing keys that have different values
     #[arg(long, short)]
     force: bool,
-    /// Give the new keys the leases or TTLs of the old ones
+    /// Give the new keys the leases or TTLs of the old ones. Without this option, they are
+    /// permanent, and the locks and elections in a folder are skipped
     #[arg(long)]
     keep_lease: bool,
     /// Do not prompt for confirmation
@@ -81,15 +76,19 @@ pub(super) struct Transfer<'a> {
     is_target_empty: bool,
     /// The maximum number of keys per transaction.
     transaction_keys: usize,
+    source_lifetimes: Lifetimes,
+    target_lifetimes: Lifetimes,
 }
 
 /// A key to copy or move.
 #[derive(Clone, Debug)]
-struct TransferItem {
+pub(super) struct TransferItem {
     source: KeyValue,
     target: Bytes,
     /// The current state of the destination key.
     present: Option<KeyValue>,
+    /// The lease that the destination key gets, or 0.
+    new_lease: i64,
 }
 
 /// The result of reading all keys before changing any.
@@ -102,10 +101,35 @@ struct MovePlan {
     first_overwritten: Option<Bytes>,
     /// Whether one transaction can hold everything.
     is_one_transaction: bool,
+    /// The number of keys that become permanent, by cause.
+    lost_expiries: BTreeMap<LostExpiry, u64>,
+    /// The number of skipped keys of locks and elections.
+    locks: u64,
+}
+
+/// How a transfer makes an expiring key permanent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LostExpiry {
+    SourceLease,
+    SourceDirectory,
+    TargetLease,
+}
+
+impl LostExpiry {
+    fn warning(self, keys: u64) -> String {
+        let text = match self {
+            LostExpiry::SourceLease => {
+                "had a lease and will no longer expire; use --keep-lease to keep it"
+            }
+            LostExpiry::SourceDirectory => "from a directory with a TTL will no longer expire",
+            LostExpiry::TargetLease => "at the destination had a lease and will no longer expire",
+        };
+        format!("{} {text}", number_of_keys(keys))
+    }
 }
 
 /// A summary of the completed transfer.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 struct TransferSummary {
     #[serde(skip)]
     is_move: bool,
@@ -115,12 +139,6 @@ struct TransferSummary {
     to: Bytes,
     keys: u64,
     revision: i64,
-    /// The number of keys that have lost their lease.
-    #[serde(skip)]
-    leases: u64,
-    /// The number of overwritten keys that had a lease and are now permanent.
-    #[serde(skip)]
-    overwritten_leases: u64,
 }
 
 impl<'a> Transfer<'a> {
@@ -145,6 +163,8 @@ impl<'a> Transfer<'a> {
             is_folder: false,
             is_target_empty: false,
             transaction_keys: keys_per_transaction(OPERATIONS_MAX, is_move),
+            source_lifetimes: Lifetimes::default(),
+            target_lifetimes: Lifetimes::default(),
         };
         let mut keys = 1;
         if matches!(place, KeyOrPrefix::Key(_)) {
@@ -169,12 +189,13 @@ impl<'a> Transfer<'a> {
             transfer.is_target_empty = folders::count(context, &transfer.to, 0).await? == 0;
         }
         let plan = transfer.plan(keys).await?;
-        transfer.ask(keys, &plan)?;
-        let done = transfer.write_all(keys, plan.revision).await?;
-        if !plan.is_one_transaction {
-            note_undo_revision(context, plan.revision);
+        if plan.locks > 0 {
+            context.note(format_args!("skipping keys of locks and elections: {}", plan.locks));
         }
-        transfer.note_rest(&done).await?;
+        let keys = keys.saturating_sub(plan.locks);
+        transfer.ask(keys, &plan)?;
+        let done = transfer.write_all(keys, &plan).await?;
+        transfer.note_rest(&plan).await;
         context.print(&done)
     }
 
@@ -216,11 +237,12 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    fn source(&self, revision: i64) -> RangeRequest {
+    /// Returns the request for the source or the destination.
+    fn range(&self, name: &Bytes, revision: i64) -> RangeRequest {
         if self.is_folder {
-            RangeRequest { revision, ..folders::range_of(&self.from) }
+            RangeRequest { revision, ..folders::range_of(name) }
         } else {
-            RangeRequest { key: self.from.clone(), revision, ..RangeRequest::default() }
+            RangeRequest { key: name.clone(), revision, ..RangeRequest::default() }
         }
     }
 
@@ -228,25 +250,35 @@ impl<'a> Transfer<'a> {
         let progress = Progress::counting(self.context, keys, "Comparing");
         let mut plan = MovePlan::default();
         let mut transaction = Some(Transaction::default());
-        let mut pages = Pages::new(self.context, self.source(0));
-        'pages: while let Some(page) = pages.next().await? {
+        let mut pages = Pages::new(self.context, self.range(&self.from, 0));
+        while let Some(page) = pages.next().await? {
             if plan.revision == 0 {
                 plan.revision = page.header.map_or(0, |header| header.revision);
+                let (source, target) =
+                    (self.range(&self.from, plan.revision), self.range(&self.to, 0));
+                self.source_lifetimes = Lifetimes::read(self.context, source).await?;
+                self.target_lifetimes = Lifetimes::read(self.context, target).await?;
             }
             for chunk in page.kvs.chunks(self.transaction_keys) {
                 for item in self.items(chunk).await? {
+                    if self.is_skipped(&item) {
+                        plan.locks += 1;
+                        continue;
+                    }
+                    if let Some(cause) = self.lost_expiry(&item) {
+                        *plan.lost_expiries.entry(cause).or_default() += 1;
+                    }
                     if self.is_overwritten(&item) {
                         plan.overwritten += 1;
                         plan.first_overwritten.get_or_insert(item.target.clone());
                     }
-                    if !transaction.as_mut().is_some_and(|all| all.add(&self.writes(&item))) {
+                    if self.needs_write(&item)
+                        && !transaction.as_mut().is_some_and(|all| all.add(&self.writes(&item)))
+                    {
                         transaction = None;
                     }
                 }
                 progress.add(chunk.len() as u64);
-                if transaction.is_none() && self.is_target_empty {
-                    break 'pages;
-                }
             }
         }
         let operations = transaction.as_ref().map_or(OPERATIONS_MAX, Transaction::len);
@@ -258,7 +290,8 @@ impl<'a> Transfer<'a> {
         Ok(plan)
     }
 
-    /// Fails if keys would be overwritten without `--force`, and prompts before large changes.
+    /// Fails if keys would be overwritten without `--force`. Prompts before large changes, and
+    /// before keys become permanent.
     fn ask(&self, keys: u64, plan: &MovePlan) -> Result<(), CommandError> {
         let first = shown(plan.first_overwritten.as_deref().unwrap_or_default());
         let others = match plan.overwritten {
@@ -274,179 +307,82 @@ impl<'a> Transfer<'a> {
             let message = format!("{first}{others} {exist}");
             return Err(CommandError::failure(message).with_hint("use --force to overwrite"));
         }
-        let mut question = String::new();
+        let lost = plan.lost_expiries.iter();
+        let mut warnings: Vec<_> = lost.map(|(cause, &keys)| cause.warning(keys)).collect();
         if !plan.is_one_transaction {
             let (verb, participle) =
                 if self.is_move { ("move", "moved") } else { ("copy", "copied") };
-            question = format!(
+            warnings.push(format!(
                 "{keys} keys do not fit in one transaction. Other clients may see a partial result \
                  until all are {participle}. If interrupted, {verb} them again to resume."
-            );
+            ));
         }
-        if plan.overwritten > 1 {
-            let separator = if question.is_empty() { "" } else { "\n" };
-            _ = write!(question, "{separator}{first}{others} will be overwritten.");
+        if plan.overwritten > 1 && !(self.args.yes && plan.is_one_transaction) {
+            warnings.push(format!("{first}{others} will be overwritten."));
         }
-        if question.is_empty() || (self.args.yes && plan.is_one_transaction) {
-            return Ok(());
+        for warning in &warnings {
+            self.context.note(warning);
         }
-        if self.args.yes || !self.context.is_interactive() {
-            self.context.note(question);
-            return Ok(());
-        }
-        if self.context.confirm(&format!("{question}\nContinue?"))? {
+        if warnings.is_empty() || self.args.yes || self.context.confirm("Continue?")? {
             Ok(())
         } else {
             Err(CommandError::failure("nothing was changed"))
         }
     }
 
-    async fn write_all(&self, keys: u64, revision: i64) -> Result<TransferSummary, CommandError> {
-        let message = if self.is_move { "Moving" } else { "Copying" };
-        let progress = Progress::counting(self.context, keys, message);
-        let (from, to) = (self.from.clone(), self.to.clone());
-        let mut done = TransferSummary {
+    async fn write_all(&self, keys: u64, plan: &MovePlan) -> Result<TransferSummary, CommandError> {
+        let is_split = !plan.is_one_transaction;
+        let writer = Writer::new(self.context, self, keys, is_split, OnConflict::KeepAtomic);
+        let result = self.write_pages(&writer, plan.revision).await;
+        let report = writer.finish(result, Some(plan.revision))?;
+        report.check()?;
+        Ok(TransferSummary {
             is_move: self.is_move,
-            from,
-            to,
-            revision,
-            ..TransferSummary::default()
-        };
-        match self.write_pages(revision, &progress, &mut done).await {
-            Ok(()) => Ok(done),
-            Err(error) if done.revision == revision => Err(error.with_hint("nothing was changed")),
-            Err(error) => {
-                note_undo_revision(self.context, revision);
-                Err(done.explain(error))
-            }
-        }
+            from: self.from.clone(),
+            to: self.to.clone(),
+            keys: report.written,
+            revision: report.revisions.map_or(plan.revision, |revisions| *revisions.end()),
+        })
     }
 
     /// Writes the keys as of `revision`. A transaction can have keys from several pages.
     async fn write_pages(
         &self,
+        writer: &Writer<'_, Self>,
         revision: i64,
-        progress: &Progress,
-        done: &mut TransferSummary,
     ) -> Result<(), CommandError> {
-        let mut pages = Pages::new(self.context, self.source(revision));
+        let mut pages = Pages::new(self.context, self.range(&self.from, revision));
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(page) = pages.next().await? {
             for chunk in page.kvs.chunks(self.transaction_keys) {
                 for item in self.items(chunk).await? {
-                    if self.writes(&item).is_empty() {
-                        self.count(&item, done);
+                    if self.is_skipped(&item) {
+                        continue;
+                    }
+                    if !self.needs_write(&item) {
+                        writer.count(1);
                         continue;
                     }
                     bytes += item.source.value.len();
                     if batch.len() == self.transaction_keys || bytes > BYTES_MAX {
-                        self.write(mem::take(&mut batch), done).await?;
+                        writer.write(&batch).await?;
+                        batch.clear();
                         bytes = item.source.value.len();
                     }
                     batch.push(item);
                 }
-                progress.add(chunk.len() as u64);
             }
         }
-        self.write(batch, done).await
-    }
-
-    fn count(&self, item: &TransferItem, done: &mut TransferSummary) {
-        done.keys += 1;
-        done.leases += u64::from(self.loses_lease(item));
-        done.overwritten_leases += u64::from(self.overwrites_lease(item));
-    }
-
-    /// Copies or moves some keys, if possible in one transaction.
-    async fn write(
-        &self,
-        mut items: Vec<TransferItem>,
-        done: &mut TransferSummary,
-    ) -> Result<(), CommandError> {
-        let mut attempts = 0;
-        while !items.is_empty() {
-            if let Some(item) = items.iter().find(|item| self.is_overwritten(item))
-                && !self.args.force
-            {
-                let target = shown(&item.target);
-                return Err(CommandError::failure(format!("{target} was written concurrently")));
-            }
-            let mut transaction = Transaction::default();
-            let is_added = |item: &&TransferItem| transaction.add(&self.writes(item));
-            let count = items.iter().take_while(is_added).count();
-            let outcome = if transaction.is_empty() {
-                Outcome::Written { revision: done.revision }
-            } else {
-                match transaction.commit(self.context).await {
-                    Err(error)
-                        if error.server_error == Some(ServerErrorKind::LeaseNotFound)
-                            && self.replace_v2_leases(&mut items).await? =>
-                    {
-                        continue;
-                    }
-                    outcome => outcome?,
-                }
-            };
-            match outcome {
-                Outcome::Written { revision } => {
-                    attempts = 0;
-                    done.revision = revision;
-                    items.drain(..count).for_each(|item| self.count(&item, done));
-                }
-                Outcome::Conflict { keys } => {
-                    attempts += 1;
-                    if attempts == ATTEMPTS_MAX {
-                        let key = shown(keys.first().map_or(b"", |key| key));
-                        let message = format!("{key} keeps being modified concurrently");
-                        return Err(CommandError::failure(message));
-                    }
-                    items = self.read_again(items).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives the copies of keys with a v2 TTL, which belongs to one key, leases that expire at the
-    /// same time. Returns whether there were any.
-    async fn replace_v2_leases(&self, items: &mut [TransferItem]) -> Result<bool, CommandError> {
-        let mut has_replaced = false;
-        for item in items.iter_mut().filter(|item| is_v2_lease(item.source.lease)) {
-            item.source.lease = lease_like(self.context, &item.target, item.source.lease).await?;
-            has_replaced = true;
-        }
-        Ok(has_replaced)
-    }
-
-    /// Rereads keys that were modified concurrently. A copy stays at its original revision.
-    async fn read_again(
-        &self,
-        items: Vec<TransferItem>,
-    ) -> Result<Vec<TransferItem>, CommandError> {
-        let sources = if self.is_move {
-            let keys = items.into_iter().map(|item| item.source.key);
-            read_keys(self.context, keys, 0).await?.into_iter().flatten().collect()
-        } else {
-            items.into_iter().map(|item| item.source).collect::<Vec<_>>()
-        };
-        self.with_targets(&sources, true).await
+        writer.write(&batch).await
     }
 
     async fn items(&self, sources: &[KeyValue]) -> Result<Vec<TransferItem>, CommandError> {
-        self.with_targets(sources, !self.is_target_empty).await
-    }
-
-    async fn with_targets(
-        &self,
-        sources: &[KeyValue],
-        has_targets: bool,
-    ) -> Result<Vec<TransferItem>, CommandError> {
         let target = |source: &KeyValue| -> Bytes {
             [&self.to, &source.key[self.from.len()..]].concat().into()
         };
         let targets: Vec<Bytes> = sources.iter().map(target).collect();
         let mut present = vec![None; targets.len()];
-        if has_targets {
+        if !self.is_target_empty {
             present = read_keys(self.context, targets.iter().cloned(), 0).await?;
         }
         let items = sources.iter().zip(targets).zip(present);
@@ -455,18 +391,35 @@ impl<'a> Transfer<'a> {
                 source: source.clone(),
                 target,
                 present,
+                new_lease: self.new_lease(source),
             })
             .collect())
     }
 
-    fn loses_lease(&self, item: &TransferItem) -> bool {
-        item.source.lease != 0 && !self.args.keep_lease
+    /// Whether the key is a lock that happens to be in the folder. Moving it would release the lock,
+    /// and a permanent copy could never be acquired.
+    fn is_skipped(&self, TransferItem { source, .. }: &TransferItem) -> bool {
+        self.is_folder
+            && !self.args.keep_lease
+            && self.source_lifetimes.of(&source.key, source.lease) == Lifetime::Lock
     }
 
-    fn overwrites_lease(&self, item: &TransferItem) -> bool {
-        item.source.lease == 0
-            && item.present.as_ref().is_some_and(|present| present.lease != 0)
-            && !self.is_finished(item)
+    fn new_lease(&self, source: &KeyValue) -> i64 {
+        if self.args.keep_lease { source.lease } else { 0 }
+    }
+
+    fn lost_expiry(&self, item: &TransferItem) -> Option<LostExpiry> {
+        let target_expires = |lease| self.target_lifetimes.of(&item.target, lease).expires();
+        if !self.needs_write(item) || target_expires(item.new_lease) {
+            return None;
+        }
+        match self.source_lifetimes.of(&item.source.key, item.source.lease) {
+            Lifetime::Lease(_) | Lifetime::Lock => Some(LostExpiry::SourceLease),
+            Lifetime::Directory => Some(LostExpiry::SourceDirectory),
+            Lifetime::Permanent => {
+                target_expires(item.present.as_ref()?.lease).then_some(LostExpiry::TargetLease)
+            }
+        }
     }
 
     /// Whether the destination already has the value, for example after an interrupted run.
@@ -483,19 +436,39 @@ impl<'a> Transfer<'a> {
         item.present.is_some() && !self.is_finished(item)
     }
 
-    fn writes(&self, item: &TransferItem) -> Vec<Write> {
-        let mut writes = Vec::new();
-        // A move rewrites even an identical destination key, which must still exist when the source
-        // key is deleted.
-        if self.is_move || !self.is_finished(item) {
-            let revision = item.present.as_ref().map_or(0, |present| present.mod_revision);
-            writes.push(Write {
-                key: item.target.clone(),
-                value: Some(item.source.value.clone()),
-                lease: WriteLease::Attach(if self.args.keep_lease { item.source.lease } else { 0 }),
-                expected_revision: (!self.args.force).then_some(revision),
-            });
+    /// Whether the destination has to be written. A move rewrites even an identical key, which must
+    /// still exist when the source key is deleted.
+    fn needs_write(&self, item: &TransferItem) -> bool {
+        self.is_move || !self.is_finished(item)
+    }
+
+    /// Reports keys that were added to a folder while it was moved.
+    async fn note_rest(&self, plan: &MovePlan) {
+        if self.is_move
+            && self.is_folder
+            && let Ok(rest) = folders::count(self.context, &self.from, 0).await
+            && rest > plan.locks
+        {
+            let (from, keys) = (shown(&self.from), number_of_keys(rest - plan.locks));
+            self.context
+                .note(format_args!("did not move {keys} written to {from} in the meantime"));
         }
+    }
+}
+
+impl WritePlan for Transfer<'_> {
+    type Item = TransferItem;
+
+    fn writes(&self, item: &TransferItem) -> Vec<Write> {
+        // Without --force, the destination must be missing or already have the value.
+        let finished = item.present.as_ref().filter(|_| self.is_finished(item));
+        let revision = finished.map_or(0, |present| present.mod_revision);
+        let mut writes = vec![Write {
+            key: item.target.clone(),
+            value: Some(item.source.value.clone()),
+            lease: WriteLease::Attach(item.new_lease),
+            expected_revision: (!self.args.force).then_some(revision),
+        }];
         if self.is_move {
             writes.push(Write {
                 key: item.source.key.clone(),
@@ -507,45 +480,43 @@ impl<'a> Transfer<'a> {
         writes
     }
 
-    /// Reports anything that turned out differently than expected.
-    async fn note_rest(&self, done: &TransferSummary) -> Result<(), CommandError> {
-        if done.leases > 0 {
-            let keys = number_of_keys(done.leases);
-            self.context.note(format_args!(
-                "{keys} had a lease and will no longer expire; use --keep-lease to keep it"
-            ));
+    /// Reads the keys again. A copy stays at its original revision.
+    async fn replan(&self, old: &TransferItem) -> Result<Replanned<TransferItem>, CommandError> {
+        let mut keys =
+            read_keys(self.context, [old.source.key.clone(), old.target.clone()], 0).await?;
+        let present = keys.pop().flatten();
+        let source = if self.is_move { keys.pop().flatten() } else { Some(old.source.clone()) };
+        let Some(source) = source else { return Ok(Replanned::Obsolete) };
+        let item = TransferItem {
+            new_lease: self.new_lease(&source),
+            source,
+            target: old.target.clone(),
+            present,
+        };
+        let is_unannounced = self.lost_expiry(&item).is_some() && self.lost_expiry(old).is_none();
+        Ok(if is_unannounced || (self.is_overwritten(&item) && !self.args.force) {
+            Replanned::Busy
+        } else if self.needs_write(&item) {
+            Replanned::Retry(item)
+        } else {
+            Replanned::Finished
+        })
+    }
+
+    /// Gives the copy of a key with a v2 TTL, which belongs to one key, a lease that expires at the
+    /// same time.
+    async fn replace_lease(&self, item: &mut TransferItem) -> Result<bool, CommandError> {
+        let is_replaced = is_v2_lease(item.new_lease);
+        if is_replaced {
+            item.new_lease = lease_like(self.context, &item.target, item.new_lease).await?;
         }
-        if done.overwritten_leases > 0 {
-            let keys = number_of_keys(done.overwritten_leases);
-            self.context.note(format_args!(
-                "{keys} at the destination had a lease and will no longer expire"
-            ));
-        }
-        if self.is_move && self.is_folder {
-            let rest = folders::count(self.context, &self.from, 0).await?;
-            if rest > 0 {
-                let from = shown(&self.from);
-                let keys = number_of_keys(rest);
-                self.context
-                    .note(format_args!("did not move {keys} written to {from} in the meantime"));
-            }
-        }
-        Ok(())
+        Ok(is_replaced)
     }
 }
 
 /// Returns how many keys fit in a transaction. A move needs two operations per key.
 fn keys_per_transaction(operations: usize, is_move: bool) -> usize {
     if is_move { (operations / 2).max(1) } else { operations }
-}
-
-impl TransferSummary {
-    /// Adds the work completed so far to an error.
-    fn explain(&self, error: CommandError) -> CommandError {
-        let done = if self.is_move { "moved" } else { "copied" };
-        let keys = number_of_keys(self.keys);
-        error.with_hint(format!("{done} {keys} so far; run the command again to resume"))
-    }
 }
 
 impl Report for TransferSummary {

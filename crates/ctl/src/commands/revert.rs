@@ -7,7 +7,7 @@ use callboard_client::{
     error::CommandError,
     input::arguments::to_bytes,
     output::{diff::DiffSummary, shown},
-    rpc::api::mvccpb::KeyValue,
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     settings::Format,
 };
 
@@ -16,7 +16,9 @@ use crate::keys::{
     changes::{self, PlannedChange},
     folders::number_of_keys,
     history::{self, RevisionDiff},
+    lifetime::Lifetimes,
     revision_times::RevisionOrTime,
+    writer::OnConflict,
 };
 
 /// The maximum number of differences shown before the prompt.
@@ -62,47 +64,48 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     };
     let name = shown(&target.name);
     let mut comparison = RevisionDiff::new(context, &target, 0, revision);
+    let mut differences = Vec::new();
+    loop {
+        match comparison.next().await {
+            Ok(found) if found.is_empty() => break,
+            Ok(mut found) => differences.append(&mut found),
+            Err(error) => return Err(history::explain(context, error).await),
+        }
+    }
+    let present = comparison.first_revision();
+    let range_at = |revision| RangeRequest { revision, ..target.range() };
+    let deleted = differences.iter().filter(|change| target.is_folder && change.after.is_none());
+    let deleted: Vec<_> = deleted.map(|change| change.key.clone()).collect();
+    let lifetimes_now = Lifetimes::read_for_deletion(context, range_at(present), &deleted).await?;
+    let lifetimes_then = Lifetimes::read(context, range_at(revision)).await?;
     let (mut changes, mut summary, mut lost_leases) = (Vec::new(), DiffSummary::default(), 0);
     let (mut kept, mut not_recreated) = (0, 0);
-    loop {
-        let found = match comparison.next().await {
-            Ok(found) if found.is_empty() => break,
-            Ok(found) => found,
-            Err(error) => return Err(history::explain(context, error).await),
-        };
-        let mut text = context.output.text();
-        for change in found {
-            // Such keys belong to running programs. Without its lease, a lock would be held forever.
-            match (&change.before, &change.after) {
-                (Some(key), None) | (None, Some(key)) if target.is_folder && key.lease != 0 => {
-                    *(if change.before.is_some() { &mut kept } else { &mut not_recreated }) += 1;
-                    continue;
-                }
-                (Some(now), Some(then))
-                    if target.is_folder
-                        && now.lease != then.lease
-                        && now.lease != 0
-                        && then.lease != 0 =>
-                {
-                    kept += 1;
-                    continue;
-                }
-                _ => {}
-            }
-            if changes.len() < SHOWN_MAX || args.dry_run {
-                change.difference().print(&context.output, &mut text);
-            }
-            summary.add(&change.difference());
-            // A key keeps its current lease. The one at that revision has probably expired.
-            let has_lease = |key: &Option<KeyValue>| key.as_ref().is_some_and(|key| key.lease != 0);
-            lost_leases += u64::from(has_lease(&change.after) && !has_lease(&change.before));
-            changes.push(PlannedChange {
-                after: change.after.map(|after| after.value),
-                key: change.key,
-                before: change.before,
-            });
+    for change in differences {
+        let lease = |key: &Option<KeyValue>| key.as_ref().map_or(0, |key| key.lease);
+        // A key keeps its current lifetime. Its lease at that revision has probably expired.
+        let now = lifetimes_now.of(&change.key, lease(&change.before));
+        let then = lifetimes_then.of(&change.key, lease(&change.after));
+        let is_lifetime_lost = change.after.is_some() && then.expires() && then != now;
+        if target.is_folder && change.before.is_none() && is_lifetime_lost {
+            not_recreated += 1;
+            continue;
         }
-        context.output.write(&text.into_bytes())?;
+        if target.is_folder && now.expires() && (change.after.is_none() || is_lifetime_lost) {
+            kept += 1;
+            continue;
+        }
+        if changes.len() < SHOWN_MAX || args.dry_run {
+            let mut text = context.output.text();
+            change.difference().print(&context.output, &mut text);
+            context.output.write(&text.into_bytes())?;
+        }
+        summary.add(&change.difference());
+        lost_leases += u64::from(is_lifetime_lost && !now.expires());
+        changes.push(PlannedChange {
+            after: change.after.map(|after| after.value),
+            key: change.key,
+            before: change.before,
+        });
     }
     let at = format!("at revision {revision}");
     for (count, text) in [
@@ -140,13 +143,12 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     if hidden > 0 {
         print(context, &format!("… and {} not shown", number_of_keys(hidden as u64)))?;
     }
-    changes::warn_if_split(context, &changes, true);
+    changes::warn_if_split(context, &changes, OnConflict::KeepAtomic);
     let question = format!("Revert to revision {revision} ({summary})?");
     if !args.yes && !context.confirm(&question)? {
         return Err(CommandError::failure("nothing was changed"));
     }
-    changes::write(context, &changes, true).await?;
-    let present = comparison.first_revision();
+    changes::write(context, &changes, OnConflict::KeepAtomic).await?.check()?;
     print(context, &format!("reverted {name} to revision {revision} ({summary})"))?;
     if context.output.is_human_readable {
         print(context, &format!("to undo this: callboard revert {name} --to {present}"))?;

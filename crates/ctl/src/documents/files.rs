@@ -48,6 +48,11 @@ impl FilesWriter {
         Ok(FilesWriter { target, is_new, staging, prefixes: Vec::new() })
     }
 
+    /// Returns the temporary directory.
+    pub fn staging_path(&self) -> &Path {
+        self.staging.path()
+    }
+
     /// Adds a key relative to the folder. Keys must be added in order.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let staging = self.staging.path();

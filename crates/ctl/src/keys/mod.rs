@@ -3,14 +3,17 @@
 pub(crate) mod changes;
 mod cursor;
 pub(crate) mod deletion;
+pub(crate) mod directories;
 pub(crate) mod expiring;
 pub(crate) mod folders;
 pub(crate) mod history;
 pub(crate) mod lease_ids;
 pub(crate) mod lease_session;
+pub mod lifetime;
 pub(crate) mod range;
 mod readable;
 pub mod revision_times;
 pub(crate) mod transactions;
 pub(crate) mod watched_ranges;
 pub(crate) mod watcher;
+pub(crate) mod writer;

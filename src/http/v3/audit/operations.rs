@@ -7,7 +7,8 @@ use crate::{
     audit_log::{AuditedKeys, AuditedOperation},
     http::v3::pb::{
         callboardpb::{
-            ImportUserRequest, RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest,
+            ExpiringDirectoriesRequest, ImportUserRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -50,6 +51,8 @@ macro_rules! operations {
 
 operations! {
     only_reads: true;
+    ExpiringDirectoriesRequest
+        |r| AuditedOperation::rejections_only("expiring-directories").range(&r.key, &r.range_end);
     RangeRequest |r| AuditedOperation::rejections_only("range").range(&r.key, &r.range_end);
     LeaseTimeToLiveRequest |r| AuditedOperation::rejections_only("lease-time-to-live").lease(r.id);
     LeaseLeasesRequest |_| AuditedOperation::rejections_only("lease-leases");

@@ -1,0 +1,324 @@
+//! Writes the changes of a folder command in as few transactions as possible, and reports how far
+//! they got.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    future::ready,
+    ops::RangeInclusive,
+};
+
+use bytes::Bytes;
+use callboard_client::{
+    context::Context, error::CommandError, output::shown, progress::Progress,
+    rpc::server_error::ServerErrorKind,
+};
+use futures_util::{StreamExt as _, stream};
+
+use crate::keys::transactions::{
+    OPERATIONS_MAX, Outcome, Transaction, Write, lower_operations_max, operations_max,
+};
+
+/// The number of concurrent transactions when ordering does not matter.
+const PARALLEL_TRANSACTIONS: usize = 8;
+/// The maximum number of attempts to change a key that is modified concurrently.
+const ATTEMPTS_MAX: usize = 10;
+/// The maximum number of busy keys that an error names.
+const NAMED_MAX: usize = 20;
+
+/// How a command turns each of its items, such as a key to move, into writes.
+pub trait WritePlan {
+    type Item: Clone;
+
+    /// Returns the writes of an item, which are always in one transaction. There is at least one.
+    fn writes(&self, item: &Self::Item) -> Vec<Write>;
+
+    /// Decides what becomes of an item if another client has modified one of its keys.
+    async fn replan(&self, _: &Self::Item) -> Result<Replanned<Self::Item>, CommandError> {
+        Ok(Replanned::Busy)
+    }
+
+    /// Replaces a lease that the server may be unable to attach. Returns whether there was one.
+    async fn replace_lease(&self, _: &mut Self::Item) -> Result<bool, CommandError> {
+        Ok(false)
+    }
+}
+
+/// The result of [`WritePlan::replan`].
+pub enum Replanned<T> {
+    /// This item is written instead.
+    Retry(T),
+    /// The other client has made the same change.
+    Finished,
+    /// The item no longer exists.
+    Obsolete,
+    /// The key is left as it is, and reported.
+    Busy,
+}
+
+/// How a command treats keys that other clients modify after it has read them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnConflict {
+    /// The writes are unconditional, and their transactions run concurrently.
+    Overwrite,
+    /// All other keys are written.
+    Skip,
+    /// A change that fits in one transaction is not made at all. A larger one is not atomic anyway,
+    /// so all other keys are written.
+    KeepAtomic,
+}
+
+/// Writes items and keeps track of the result.
+pub struct Writer<'a, P> {
+    context: &'a Context,
+    plan: &'a P,
+    on_conflict: OnConflict,
+    /// Whether the user has been told that there are several transactions.
+    is_split: Cell<bool>,
+    progress: Progress,
+    report: RefCell<WriteReport>,
+}
+
+/// What a [`Writer`] has done.
+#[derive(Debug, Default)]
+#[must_use = "`check` reports the keys that were skipped"]
+pub struct WriteReport {
+    /// The number of items that the command has.
+    total: u64,
+    /// The number of items that are known to be written.
+    pub written: u64,
+    /// The revisions from the first transaction to the last, if there was any.
+    pub revisions: Option<RangeInclusive<i64>>,
+    /// The keys that were skipped because other clients modified them.
+    busy: Vec<Bytes>,
+    /// Whether a transaction has failed without proof that it had no effect.
+    is_uncertain: bool,
+}
+
+impl WriteReport {
+    /// Fails if any key was skipped.
+    pub fn check(&self) -> Result<(), CommandError> {
+        if self.busy.is_empty() { Ok(()) } else { Err(self.explain(conflict(&self.busy))) }
+    }
+
+    /// Adds what has been written to an error.
+    fn explain(&self, error: CommandError) -> CommandError {
+        let WriteReport { written, total, .. } = self;
+        let next = "run the command again for the rest";
+        error.with_hint(match (&self.revisions, self.is_uncertain) {
+            (None, false) => "nothing was written".to_owned(),
+            (None, true) => {
+                "keys may have been written; check, or run the command again".to_owned()
+            }
+            (Some(_), false) => format!("{written} of {total} keys were written; {next}"),
+            (Some(_), true) => format!("at least {written} of {total} keys were written; {next}"),
+        })
+    }
+}
+
+impl<'a, P: WritePlan> Writer<'a, P> {
+    /// Prepares to write `total` items. Unless `is_split`, they are expected to fit in one
+    /// transaction.
+    pub fn new(
+        context: &'a Context,
+        plan: &'a P,
+        total: u64,
+        is_split: bool,
+        on_conflict: OnConflict,
+    ) -> Self {
+        Writer {
+            context,
+            plan,
+            on_conflict,
+            is_split: Cell::new(is_split),
+            progress: Progress::counting(context, total, "Writing"),
+            report: RefCell::new(WriteReport { total, ..WriteReport::default() }),
+        }
+    }
+
+    /// Counts items as written, for example because their keys already have the right values.
+    pub fn count(&self, items: usize) {
+        self.report.borrow_mut().written += items as u64;
+        self.progress.add(items as u64);
+    }
+
+    /// Writes some of the items. After an error, it waits for the transactions in flight.
+    pub async fn write(&self, mut items: &[P::Item]) -> Result<(), CommandError> {
+        let failure = RefCell::new(None);
+        let batches = std::iter::from_fn(|| {
+            let (_, count) = fill(self.plan, items, self.operations_max());
+            items.split_off(..count).filter(|_| count > 0 && failure.borrow().is_none())
+        });
+        let is_ordered = self.on_conflict != OnConflict::Overwrite;
+        let results = stream::iter(batches)
+            .map(|batch| self.write_batch(batch))
+            .buffered(if is_ordered { 1 } else { PARALLEL_TRANSACTIONS });
+        let keep_first_error = |result: Result<(), CommandError>| {
+            failure.replace(failure.take().or(result.err()));
+            ready(())
+        };
+        results.for_each(keep_first_error).await;
+        failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Ends the change, and adds what has been written to the error in `result`. `revision_before`
+    /// precedes all transactions, including any without a response.
+    pub fn finish(
+        self,
+        result: Result<(), CommandError>,
+        revision_before: Option<i64>,
+    ) -> Result<WriteReport, CommandError> {
+        drop(self.progress);
+        let report = self.report.into_inner();
+        let undo_revision = if report.is_uncertain {
+            revision_before
+        } else {
+            report.revisions.as_ref().map(|revisions| revisions.start() - 1)
+        };
+        // A plain `revert` would undo only the last transaction.
+        if let (true, Some(revision)) = (self.is_split.get(), undo_revision) {
+            self.context
+                .note(format_args!("to undo all transactions, use `revert` with --to {revision}"));
+        }
+        result.map_err(|error| report.explain(error))?;
+        Ok(report)
+    }
+
+    fn operations_max(&self) -> usize {
+        if self.is_split.get() { operations_max(self.context) } else { OPERATIONS_MAX }
+    }
+
+    /// Writes items that are expected to fit in one transaction.
+    async fn write_batch(&self, items: &[P::Item]) -> Result<(), CommandError> {
+        // Each item has the number of its next attempt.
+        let mut rest: VecDeque<_> = items.iter().map(|item| (item.clone(), 1)).collect();
+        while !rest.is_empty() {
+            let items = rest.iter().map(|(item, _)| item);
+            let (transaction, count) = fill(self.plan, items, self.operations_max());
+            let operations = transaction.len();
+            match transaction.commit(self.context).await {
+                Ok(Outcome::Written { revision }) => {
+                    rest.drain(..count);
+                    self.count(count);
+                    let revisions = &mut self.report.borrow_mut().revisions;
+                    let (first, last) =
+                        revisions.take().unwrap_or(revision..=revision).into_inner();
+                    *revisions = Some(first.min(revision)..=last.max(revision));
+                }
+                Ok(Outcome::Conflict { keys }) => rest = self.replan(rest, &keys).await?,
+                Err(error)
+                    if count > 1 && lower_operations_max(self.context, &error, operations) =>
+                {
+                    if !self.is_split.replace(true) {
+                        warn_of_split(self.context, self.report.borrow().total);
+                    }
+                }
+                Err(error) => {
+                    let mut has_new_lease = false;
+                    if error.server_error == Some(ServerErrorKind::LeaseNotFound) {
+                        for (item, _) in &mut rest {
+                            has_new_lease |= self.plan.replace_lease(item).await?;
+                        }
+                    }
+                    if !has_new_lease {
+                        self.report.borrow_mut().is_uncertain |= !had_no_effect(&error);
+                        let writes = self.plan.writes(&rest[0].0);
+                        let first = shown(&writes[0].key);
+                        return Err(error.with_hint(format!("the transaction begins with {first}")));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the items that remain to be written after other clients have modified `keys`.
+    async fn replan(
+        &self,
+        items: VecDeque<(P::Item, usize)>,
+        keys: &[Bytes],
+    ) -> Result<VecDeque<(P::Item, usize)>, CommandError> {
+        if keys.is_empty() {
+            return Err(CommandError::failure("a key was modified concurrently"));
+        }
+        let (mut rest, mut busy) = (VecDeque::new(), Vec::new());
+        for (item, attempt) in items {
+            let mut writes = self.plan.writes(&item).into_iter();
+            let Some(modified) = writes.find(|write| keys.contains(&write.key)) else {
+                rest.push_back((item, attempt));
+                continue;
+            };
+            match self.plan.replan(&item).await? {
+                Replanned::Retry(item) if attempt < ATTEMPTS_MAX => {
+                    rest.push_back((item, attempt + 1));
+                }
+                Replanned::Retry(_) | Replanned::Busy => busy.push(modified.key),
+                Replanned::Finished => self.count(1),
+                Replanned::Obsolete => {}
+            }
+        }
+        if !busy.is_empty() && self.on_conflict == OnConflict::KeepAtomic && !self.is_split.get() {
+            return Err(conflict(&busy).with_hint("run the command again"));
+        }
+        self.report.borrow_mut().busy.append(&mut busy);
+        Ok(rest)
+    }
+}
+
+/// Returns a transaction with the first item and as many of the next ones as fit, and their number.
+pub fn fill<'a, P: WritePlan<Item: 'a>>(
+    plan: &P,
+    items: impl IntoIterator<Item = &'a P::Item>,
+    operations_max: usize,
+) -> (Transaction, usize) {
+    let mut transaction = Transaction::default();
+    let added = items.into_iter().map(|item| plan.writes(item)).take_while(|writes| {
+        (transaction.is_empty() || transaction.len() + writes.len() <= operations_max)
+            && transaction.add(writes)
+    });
+    let count = added.count();
+    (transaction, count)
+}
+
+/// Warns that a change is not atomic.
+pub fn warn_of_split(context: &Context, keys: u64) {
+    context.note(format_args!(
+        "{keys} keys do not fit in one transaction, so other clients may see a partial update"
+    ));
+}
+
+/// Whether an error proves that a transaction was not applied. Even "database space exceeded" does
+/// not, because etcd can report that after applying the write.
+fn had_no_effect(error: &CommandError) -> bool {
+    use ServerErrorKind::{
+        AboveSendLimit, Learner, LeaseNotFound, NoData, NoUser, OutdatedToken, PermissionDenied,
+        RequestTooLarge, TooManyOperations, TooManyRequests, Unwritable,
+    };
+    matches!(
+        error.server_error,
+        Some(
+            AboveSendLimit
+                | Learner
+                | LeaseNotFound
+                | NoData
+                | NoUser
+                | OutdatedToken
+                | PermissionDenied
+                | RequestTooLarge
+                | TooManyOperations
+                | TooManyRequests
+                | Unwritable
+        )
+    )
+}
+
+/// Returns the error for keys that other clients have modified.
+fn conflict(keys: &[Bytes]) -> CommandError {
+    let names: Vec<_> = keys.iter().take(NAMED_MAX).map(|key| shown(key)).collect();
+    let names = names.join(", ");
+    CommandError::failure(match keys.len() {
+        1 => format!("{names} was modified concurrently"),
+        count if count <= NAMED_MAX => format!("{names} were modified concurrently"),
+        count => format!("{names} and {} more were modified concurrently", count - NAMED_MAX),
+    })
+}

@@ -1,0 +1,52 @@
+//! Finds the directories that have a TTL, now or at an earlier revision. Their keys expire with
+//! them, but show no lease.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    command::KeyRange,
+    storage::mvcc::{State, record::DirBefore},
+    types::Revision,
+};
+
+/// Returns the directories that had a TTL at `revision` and can contain any of `keys`. The revision
+/// must not be compacted.
+///
+/// The deletion of a directory does not record the TTLs of its subdirectories. Such a TTL is found
+/// only if the revision that set it is still in the history.
+pub fn expiring_directories(state: &State, keys: &KeyRange, revision: Revision) -> BTreeSet<Bytes> {
+    let mut expiring = BTreeSet::new();
+    let mut changed_later = BTreeSet::new();
+    let history = state.compacted_record().into_iter().chain(state.history_from(Revision(0)));
+    for record in history.take_while(|_| revision < state.revision) {
+        let Some(change) = &record.dir else { continue };
+        let directory = if record.revision <= revision {
+            for path in &change.removed_dirs {
+                expiring.remove(path);
+            }
+            change.after.as_ref()
+        } else {
+            let is_first_change = changed_later.insert(&change.path);
+            changed_later.extend(&change.removed_dirs);
+            match &change.before {
+                _ if !is_first_change => continue,
+                Some(DirBefore::Dir(before)) => Some(before),
+                _ => None,
+            }
+        };
+        if directory.is_some_and(|directory| directory.lease.0 != 0) {
+            expiring.insert(&change.path);
+        } else {
+            expiring.remove(&change.path);
+        }
+    }
+    let current = state.dirs.iter().filter(|it| it.lease.0 != 0).map(|it| &it.path);
+    expiring.extend(current.filter(|path| !changed_later.contains(*path)));
+    expiring.retain(|path| {
+        let children = [&path[..], b"/"].concat();
+        keys.key.starts_with(&children) || keys.contains(&children)
+    });
+    expiring.into_iter().cloned().collect()
+}

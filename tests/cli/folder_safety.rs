@@ -1,0 +1,195 @@
+//! What the folder commands do with expiring keys, busy keys, lost responses and signals.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use test_support::{gate, http::Request, process::Process, server::Server};
+
+use crate::{
+    harness::{Output, eventually, run, wait_for_output},
+    running::{self, wrapped},
+};
+
+#[track_caller]
+fn succeed(server: &Server, line: &str) -> Output {
+    let output = run(server, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.status, 0, "{line}: {output:?}");
+    output
+}
+
+fn keys(server: &Server, folder: &str) -> Vec<String> {
+    let listed = succeed(server, &format!("get --prefix --keys-only {folder}")).stdout;
+    listed.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Sends a v2 request, and returns its revision.
+fn v2(server: &Server, method: &str, path: &str) -> String {
+    let response = server.client().send(&Request::new(method, &format!("/v2/keys{path}"))).unwrap();
+    assert!(response.status() < 300, "{path}: {}", response.text());
+    response.header("X-Etcd-Index").unwrap().to_owned()
+}
+
+fn start_on_terminal(server: &Server, line: &str) -> Process {
+    let script = format!(r#"exec script -qec 'exec "$BIN" {line}' /dev/null"#);
+    running::spawn(&mut wrapped(server, &["env", "--default-signal", "sh", "-c"], &script))
+}
+
+/// Starts a server whose `/app/` has a key of each lifetime.
+fn start_with_expiring_keys() -> Server {
+    let server = Server::start(&[]);
+    v2(&server, "PUT", "/app/mode?value=a");
+    v2(&server, "PUT", "/app/node?dir=true&ttl=600");
+    v2(&server, "PUT", "/app/node/address?value=x");
+    let grant = Request::new("POST", "/v3/lease/grant").body(r#"{"ID":31,"TTL":600}"#);
+    assert_eq!(server.client().send(&grant).unwrap().status(), 200);
+    succeed(&server, "put /app/lock/1f x --lease=1f");
+    succeed(&server, "put /app/leased x --lease=1f");
+    server
+}
+
+#[test]
+fn expiring_keys_are_not_deleted_even_without_the_v2_api() {
+    let mut server = start_with_expiring_keys();
+    server.kill();
+    server.spawn_with(&["--enable-v2=false"]);
+    server.wait_ready();
+    let all = keys(&server, "/app/");
+    fs::write(server.dir().join("app.yaml"), "mode: b").unwrap();
+    for line in ["apply app.yaml /app/ --prune", "revert /app/ --to=2"] {
+        succeed(&server, "put /app/node2/extra x");
+        succeed(&server, line);
+        assert_eq!(keys(&server, "/app/"), all, "{line}");
+    }
+}
+
+#[test]
+fn revert_goes_by_the_ttl_that_a_directory_had() {
+    let server = Server::start(&[]);
+    let removal = ("DELETE", "a/node?recursive=true");
+    let refresh = ("PUT", "a/node?dir=true&prevExist=true&ttl=600");
+    for (name, ttl, later, is_recreated) in [
+        ("removed", "600", &[removal][..], false),
+        ("refreshed", "600", &[refresh, removal], false),
+        ("parent", "600", &[("DELETE", "a?recursive=true")], false),
+        ("replaced", "600", &[removal, ("PUT", "a/node?dir=true")], false),
+        ("alive", "600", &[refresh, ("DELETE", "a/node/key")], true),
+        ("permanent", "", &[refresh, removal], true),
+    ] {
+        v2(&server, "PUT", &format!("/{name}/a/node?dir=true&ttl={ttl}"));
+        let revision = v2(&server, "PUT", &format!("/{name}/a/node/key?value=x"));
+        for (method, path) in later {
+            v2(&server, method, &format!("/{name}/{path}"));
+        }
+        succeed(&server, &format!("revert /{name}/ --to={revision}"));
+        assert_eq!(keys(&server, &format!("/{name}/")).len(), usize::from(is_recreated), "{name}");
+    }
+}
+
+#[test]
+fn export_omits_locks_and_warns_of_other_expiring_keys() {
+    let server = start_with_expiring_keys();
+    let output = succeed(&server, "export /app/");
+    assert_eq!(output.stdout, "leased: x\nmode: a\nnode:\n  address: x\n");
+    assert!(output.stderr.contains("not exported: 2"), "{output:?}");
+    assert_eq!(succeed(&server, "export /app/ --skip-expiring").stdout, "mode: a\n");
+    assert_eq!(succeed(&server, "export /app/node/ --skip-expiring").stdout, "{}\n");
+}
+
+#[test]
+fn a_move_leaves_locks_alone_and_asks_before_keys_become_permanent() {
+    let server = start_with_expiring_keys();
+    // The key stays in its directory, and so still expires.
+    assert_eq!(succeed(&server, "mv /app/node/address /app/node/host").stderr, "");
+    let mut declined = start_on_terminal(&server, "mv /app/ /new/");
+    declined.wait_for_line("use --keep-lease");
+    declined.wait_for_line("a directory with a TTL");
+    declined.write_input("n\n");
+    assert_eq!(declined.wait_exit().code(), Some(1));
+    assert_eq!(keys(&server, "/new/"), [""; 0]);
+
+    let output = succeed(&server, "mv /app/ /new/");
+    assert!(!output.stderr.contains("in the meantime"), "{output:?}");
+    assert_eq!(keys(&server, "/app/"), ["/app/lock/1f"]);
+    assert_eq!(keys(&server, "/new/"), ["/new/leased", "/new/mode", "/new/node/host"]);
+}
+
+#[test]
+fn a_busy_key_cancels_only_a_change_that_is_atomic() {
+    let server = Server::start(&[]);
+    let document = |count| (0..count).map(|n| format!("k{n:03}: x")).collect::<Vec<_>>().join("\n");
+    fs::write(server.dir().join("small.yaml"), document(3)).unwrap();
+    fs::write(server.dir().join("large.yaml"), document(130)).unwrap();
+    for (line, folder, ready, result, count) in [
+        ("apply small.yaml", "/a/", "k002", "nothing was written", 1),
+        ("apply large.yaml", "/b/", "do not fit", "129 of 130 keys were written", 130),
+        ("mv /b/", "/c/", "do not fit", "129 of 130 keys were written", 130),
+    ] {
+        let mut command = start_on_terminal(&server, &format!("{line} {folder}"));
+        command.wait_for_line(ready);
+        succeed(&server, &format!("put {folder}k001 {folder}"));
+        command.write_input("y\n");
+        command.wait_for_line(&format!("{folder}k001 was modified concurrently"));
+        command.wait_for_line(result);
+        assert_eq!((command.wait_exit().code(), keys(&server, folder).len()), (Some(1), count));
+        let value = succeed(&server, &format!("get {folder}k001 --print-value-only")).stdout;
+        assert_eq!(value.trim(), folder);
+    }
+    assert_eq!(keys(&server, "/b/"), ["/b/k001"]);
+}
+
+#[test]
+fn a_move_takes_the_latest_value() {
+    let server = start_with_expiring_keys();
+    let mut command = start_on_terminal(&server, "mv /app/ /new/");
+    command.wait_for_line("use --keep-lease");
+    succeed(&server, "put /app/mode b");
+    succeed(&server, "del /app/leased");
+    command.write_input("y\n");
+    command.wait_for_line("moved 2 keys");
+    wait_for_output(&server, &["get", "/new/mode", "--print-value-only"], "b\n");
+}
+
+#[test]
+fn a_write_that_times_out_is_not_reported_as_unwritten() {
+    let server = Server::start(&[]);
+    succeed(&server, "put /from/a delayed");
+    succeed(&server, "export /from/ a.yaml");
+    for line in ["apply a.yaml /to/", "mv /from/ /to/"] {
+        let is_sent = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_sent);
+        let proxy = gate::start(server.client_addr().to_string(), move |chunk| {
+            let is_write = chunk.windows(7).any(|it| it == b"delayed");
+            flag.fetch_or(is_write, Ordering::Relaxed);
+            is_write
+        });
+        let line = format!("--endpoints={proxy} --command-timeout=1s {line}");
+        // On a busy machine, an earlier request can time out instead.
+        let output = eventually(|| {
+            let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+            if is_sent.load(Ordering::Relaxed) { Ok(output) } else { Err(output) }
+        });
+        assert!(output.stderr.contains("keys may have been written"), "{output:?}");
+        assert!(output.status == 1 && !output.stderr.contains("nothing was"), "{output:?}");
+    }
+}
+
+#[test]
+fn an_interrupted_export_leaves_no_temporary_files() {
+    let server = Server::start(&[]);
+    succeed(&server, "put /app/a 1");
+    let target = server.dir().join("out");
+    fs::create_dir(&target).unwrap();
+    fs::write(target.join("outdated"), "").unwrap();
+    let count = || fs::read_dir(&target).unwrap().count();
+    // The command stops at its prompt.
+    let mut export = start_on_terminal(&server, "export /app/ out --prune");
+    eventually(|| if count() == 2 { Ok(()) } else { Err(count()) });
+    export.write_input("\x03");
+    assert!(!export.wait_exit().success());
+    assert!(count() == 1 && target.join("outdated").exists());
+}
