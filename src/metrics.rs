@@ -7,6 +7,7 @@
 mod adder;
 mod healing;
 mod http_requests;
+mod load_guard;
 mod mailbox;
 mod memory;
 mod page;
@@ -36,8 +37,9 @@ use self::{
 pub use self::{
     healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
     http_requests::V2RequestKind,
+    load_guard::{InsufficientMemory, LoadGuard},
     mailbox::{MailboxMetrics, PeakDepth},
-    memory::{memory_limit, resident_bytes},
+    memory::{memory_limit, resident_bytes, resident_bytes_of, return_freed_memory},
     page::{Kind, Page},
     process::ProcessCollector,
 };
@@ -198,6 +200,8 @@ define_metrics! {
             "Unix time at which this member last brought the backup up to date."),
         pub failures: IntCounter = add.counter("callboard_backup_failures_total",
             "Failed attempts to write or verify the backup."),
+        pub streamed: IntGauge = add.gauge("callboard_backup_verified_by_streaming",
+            "1 if the last full backup that this member verified was checked without restoring it."),
         pub bytes: IntCounter = add.counter("callboard_backup_bytes_total",
             "Bytes uploaded to the backup destination."),
     }

@@ -9,6 +9,7 @@
 
 mod adoption;
 mod backup;
+mod backup_verifier;
 mod boot;
 mod clocks;
 mod directory_watch;
@@ -16,7 +17,6 @@ mod dns;
 mod force_new_cluster;
 mod greeting;
 mod http_setup;
-mod huge_pages;
 mod listening;
 mod machine;
 mod peering;
@@ -32,6 +32,7 @@ mod wiring;
 use std::{sync::Arc, time::Duration};
 
 use actix::{Actor, Arbiter};
+use futures_util::FutureExt as _;
 
 use self::{
     backup::BackupHandle,
@@ -42,11 +43,15 @@ use crate::{
     actors::proposal::ProposeError,
     admission::startup::Refusal,
     bootstrap::BootstrapError,
-    config::{Config, ConfigFile, ConfigSources},
+    config::{Config, ConfigFile, ConfigSources, ProxyMode},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
-    storage::{disk::DiskError, member_init::MemberInitError},
+    storage::{
+        data_dir::{DataDir, DataDirError},
+        disk::{DiskError, RealDisk},
+        member_init::MemberInitError,
+    },
     systemd,
     telemetry::Telemetry,
     types::Revision,
@@ -54,7 +59,6 @@ use crate::{
 
 pub use adoption::{AdoptionError, check as check_adoption};
 pub use boot::BootError;
-pub use huge_pages::disable_huge_pages;
 
 /// Why a member failed or could not start.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +102,12 @@ pub enum RunError {
     /// A certificate or key is missing or invalid.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),
+    /// The member's own certificate shows that connections would be rejected.
+    #[error(
+        "{0}. Callboard rejects such certificates, so issue new ones for all members and clients \
+         that have one"
+    )]
+    Certificate(#[from] crate::tls::OwnCertificateError),
     /// The `raft` crate rejected the initial state.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
@@ -135,16 +145,31 @@ pub enum RunOutcome {
     /// The process must run as a proxy instead, because the cluster was already full. Holds the
     /// members' peer URLs.
     Proxy(Vec<String>),
-    /// The member must not serve its data, and the process must start again to find out what to do.
+    /// The process must start again, because the data in its memory is superseded.
     Restart,
 }
 
 /// Checks that the certificates and keys named in `config` can be loaded, and that the backup's
-/// settings are valid. Writes nothing.
-pub fn check_files(config: &Config) -> Result<(), RunError> {
+/// settings are valid. Returns notices. Writes nothing.
+pub fn check_files(config: &Config) -> Result<Vec<String>, RunError> {
     listening::check_certificates(config)?;
     http_setup::authenticator(config)?;
-    backup::check_settings(config).map_err(system("checking the backup's settings"))
+    backup::check_settings(config).map_err(system("checking the backup's settings"))?;
+    let defects = match adoption::verify_certificates(config) {
+        Ok(defects) => defects,
+        Err(error) if is_before_first_start(config) => return Err(error.into()),
+        // The member may be serving, and the check must not prevent its reload.
+        Err(error) => vec![error],
+    };
+    Ok(defects.iter().map(ToString::to_string).collect())
+}
+
+/// Returns whether this is a member that has etcd's data or none.
+fn is_before_first_start(config: &Config) -> bool {
+    let checked = DataDir::check(&RealDisk, &config.data_dir, config.wal_dir.as_deref());
+    config.proxy == ProxyMode::Off
+        && (matches!(checked, Err(DataDirError::Etcd(_)))
+            || matches!(config.data_dir.join("member").try_exists(), Ok(false)))
 }
 
 /// Runs a member until it stops. SIGHUP reloads `file`, from which `config` was read.
@@ -189,8 +214,9 @@ async fn serve(
     let found = machine::FoundData::lock(config)?;
     let has_data = found.exists();
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
+    let arbiter = Arbiter::new();
     let opened = tokio::select! {
-        opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found) => match opened {
+        opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found, &arbiter) => match opened {
             Ok(opened) => *opened,
             Err(machine::NoMember::Proxy(urls)) => return Ok(RunOutcome::Proxy(urls)),
             Err(machine::NoMember::Failed(error)) => return Err(error),
@@ -207,7 +233,7 @@ async fn serve(
     let dns = dns::BoundDns::bind(config)?;
     let peers =
         PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
-    let runtime = MemberRuntime::start(config, opened, &metrics, peers)?;
+    let runtime = MemberRuntime::start(config, opened, &metrics, peers, arbiter)?;
     let authenticator = http_setup::authenticator(config)?;
     let audit = http_setup::open_audit_log(config)?;
     let certificate_metrics = ports.certificates.metrics(&dialer);
@@ -223,6 +249,9 @@ async fn serve(
         runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
     }
     runtime.peering.connect_api(&api);
+    boot::log_capacity(config);
+    let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
+    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
     actix::spawn(machine::report_promotion(Arc::clone(&api)));
     // DNS needs no leader, so it starts as soon as the data is loaded.
     let _dns = match dns {
@@ -246,7 +275,7 @@ async fn serve(
             return match reason {
                 StopReason::Removed => Err(RunError::Removed),
                 StopReason::Signal(_) => Ok(RunOutcome::Stopped),
-                StopReason::Superseded => Ok(RunOutcome::Restart),
+                StopReason::Superseded | StopReason::LoadSnapshot => Ok(restart_unless_stopped(&mut signals)),
             };
         }
     };
@@ -256,10 +285,8 @@ async fn serve(
         let api = Arc::clone(&api);
         HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
     };
-    runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
-    boot::check_quota_fits(config);
-    let guarded = Arc::clone(&api); // on Store's thread, whose heap holds the keys
-    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
+    let guarded = Arc::clone(&api);
+    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
     // A member without data that finds changes in the store may be replacing another.
     if has_data || api.published.state.load().revision > Revision(1) {
         api.monitoring.activity.watchers.record_restart();
@@ -286,7 +313,7 @@ async fn serve(
         reason = runtime.wait_for_stop(&mut signals) => reason,
     };
     stop_reason.log();
-    let is_restart = stop_reason == StopReason::Superseded;
+    let is_restart = stop_reason.is_restart();
     if !is_restart {
         systemd::notify(systemd::STOPPING);
     }
@@ -301,7 +328,12 @@ async fn serve(
         audit.close();
     }
     tracing::info!("stopped");
-    Ok(if is_restart { RunOutcome::Restart } else { RunOutcome::Stopped })
+    Ok(if is_restart { restart_unless_stopped(&mut signals) } else { RunOutcome::Stopped })
+}
+
+/// Cancels a restart if a signal has asked the member to stop meanwhile.
+fn restart_unless_stopped(signals: &mut signals::Signals) -> RunOutcome {
+    signals.wait(|| {}).now_or_never().map_or(RunOutcome::Restart, |_| RunOutcome::Stopped)
 }
 
 /// Starts the periodic tasks of the APIs on the current thread.
@@ -309,6 +341,7 @@ fn start_maintenance(api: &Arc<ApiContext>) {
     actix::spawn(service::overload::log_rejections(Arc::clone(api)));
     actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
     actix::spawn(api.monitoring.activity.maintain());
+    actix::spawn(service::memory::count_catalog(Arc::clone(api)));
     actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
 }
 

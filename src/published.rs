@@ -16,10 +16,11 @@ use tokio::sync::{Notify, watch};
 
 pub use self::{
     availability::{Availability, Obstacles, Unavailable},
-    catalog::SharedCatalog,
+    catalog::{CatalogError, SharedCatalog},
     disk::DiskStatus,
     history::HistoryStatus,
     leader_absence::LeaderAbsence,
+    memory::MemoryStatus,
     sessions::{Sessions, TokenSession},
 };
 
@@ -34,6 +35,7 @@ mod catalog;
 mod disk;
 mod history;
 mod leader_absence;
+mod memory;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.
@@ -59,6 +61,7 @@ pub struct PublishedState {
     pub raft: RaftStatus,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
+    pub memory: MemoryStatus,
     /// This member's roster, and the peers with a different history.
     pub history: HistoryStatus,
     /// Inputs of [`Self::availability`].
@@ -66,7 +69,7 @@ pub struct PublishedState {
     /// The status of the other members, as this one sees them.
     pub peers: ArcSwap<BTreeMap<MemberId, Arc<PeerStatus>>>,
     pub peer_port: PeerPortMetrics,
-    /// The largest store that fits in the memory of each member, as far as it has announced one.
+    /// The size of the store within which each member wants the default history to stay.
     store_limits: ArcSwap<BTreeMap<MemberId, u64>>,
     /// The users of valid tokens.
     pub sessions: Sessions,
@@ -84,6 +87,7 @@ impl PublishedState {
             state: ArcSwap::from_pointee(state),
             raft: RaftStatus::default(),
             disk: DiskStatus::default(),
+            memory: MemoryStatus::default(),
             history,
             obstacles: Obstacles::default(),
             peers: ArcSwap::default(),
@@ -94,7 +98,7 @@ impl PublishedState {
         })
     }
 
-    /// Records the largest store that fits in a member's memory. It applies while that member is
+    /// Records a member's limit for the default history. It applies while that member is
     /// down too, or the member could not load the history when it returns.
     pub fn set_store_limit(&self, member: MemberId, bytes: Option<u64>) {
         self.store_limits.rcu(|limits| {

@@ -1,7 +1,9 @@
 //! `callboard serve`: loads the configuration, sets up logging and runs a member. With `--proxy`,
 //! or if the data directory belongs to a proxy, it runs a proxy instead.
 
-use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
+use std::{
+    env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process::Command,
+};
 
 use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
@@ -10,6 +12,9 @@ use super::{StdStreams, help};
 use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::{self, Telemetry};
+
+/// Set for a process that has replaced itself.
+const RESTARTED_VARIABLE: &str = "_CALLBOARD_RESTARTED";
 
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +36,10 @@ pub(super) fn run(
         Ok(loaded) => loaded,
         Err(code) => return code,
     };
+    // The option was meant for the operator's start. Members may have been added since then.
+    if env::var_os(RESTARTED_VARIABLE).is_some() {
+        loaded.config.force_new_cluster = false;
+    }
     // As in etcd, the data directory takes precedence over the flag.
     let mode = loaded.config.proxy;
     match (DataOwner::of_dir(&loaded.config.data_dir), mode) {
@@ -80,9 +89,11 @@ fn serve(
 /// Replaces this process with a new one that has the same ID and arguments. Returns only on failure.
 fn restart() -> io::Error {
     telemetry::flush();
-    let mut args = env::args_os();
-    match env::current_exe() {
-        Ok(binary) => Command::new(binary).arg0(args.next().unwrap_or_default()).args(args).exec(),
-        Err(error) => error,
-    }
+    let exec = |binary: &Path| {
+        let (mut command, mut args) = (Command::new(binary), env::args_os());
+        command.arg0(args.next().unwrap_or_default()).args(args).env(RESTARTED_VARIABLE, "1").exec()
+    };
+    // The path keeps the name of the process, but is gone if an upgrade has replaced the binary.
+    _ = env::current_exe().map(|binary| exec(&binary));
+    exec(Path::new("/proc/self/exe"))
 }

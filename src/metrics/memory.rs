@@ -30,6 +30,11 @@ pub fn resident_bytes() -> Option<u64> {
     field_bytes(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
 }
 
+/// Like [`resident_bytes`], for another process.
+pub fn resident_bytes_of(pid: u32) -> Option<u64> {
+    field_bytes(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+}
+
 /// Returns the memory of the machine, or the lowest limit of this process's control groups.
 pub fn memory_limit() -> Option<u64> {
     memory_limit_from(|path| fs::read_to_string(path).ok())
@@ -37,12 +42,41 @@ pub fn memory_limit() -> Option<u64> {
 
 fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let machine = field_bytes(&read(Path::new("/proc/meminfo"))?, "MemTotal:")?;
+    Some(machine.min(group_limit(&read, &["memory.max", "memory.high", "memory.limit_in_bytes"])))
+}
+
+/// Returns the memory and swap space beyond which the kernel kills this process.
+pub(super) fn fatal_limit() -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let machine = read(Path::new("/proc/meminfo"))?;
+    let memory = group_limit(&read, &["memory.max", "memory.limit_in_bytes"]);
+    let memory = memory.min(field_bytes(&machine, "MemTotal:")?);
+    let swap = group_limit(&read, &["memory.swap.max"]);
+    let swap = swap.min(field_bytes(&machine, "SwapTotal:").unwrap_or(0));
+    Some((memory + swap).min(group_limit(&read, &["memory.memsw.limit_in_bytes"])))
+}
+
+/// Returns the bytes of this process that count toward [`fatal_limit`].
+pub(super) fn resident_and_swapped_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    Some(field_bytes(&status, "RssAnon:")? + field_bytes(&status, "VmSwap:").unwrap_or(0))
+}
+
+/// Lets the allocator return the memory that has been free for a second. mimalloc does that whenever
+/// one of its pages fills up or becomes empty, which never happens in an idle process. A block of
+/// this size has its own page, and is not touched.
+pub fn return_freed_memory() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
+}
+
+/// Returns the lowest number in the files `names` of this process's control groups.
+fn group_limit(read: &impl Fn(&Path) -> Option<String>, names: &[&str]) -> u64 {
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (root, names): (_, &[&str]) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
+        let root = match controllers {
+            "" => "/sys/fs/cgroup",
+            "memory" => "/sys/fs/cgroup/memory",
             _ => return None,
         };
         // In a container, the root is often the group itself.
@@ -50,7 +84,7 @@ fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let files = groups.flat_map(|group| names.iter().map(move |name| group.join(name)));
         files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).min()
     });
-    limits.chain([machine]).min()
+    limits.min().unwrap_or(u64::MAX)
 }
 
 /// Returns the value of a line such as `MemTotal: 16 kB`, in bytes.

@@ -1,17 +1,11 @@
 //! Starts BackupWriter and connects it to this member.
 
-use std::{
-    io,
-    path::Path,
-    process::{Command, Stdio},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use actix::Addr;
-use callboard_common::sizes::format_size;
 use crossbeam_channel::Sender;
 
+use super::backup_verifier::BackupVerifier;
 use crate::{
     actors::{
         backup_writer::{
@@ -26,13 +20,12 @@ use crate::{
     },
     backup_target::{BackupKey, Destination, KeyId, Keyring, MountGuard},
     config::Config,
-    metrics::{Metrics, memory_limit, resident_bytes},
+    metrics::Metrics,
     published::PublishedState,
     storage::{
-        backup::{BackupError, FileName, retention::Retention},
+        backup::retention::Retention,
         data_dir::{BACKUP_MOUNT_FILE, DataDir},
         disk::Disk,
-        mvcc::record::KeyRecord,
     },
     types::MemberId,
 };
@@ -69,15 +62,20 @@ impl BackupHandle {
         let runner = || -> io::Result<JobRunner> {
             let target = destination.open_writer(member, mount.clone());
             let target = target.map_err(|error| io::Error::other(format!("{to}: {error}")))?;
+            let verifier = BackupVerifier {
+                location: to.to_owned(),
+                key_file: config.backup_key_file.clone().unwrap_or_default(),
+                disk: Arc::clone(disk),
+                scratch: scratch.clone(),
+                published: Arc::clone(published),
+                runtime: tokio::runtime::Handle::current(),
+                streamed: metrics.backup.streamed.clone(),
+            };
             Ok(JobRunner {
                 cluster,
                 member,
                 target: keyring.clone().wrap(target),
-                verify: Box::new({
-                    let (to, scratch) = (to.to_owned(), scratch.clone());
-                    let key_file = config.backup_key_file.clone().unwrap_or_default();
-                    move |backup| verify(&to, &key_file, &scratch, backup)
-                }),
+                verify: Box::new(move |target, backup| verifier.verify(target, backup)),
                 read_barrier: read_barrier(raft_node.clone()),
                 disk: Arc::clone(disk),
                 scratch: scratch.clone(),
@@ -169,34 +167,6 @@ fn read_barrier(raft_node: Addr<RaftNode>) -> ReadBarrier {
         runtime.spawn(async move { sender.send(matches!(response.await, Ok(Ok(_)))) });
         outcome.recv().unwrap_or(false)
     })
-}
-
-/// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
-/// server's. Its temporary files go into `scratch`, because `/tmp` may not be writable.
-fn verify(to: &str, key_file: &Path, scratch: &Path, backup: &FileName) -> Result<(), BackupError> {
-    // Kubernetes kills the whole container if one process exceeds its limit, and each new leader would
-    // try again.
-    let needed = resident_bytes().unwrap_or(0) + KeyRecord::allocated_bytes();
-    if memory_limit().is_some_and(|limit| needed > limit) {
-        let message = format!("verifying it needs at least {} of memory", format_size(needed));
-        return Err(BackupError::Unverified(backup.to_string(), message));
-    }
-    let mut command = Command::new("/proc/self/exe");
-    command.args(["backup", "verify", &format!("--from={to}")]);
-    command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(scratch);
-    // By default, the allocator keeps freed memory for a second, which adds two thirds to the peak.
-    command.env("MIMALLOC_PURGE_DELAY", "0");
-    // An empty value overrides the environment.
-    command.arg("--key-file").arg(key_file);
-    let message = match command.stdin(Stdio::null()).output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => match String::from_utf8_lossy(&output.stderr).lines().last() {
-            Some(line) => line.trim_start_matches("callboard: ").to_owned(),
-            None => output.status.to_string(),
-        },
-        Err(error) => format!("cannot start the verifier: {error}"),
-    };
-    Err(BackupError::Unverified(backup.to_string(), message))
 }
 
 /// Exports every problem as absent, so that the series exist even without a backup.

@@ -70,7 +70,7 @@ fn apply_tail(recovered: &mut Recovered, own: MemberId) -> Result<usize, Recover
         {
             return Ok(at);
         }
-        state.apply(entry.index, entry.term, proposal.as_ref());
+        state.replay(entry.index, entry.term, proposal.as_ref());
     }
     Ok(entries.len())
 }

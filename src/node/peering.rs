@@ -11,6 +11,7 @@ use std::{
 };
 
 use actix::{Addr, Arbiter, ArbiterHandle, Recipient};
+use callboard_common::capacity::capacity;
 
 use super::{
     boot,
@@ -45,7 +46,7 @@ use crate::{
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
-    metrics::Metrics,
+    metrics::{Metrics, memory_limit, resident_bytes},
     published::PublishedState,
     service::{ApiContext, shutdown::ShutdownSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
@@ -217,7 +218,11 @@ impl PeerRuntime {
         for (&peer, &version) in known_peers.versions() {
             advertised(peer, version);
         }
+        for (&peer, &bytes) in known_peers.memory_limits() {
+            self.published.memory.set_limit(peer, Some(bytes));
+        }
         let known = Arc::new(Mutex::new(known_peers));
+        let restart = stop.clone();
         let superseded = Box::new(move |stored| match stored {
             Ok(()) => stop.trigger(StopReason::Superseded),
             Err(error) => {
@@ -230,7 +235,7 @@ impl PeerRuntime {
         let inbox = raft_node.clone().recipient();
         let links = raft_node.clone();
         let to_raft = raft_node.clone();
-        let (snapshot, thread) = self.receiver(raft_node)?;
+        let (snapshot, thread) = self.receiver(raft_node, restart)?;
         let api = Arc::new(PeerApiContext {
             published: Arc::clone(&self.published),
             inbox,
@@ -297,12 +302,16 @@ impl PeerRuntime {
     fn receiver(
         &self,
         raft_node: Addr<RaftNode>,
+        stop: StopSignal,
     ) -> io::Result<(SnapshotReceiverHandle, JoinHandle<()>)> {
         let published = Arc::clone(&self.published);
         let cluster = published.identity.cluster_id;
+        let bytes_max = memory_limit().map_or(u64::MAX, capacity);
         receiver::spawn(receiver::SnapshotReceiverDeps {
             uploads: SnapshotUpload::new(self.snapshots.clone(), cluster)
-                .sharing(Arc::clone(&published)),
+                .sharing(Arc::clone(&published))
+                .limited(move || resident_bytes().is_none_or(|bytes| bytes <= bytes_max)),
+            restart: Box::new(move || stop.trigger(StopReason::LoadSnapshot)),
             published,
             raft_node: raft_node.recipient(),
         })

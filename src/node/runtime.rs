@@ -1,8 +1,13 @@
 //! Starts and stops the actors, threads and clocks of a member in order.
 
-use std::{sync::Arc, thread::JoinHandle, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::Duration,
+};
 
 use actix::{Addr, Arbiter};
+use callboard_common::capacity::capacity;
 
 use super::{
     RunError,
@@ -24,7 +29,7 @@ use crate::{
     audit_log::AuditLog,
     config::{Config, MetricsDetail},
     http::grpc::methods::Method,
-    metrics::Metrics,
+    metrics::{Metrics, memory_limit},
     published::{PublishedState, SharedCatalog},
     service::{self, ApiContext, Monitoring, rpc_metrics::GrpcMetrics},
     storage::v2_tree::stats::V2Stats,
@@ -63,13 +68,14 @@ impl MemberRuntime {
         opened: boot::OpenedStorage,
         metrics: &Arc<Metrics>,
         peers: PeerTransport,
+        arbiter: Arbiter,
     ) -> Result<MemberRuntime, RunError> {
         let boot::OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity } =
             opened;
         let published = PublishedState::new(identity, recovered.state.clone());
         published.history.load(published.identity.member_id, known_peers.history());
 
-        let (arbiter, stats, stop) = (Arbiter::new(), Arc::default(), StopSignal::default());
+        let (stats, stop) = (Arc::default(), StopSignal::default());
         let PeerTransport { listeners, dialer } = peers;
         let received = TimedDisk::received_snapshots(&locked.shared_disk(), &snapshots, metrics);
         let peering =
@@ -155,7 +161,10 @@ impl MemberRuntime {
                 Arc::clone(&self.actors.store_limiter),
             ),
             published: Arc::clone(&self.published),
-            catalog: SharedCatalog::new(&config.services_prefix),
+            catalog: SharedCatalog::new(
+                &config.services_prefix,
+                memory_limit().map_or(u64::MAX, capacity),
+            ),
             monitoring: Monitoring {
                 metrics: Arc::clone(&self.metrics),
                 grpc: Arc::new(GrpcMetrics::new(
@@ -230,7 +239,10 @@ impl MemberRuntime {
         // disk is full.
         let (reply, applied) = ReplySender::channel();
         self.actors.raft_node.do_send(StopAccepting(reply));
-        if tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
+        // A member that its peers reject as removed never learns the outcome.
+        let is_removed = self.published.obstacles.is_removed.load(Ordering::Acquire);
+        let can_apply = !is_removed && self.stop.reason() != Some(StopReason::LoadSnapshot);
+        if can_apply && tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
             tracing::warn!("shutting down with uncommitted proposals");
         }
         self.peering.stop().await;

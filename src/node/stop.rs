@@ -11,15 +11,26 @@ pub(super) enum StopReason {
     Removed,
     /// It had founded a cluster alone, and a member of its real cluster has called.
     Superseded,
+    /// It has stored a snapshot from the leader that does not fit in memory next to its data.
+    LoadSnapshot,
 }
 
 impl StopReason {
+    /// Returns whether the process starts again afterward.
+    pub(super) fn is_restart(self) -> bool {
+        matches!(self, StopReason::Superseded | StopReason::LoadSnapshot)
+    }
+
     pub(super) fn log(self) {
         match self {
             StopReason::Signal(signal) => tracing::info!(signal, "shutting down"),
             StopReason::Removed => tracing::error!(
                 "this member was removed from the cluster and its ID cannot be reused; shutting \
                  down. To rejoin, add it as a new member and start it with an empty data directory"
+            ),
+            StopReason::LoadSnapshot => tracing::warn!(
+                "restarting to load the leader's snapshot, which does not fit in memory next to the \
+                 current data"
             ),
             StopReason::Superseded => {
                 tracing::error!("another cluster lists this member; no longer serving");
@@ -35,6 +46,10 @@ pub(super) struct StopSignal(watch::Sender<Option<StopReason>>);
 impl StopSignal {
     pub(super) fn trigger(&self, reason: StopReason) {
         self.0.send_replace(Some(reason));
+    }
+
+    pub(super) fn reason(&self) -> Option<StopReason> {
+        *self.0.borrow()
     }
 
     pub(super) async fn triggered(&self) -> StopReason {

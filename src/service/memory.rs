@@ -1,28 +1,43 @@
-//! Keeps memory within its bound when versions outlive the state, and returns freed memory.
+//! Keeps everything besides the data within the memory that the data leaves, and returns freed memory.
 //!
-//! The quota limits the state, but snapshots and slow readers hold on to versions that compaction
-//! has removed from it. While all versions together exceed the quota by an eighth, clients that do
-//! not read are disconnected and writes are slowed, so that snapshots finish first.
+//! The queues shrink as the data grows. Snapshots and slow readers hold on to versions that compaction
+//! has removed. While those exceed the memory, or all versions exceed the quota by an eighth, clients
+//! that do not read are disconnected and writes are slowed, so that snapshots finish first.
+
+mod pressure;
 
 use std::{
-    hint::black_box,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use tracing::{info, warn};
+use callboard_common::capacity::capacity;
+use tokio::time::{Instant, sleep};
+use tracing::{error, info, warn};
 
+use self::pressure::{MemorySample, Pressure, PressureGauge};
 use super::{ApiContext, error::RequestError};
 use crate::{
-    actors::store::RelocateKeys, command::Command, metrics::resident_bytes,
-    storage::mvcc::record::KeyRecord, types::Revision,
+    actors::store::RelocateKeys,
+    command::Command,
+    config::MemoryTable,
+    metrics::{InsufficientMemory, LoadGuard, resident_bytes, return_freed_memory},
+    storage::mvcc::{State, record::KeyRecord},
+    types::Revision,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Replaces that interval while the process takes more than half of its memory.
+const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How fast peers may send entries, and the process may grow, while memory is short.
+const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
+/// The time between two defragmentations that the memory limit causes, unless the process grows.
+const DEFRAGMENT_INTERVAL: Duration = Duration::from_mins(2);
+/// How long exhausted memory may wait for the release of compacted versions without an alarm.
+const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 /// How often a waiting write or defragmentation checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client may stall while requests wait for `max-response-bytes`.
@@ -37,6 +52,10 @@ const FREED_BYTES_MIN: u64 = 64 << 20;
 
 /// See [`stall_limit`]. Like memory, it belongs to the process.
 static STALL_LIMIT_MILLIS: AtomicU64 = AtomicU64::new(u64::MAX);
+/// Whether memory is exhausted until snapshots or readers release compacted versions.
+static IS_AWAITING_RELEASE: AtomicBool = AtomicBool::new(false);
+/// The memory of versions outside the state at which a defragmentation waits.
+static RELOCATED_BYTES_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// Returns how long a client may stop reading while memory is short, or `None` if it is not.
 pub fn stall_limit() -> Option<Duration> {
@@ -49,94 +68,201 @@ fn has_too_many_versions(api: &ApiContext) -> bool {
     let exceeds = |size: u64| {
         allocated > (size / 8).saturating_mul(9).saturating_add(api.limits.compacted_bytes_max)
     };
-    api.limits
-        .store_bytes_max
+    api.settings
+        .quota_backend_bytes
         .is_some_and(|size| exceeds(size) && exceeds(api.published.state.load().size_bytes()))
 }
 
-/// Delays a write of `bytes` while there are too many versions, or too much history for the memory.
-/// The delay grows with the size, so that heartbeats and locks keep working.
-pub async fn throttle(api: &ApiContext, bytes: u64) {
+/// Delays a write of `bytes` while memory is short, or there are too many versions or too much history.
+/// The delay grows with the size, so that heartbeats and locks keep working. Returns false if even
+/// the longest delay was not enough, so that the write must be rejected.
+pub async fn throttle(api: &ApiContext, bytes: u64) -> bool {
     const DELAY_PER_BYTE: Duration = Duration::from_micros(20);
     let is_short = || {
-        has_too_many_versions(api) || api.quota.history_outgrows_memory(&api.published.state.load())
+        let state = api.published.state.load();
+        !state.is_full()
+            && (api.published.memory.is_short()
+                || has_too_many_versions(api)
+                || api.quota.history_outgrows_memory(&state))
     };
-    if !is_short() {
-        return;
+    if bytes == 0 || !is_short() {
+        return true;
     }
     let delay = DELAY_PER_BYTE.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
-    let deadline = Instant::now() + delay.min(api.settings.request_timeout / 2);
-    while is_short() && Instant::now() < deadline {
+    let (started, status) = (Instant::now(), &api.published.memory);
+    while is_short() && (started.elapsed() < delay || IS_AWAITING_RELEASE.load(Ordering::Relaxed)) {
+        if started.elapsed() >= api.settings.request_timeout / 2 {
+            // Exhaustion is left to the check of the capacity, which raises the alarm.
+            return !status.is_near_limit.load(Ordering::Relaxed)
+                || status.is_exhausted.load(Ordering::Relaxed);
+        }
         Box::pin(sleep(POLL_INTERVAL)).await; // rare; boxing keeps write futures small
     }
+    true
 }
 
 /// Watches the member's memory while it runs; see the module documentation.
 pub async fn guard(api: Arc<ApiContext>) {
-    let mut checks = interval(CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut pressure_since, mut size_before, mut freed) = (None, 0_u64, 0_u64);
-    actix::spawn(return_freed_pages(Arc::clone(&api)));
+    let memory = api.published.memory.limit(api.published.identity.member_id).unwrap_or(u64::MAX);
+    let mut guard = MemoryGuard {
+        api,
+        memory,
+        gauge: PressureGauge::new(memory),
+        table: None,
+        kept: (Revision(0), 0),
+        pinned_since: None,
+        exhausted_since: None,
+        size: 0,
+        freed: 0,
+        defragmented_at: None,
+    };
     loop {
-        let now = checks.tick().await;
-        let (size, is_freeing) = {
-            let state = api.published.state.load();
-            api.page_cache.expire(state.compacted);
-            api.history_index.expire(state.compacted);
-            (state.size_bytes(), state.has_revisions_to_free())
-        };
-        let limit = if has_too_many_versions(&api) {
-            let since = *pressure_since.get_or_insert_with(|| {
-                warn!(
-                    allocated_bytes = KeyRecord::allocated_bytes(),
-                    "snapshots or slow clients hold compacted data; slowing writes until it is freed"
-                );
-                now
-            });
-            Some(if now - since < PRESSURE_MAX { STALL_FOR_VERSIONS } else { Duration::ZERO })
-        } else {
-            pressure_since = None;
-            api.limits.is_short_of_response_memory().then_some(STALL_FOR_RESPONSES)
-        };
-        let millis = limit.map_or(u64::MAX, |limit| limit.as_millis() as u64);
-        STALL_LIMIT_MILLIS.store(millis, Ordering::Relaxed);
+        return_freed_memory();
+        let resident = resident_bytes().unwrap_or(0);
+        let interval = if resident > memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        guard.check(resident, SHORT_BYTES_PER_MILLI * interval.as_millis() as u64);
+        sleep(interval).await;
+    }
+}
 
-        freed += std::mem::replace(&mut size_before, size).saturating_sub(size);
-        if freed > FREED_BYTES_MIN.max(size / 4) && !is_freeing {
-            freed = 0;
-            let is_fragmented =
-                resident_bytes().is_some_and(|bytes| bytes > size / 2 * 3 + (128 << 20));
-            if is_fragmented || api.published.disk.has_oversized_files(size) {
-                let api = Arc::clone(&api);
-                actix::spawn(async move {
-                    if api.store.defragmenting.try_lock().is_ok() {
-                        _ = defragment(&api).await; // the next deletion starts another attempt
-                    }
-                });
-            }
+/// Counts the service catalog toward the capacity. From its first reader on, keeps it up to date, so
+/// that registrations are rejected before it outgrows the memory.
+pub async fn count_catalog(api: Arc<ApiContext>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if api.catalog.memory_bytes().is_some() {
+            _ = api.catalog.current(api.published.state.load_full()).await; // it logs a failure
+            api.published.memory.set_derived_bytes(api.catalog.memory_bytes().unwrap_or(0));
         }
     }
 }
 
-/// Makes an idle process return freed memory to the system. mimalloc does that for a thread's
-/// heap once per 10,000 allocations of more than 1 KiB, and has no safe function that asks for it.
-/// A purge delay of 0 would instead cost puts of 100 kB 60% more CPU.
-async fn return_freed_pages(api: Arc<ApiContext>) {
-    const FREED_MIN: u64 = 8 << 20;
-    /// Each round takes a fraction of a millisecond, and covers a part of the memory.
-    const ROUNDS: u32 = 20;
-    let (mut highest, mut defragmented, mut rounds) = (0, 0, 0);
-    loop {
-        sleep(5 * CHECK_INTERVAL).await;
-        let allocated = KeyRecord::allocated_bytes();
-        highest = allocated.max(highest);
-        let count = api.monitoring.metrics.memory.defragment_seconds.get_sample_count();
-        if highest - allocated > FREED_MIN || count > defragmented {
-            (highest, defragmented, rounds) = (allocated, count, ROUNDS);
+struct MemoryGuard {
+    api: Arc<ApiContext>,
+    /// This member's limit.
+    memory: u64,
+    gauge: PressureGauge,
+    table: Option<MemoryTable>,
+    /// The compacted revision, and the memory of the versions that its record keeps.
+    kept: (Revision, u64),
+    /// Since when there have been too many versions.
+    pinned_since: Option<Instant>,
+    exhausted_since: Option<Instant>,
+    /// The size of the store at the last check, and the sum of its decreases.
+    size: u64,
+    freed: u64,
+    /// When the last defragmentation started, and the resident memory then.
+    defragmented_at: Option<(Instant, u64)>,
+}
+
+impl MemoryGuard {
+    /// Acts on a measurement. If memory is short, it may grow by `growth` until the next one.
+    fn check(&mut self, resident: u64, growth: u64) {
+        let api = Arc::clone(&self.api);
+        let (state, status) = (api.published.state.load(), &api.published.memory);
+        api.page_cache.expire(state.compacted);
+        api.history_index.expire(state.compacted);
+        let sample = MemorySample {
+            resident,
+            data: status.data_bytes(&state),
+            pinned: self.pinned_bytes(&state),
+        };
+        let pressure = self.gauge.update(resident, growth);
+        let is_pinned = self.gauge.has_too_much_pinned(sample);
+        let is_exhausted = pressure == Pressure::Exhausted;
+        self.exhausted_since =
+            is_exhausted.then(|| self.exhausted_since.unwrap_or_else(Instant::now));
+        let is_awaiting_release = sample.pinned > self.gauge.tolerance()
+            && self.exhausted_since.is_some_and(|since| since.elapsed() < RELEASE_WAIT_MAX);
+        IS_AWAITING_RELEASE.store(is_awaiting_release, Ordering::Relaxed);
+        let free = capacity(self.memory).saturating_sub(resident);
+        RELOCATED_BYTES_MAX.store(self.kept.1 + free + self.gauge.tolerance(), Ordering::Relaxed);
+        status.is_near_limit.store(pressure > Pressure::Low, Ordering::Relaxed);
+        status.is_exhausted.store(is_exhausted && !is_awaiting_release, Ordering::Relaxed);
+        let allowance = match (is_awaiting_release, is_exhausted) {
+            (true, _) => 0,
+            (false, true) => growth / 4,
+            (false, false) => growth,
+        };
+        status.set_short(is_pinned || pressure >= Pressure::Growing, allowance);
+
+        // A learner does not stop writes, so nothing else would end its growth.
+        let is_learner =
+            state.membership().learners().any(|id| id == api.published.identity.member_id);
+        if is_learner && pressure > Pressure::Low && sample.data > capacity(self.memory) {
+            let error = InsufficientMemory::new(self.memory, sample.data, (0, 0));
+            error!(%error, "this learner cannot hold the cluster's data; exiting");
+            crate::telemetry::exit_with_failure();
         }
-        if rounds > 0 {
-            rounds -= 1;
-            (0..10_000).for_each(|_| drop(black_box(Vec::<u8>::with_capacity(2048))));
+        self.resize_queues(if pressure > Pressure::Low {
+            resident
+        } else {
+            sample.data + sample.pinned
+        });
+        self.limit_stalls(is_pinned || has_too_many_versions(&api), pressure);
+        self.defragment_if_due(&state, sample);
+    }
+
+    fn pinned_bytes(&mut self, state: &State) -> u64 {
+        if self.kept.0 != state.compacted {
+            let changes = state.compacted_record().into_iter().flat_map(|record| &record.changes);
+            let versions = changes.filter_map(|change| change.before.as_ref());
+            self.kept = (state.compacted, versions.map(KeyRecord::memory_bytes).sum());
+        }
+        KeyRecord::allocated_bytes().saturating_sub(state.version_bytes() + self.kept.1)
+    }
+
+    fn resize_queues(&mut self, used: u64) {
+        let table = MemoryTable::new(self.api.settings.quota_backend_bytes, self.memory, used);
+        if self.table.replace(table) != Some(table) {
+            self.api.limits.resize(table);
+            self.api.published.memory.raft_log_bytes.store(table.raft_log, Ordering::Relaxed);
+        }
+    }
+
+    fn limit_stalls(&mut self, is_pinned: bool, pressure: Pressure) {
+        let limit = if is_pinned {
+            let since = self.pinned_since.get_or_insert_with(|| {
+                warn!(
+                    allocated_bytes = KeyRecord::allocated_bytes(),
+                    "snapshots or slow clients hold compacted data; slowing writes until it is freed"
+                );
+                Instant::now()
+            });
+            Some(if since.elapsed() < PRESSURE_MAX { STALL_FOR_VERSIONS } else { Duration::ZERO })
+        } else {
+            self.pinned_since = None;
+            if pressure >= Pressure::Growing {
+                Some(STALL_FOR_VERSIONS)
+            } else {
+                self.api.limits.is_short_of_response_memory().then_some(STALL_FOR_RESPONSES)
+            }
+        };
+        let millis = limit.map_or(u64::MAX, |limit| limit.as_millis() as u64);
+        STALL_LIMIT_MILLIS.store(millis, Ordering::Relaxed);
+    }
+
+    fn defragment_if_due(&mut self, state: &State, sample: MemorySample) {
+        let size = state.size_bytes();
+        self.freed += std::mem::replace(&mut self.size, size).saturating_sub(size);
+        let mut is_due = self.gauge.needs_defragmentation(sample)
+            && self.defragmented_at.is_none_or(|(at, resident)| {
+                at.elapsed() > DEFRAGMENT_INTERVAL
+                    || sample.resident > resident + self.gauge.tolerance()
+            });
+        if self.freed > FREED_BYTES_MIN.max(size / 4) && !state.has_revisions_to_free() {
+            self.freed = 0;
+            is_due |= sample.resident > size / 2 * 3 + (128 << 20)
+                || self.api.published.disk.has_oversized_files(size);
+        }
+        if is_due {
+            self.defragmented_at = Some((Instant::now(), sample.resident));
+            let api = Arc::clone(&self.api);
+            actix::spawn(async move {
+                if api.store.defragmenting.try_lock().is_ok() {
+                    _ = defragment(&api).await; // the next deletion starts another attempt
+                }
+            });
         }
     }
 }
@@ -162,12 +288,19 @@ pub async fn defragment(api: &ApiContext) -> Result<(), RequestError> {
 }
 
 async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
-    let mut after = None;
+    let has_no_room = || {
+        let in_state = api.published.state.load().version_bytes();
+        KeyRecord::allocated_bytes().saturating_sub(in_state)
+            > RELOCATED_BYTES_MAX.load(Ordering::Relaxed)
+    };
+    let (mut after, limit) = (None, LoadGuard::default());
     loop {
         // A snapshot that is being written keeps the originals.
-        while has_too_many_versions(api) {
+        while has_no_room() || has_too_many_versions(api) {
             sleep(POLL_INTERVAL).await;
         }
+        // The copies can take new pages before old ones become free.
+        limit.check_now(0, 0).map_err(|_| RequestError::LimitExceeded)?;
         let step = api.store.relocate_keys.send(RelocateKeys(after)).await;
         after = step.map_err(|_| RequestError::Stopped)?;
         if after.is_none() {

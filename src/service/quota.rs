@@ -1,7 +1,7 @@
-//! Enforces `--quota-backend-bytes`, the size limit for the keyspace including its history. A write
-//! that would exceed it is rejected, and the member raises the NOSPACE alarm through the log. While
-//! an alarm is active, all members reject writes that need space. Deletions and compactions are
-//! always allowed.
+//! Enforces `--quota-backend-bytes` and the members' capacity, which both limit the keyspace including
+//! its history. A write that would exceed either is rejected before it is proposed, and the member
+//! raises the NOSPACE alarm through the log. While an alarm is active, all members reject writes that
+//! need space. Deletions and compactions are always allowed.
 //!
 //! Each member raises and clears its own alarm. The alarm is raised before the client receives the
 //! error, and cleared once the rejected write would fit. This keeps the alarm, the member's health
@@ -18,10 +18,11 @@ use crate::{
     actors::{raft_node::Propose, store::compactor::HistoryLimit},
     clock::wall_clock,
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
-    published::Unavailable,
+    published::{PublishedState, Unavailable},
     service::{
         ApiContext,
         activity::{clients::Counter, trace, usage},
+        capacity::MemoryUsage,
         jobs::JOBS,
     },
     storage::mvcc::State,
@@ -33,6 +34,9 @@ const KEY_BYTES: usize = 256;
 const LEASE_BYTES: u64 = 64;
 /// How often usage is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// After this many checks in a row without free memory, the member raises the alarm by itself.
+const OVERFULL_POLLS_MAX: u32 = 6;
 
 /// The quota state shared across requests.
 #[derive(Debug)]
@@ -74,11 +78,18 @@ impl Quota {
     }
 
     /// Returns whether history is about to be freed without any client's help.
-    fn is_making_room(&self, state: &State) -> bool {
+    fn is_making_room(&self, published: &PublishedState, state: &State) -> bool {
         let history = state.history_bytes();
+        let limit =
+            HistoryLimit { capacity: published.memory.size_at_capacity(state), ..self.history };
         state.has_revisions_to_free()
-            || (self.history.quota.is_some()
-                && self.history.is_exceeded(history, state.size_bytes() - history))
+            || (limit.quota.or(limit.memory).is_some()
+                && limit.is_exceeded(history, state.size_bytes() - history))
+    }
+
+    /// Returns the memory of the history that gives way to keys.
+    fn expendable_bytes(&self, state: &State) -> u64 {
+        self.history.memory.map_or(0, |_| state.history_memory_bytes())
     }
 }
 
@@ -165,38 +176,59 @@ fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
     api.published.state.load().key(key).map_or(0, |record| record.value().len())
 }
 
-/// Returns whether `bytes` fit within the quota. If not, waits until the alarm is raised or the
-/// request times out.
+/// Returns whether `bytes` fit within the quota and the capacity. If not, waits until the alarm is
+/// raised or the request times out.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
-    let Some(limit) = api.settings.quota_backend_bytes else { return true };
+    let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     // The second case is rare; boxing keeps write futures small.
-    api.published.state.load().size_bytes() + bytes < limit
-        || Box::pin(wait_for_room(api, bytes, limit)).await
+    decide(api, bytes, limit) == Some(true) || Box::pin(wait_for_room(api, bytes, limit)).await
+}
+
+/// Returns whether `bytes` fit, or `None` if they may fit once memory has been freed.
+fn decide(api: &ApiContext, bytes: u64, limit: u64) -> Option<bool> {
+    let state = api.published.state.load();
+    let (size, memory) = (state.size_bytes() + bytes, MemoryUsage::of(&api.published, &state));
+    if size < limit && memory.has_room(bytes) {
+        return Some(true);
+    }
+    let fits_without_history = size - state.history_bytes() < limit
+        && memory.data + bytes - state.history_memory_bytes() < memory.capacity;
+    let is_freeing = if memory.is_exhausted {
+        !state.is_full()
+    } else {
+        api.quota.is_making_room(&api.published, &state)
+    };
+    if fits_without_history && is_freeing { None } else { Some(false) }
 }
 
 /// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.
 async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
-    const RETRY_DELAY: Duration = Duration::from_millis(10);
-    let compacted = async {
-        loop {
-            let state = api.published.state.load_full();
-            let size = state.size_bytes() + bytes;
-            if size < limit
-                || size - state.history_bytes() >= limit
-                || !api.quota.is_making_room(&state)
-            {
-                return size < limit;
-            }
-            drop(state);
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    };
-
-    let has_room = timeout(api.settings.request_timeout, compacted).await.unwrap_or(false);
+    let has_room = fits_eventually(api, bytes, limit).await;
     if !has_room {
+        trace::mark(Counter::Rejections);
         reject(api, bytes, limit).await;
     }
     has_room
+}
+
+/// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
+/// the whole store. Raises no alarm, because other writes may still fit.
+pub async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
+    bytes <= api.settings.max_request_bytes
+        || Box::pin(fits_eventually(api, bytes as u64, u64::MAX)).await
+}
+
+async fn fits_eventually(api: &ApiContext, bytes: u64, limit: u64) -> bool {
+    const RETRY_DELAY: Duration = Duration::from_millis(10);
+    let compacted = async {
+        loop {
+            if let Some(has_room) = decide(api, bytes, limit) {
+                return has_room;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+    timeout(api.settings.request_timeout, compacted).await.unwrap_or(false)
 }
 
 fn is_raised(api: &ApiContext, state: &State) -> bool {
@@ -205,7 +237,6 @@ fn is_raised(api: &ApiContext, state: &State) -> bool {
 
 /// Records a rejected write, and waits until the alarm is raised.
 async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
-    trace::mark(Counter::Rejections);
     let alarm = &api.quota.alarm;
     let mut attempted = std::pin::pin!(alarm.attempted.notified());
     attempted.as_mut().enable(); // register now so that no notification is missed
@@ -224,6 +255,11 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
     };
     if is_first {
         let state = api.published.state.load_full();
+        let cause = if state.size_bytes() + bytes < limit {
+            format!("memory is full: {}", MemoryUsage::of(&api.published, &state))
+        } else {
+            "storage quota exceeded".to_owned()
+        };
         let (used_bytes, largest) = (state.size_bytes(), largest_prefix(state));
         let warning = actix::spawn(async move {
             let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
@@ -233,7 +269,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
                 quota_bytes = limit,
                 largest_prefix,
                 largest_prefix_bytes,
-                "storage quota exceeded; rejecting writes and raising the NOSPACE alarm"
+                "{cause}; rejecting writes and raising the NOSPACE alarm"
             );
         });
         let member = api.published.identity.member_id;
@@ -290,6 +326,30 @@ impl UsageMonitor {
     }
 }
 
+/// Follows the use of the capacity.
+#[derive(Default)]
+struct CapacityMonitor {
+    levels: UsageMonitor,
+    /// The number of checks in a row that found neither free memory nor an alarm.
+    overfull_polls: u32,
+}
+
+impl CapacityMonitor {
+    /// Logs warnings. Returns whether there is too little memory to clear the alarm.
+    fn check(&mut self, api: &ApiContext, rejected: u64) -> bool {
+        let state = api.published.state.load();
+        let usage = MemoryUsage::of(&api.published, &state);
+        if let Some(percent) = self.levels.check(usage.data, rejected, usage.capacity).warn {
+            tracing::warn!("more than {percent} % of the memory for data is in use: {usage}");
+        }
+        let needed = usage.data - api.quota.expendable_bytes(&state);
+        let is_overfull = (usage.is_exhausted || needed > usage.capacity) && !state.is_full();
+        self.overfull_polls = if is_overfull { self.overfull_polls + 1 } else { 0 };
+        // The margin is smaller than the quota's, because memory is not as easily raised.
+        usage.is_exhausted || needed + rejected.max(usage.capacity / 50) >= usage.capacity
+    }
+}
+
 /// Checks usage periodically while the member is running. Logs warnings, and clears the member's
 /// own alarm once space is available. An alarm that an operator raised while there was space is
 /// left active. So is one from before a restart, because the log does not tell the two apart.
@@ -297,7 +357,7 @@ pub async fn guard(api: Arc<ApiContext>) {
     let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     let mut has_advised_disarm = false;
     let alarm = &api.quota.alarm;
-    let mut monitor = UsageMonitor::default();
+    let (mut monitor, mut memory) = (UsageMonitor::default(), CapacityMonitor::default());
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -325,11 +385,18 @@ pub async fn guard(api: Arc<ApiContext>) {
                 "more than {percent} % of the storage quota is in use; delete or compact, or raise quota-backend-bytes"
             );
         }
+        let is_memory_full = memory.check(&api, rejected.unwrap_or(0));
         if !is_raised {
             has_advised_disarm = false;
+            // Other members see neither this process's memory nor, before 0.5.0, its capacity.
+            if memory.overfull_polls >= OVERFULL_POLLS_MAX && api.published.raft.leader().is_some()
+            {
+                memory.overfull_polls = 0;
+                reject(&api, 0, limit).await;
+            }
             continue;
         }
-        if action.is_full {
+        if action.is_full || is_memory_full {
             alarm.cause().rejected_bytes.get_or_insert(0); // now justified, even if raised manually
         } else if api.quota.auto_disarm && rejected.is_some() {
             let member = api.published.identity.member_id;

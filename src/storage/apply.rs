@@ -9,7 +9,7 @@ use crate::{
     storage::{
         mvcc::{CompactError, MemberError, State, record::RevisionRecord},
         v2_tree::{self, V2StoreError, permissions},
-        v3::{self, V3Applied},
+        v3::{self, RangeResults, V3Applied},
     },
     types::{Index, LeaseId, Revision, Term},
 };
@@ -66,6 +66,26 @@ impl State {
     /// Applies the entry at `index`. `proposal` is `None` for entries without a command, such as a
     /// new leader's first entry.
     pub fn apply(&mut self, index: Index, term: Term, proposal: Option<&Proposal>) -> ApplyOutcome {
+        self.apply_with(index, term, proposal, RangeResults::Build)
+    }
+
+    /// Applies an entry for which no caller waits. Skips the ranges of a transaction.
+    pub fn replay(
+        &mut self,
+        index: Index,
+        term: Term,
+        proposal: Option<&Proposal>,
+    ) -> ApplyOutcome {
+        self.apply_with(index, term, proposal, RangeResults::Skip)
+    }
+
+    fn apply_with(
+        &mut self,
+        index: Index,
+        term: Term,
+        proposal: Option<&Proposal>,
+        results: RangeResults,
+    ) -> ApplyOutcome {
         assert!(index == self.applied_index.next(), "entry {index} after {}", self.applied_index);
         self.applied_index = index;
         self.applied_term = term;
@@ -121,7 +141,7 @@ impl State {
                 Applied::Alarm { is_reported }
             }
             Command::V3(command) => {
-                let v3_outcome = v3::apply(self, term, *time, command);
+                let v3_outcome = v3::apply_with(self, term, *time, command, results);
                 outcome.records = v3_outcome.records;
                 outcome.leases = v3_outcome.leases;
                 Applied::V3(v3_outcome.applied)

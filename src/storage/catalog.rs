@@ -16,6 +16,12 @@ use super::{
 };
 use crate::types::{Index, Revision};
 
+/// The memory of an entry besides its fields: reference counts, rounding and its share of the tree.
+const ENTRY_BYTES: usize = 96;
+/// The memory of a node in a `BTreeMap` of strings, which has at least five entries unless it is the
+/// only one.
+const MAP_NODE_BYTES: usize = 640;
+
 /// The instances of all services at one revision.
 #[derive(Clone, Debug)]
 pub struct ServiceCatalog {
@@ -27,6 +33,7 @@ pub struct ServiceCatalog {
     drains: Arc<Drains>,
     /// The number of services that have each number of instances.
     service_sizes: Arc<BTreeMap<usize, usize>>,
+    memory_bytes: usize,
 }
 
 /// An instance and the key under which it is registered.
@@ -51,6 +58,38 @@ pub struct SkippedKey {
     pub error: InstanceError,
 }
 
+/// Returns the memory of an allocation, allowing for the allocator's rounding.
+fn allocated(len: usize) -> usize {
+    (len + len / 8).next_multiple_of(16)
+}
+
+impl Registration {
+    fn memory_bytes(&self) -> usize {
+        let Instance { host, scheme, tags, meta, .. } = &self.instance;
+        let texts = tags.iter().chain(meta.keys()).chain(meta.values()).chain(scheme).chain([host]);
+        let names = [2 * self.sort_key.len(), self.key.len(), self.service.len(), self.id.len()];
+        let lengths = texts
+            .map(String::capacity)
+            .chain(names)
+            .chain([size_of::<Registration>(), tags.capacity() * size_of::<String>()]);
+        ENTRY_BYTES
+            + lengths.map(allocated).sum::<usize>()
+            + meta.len().div_ceil(5) * MAP_NODE_BYTES
+    }
+}
+
+impl SkippedKey {
+    fn memory_bytes(&self) -> usize {
+        let text = match &self.error {
+            InstanceError::InvalidJson(text)
+            | InstanceError::InvalidHost(text)
+            | InstanceError::InvalidPort(text) => text.capacity(),
+            _ => 0,
+        };
+        ENTRY_BYTES + size_of::<SkippedKey>() + allocated(self.key.len()) + allocated(text)
+    }
+}
+
 impl ServiceCatalog {
     /// Creates an empty catalog that precedes every revision.
     pub fn new(prefix: &str) -> ServiceCatalog {
@@ -62,6 +101,7 @@ impl ServiceCatalog {
             skipped: Tree::new(),
             drains: Arc::default(),
             service_sizes: Arc::default(),
+            memory_bytes: 0,
         }
     }
 
@@ -79,6 +119,11 @@ impl ServiceCatalog {
     /// is the same have the same contents.
     pub fn changed_at(&self) -> Revision {
         self.changed_at
+    }
+
+    /// Returns an estimate of the catalog's memory.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes as u64
     }
 
     /// Returns the keys that drain an instance.
@@ -158,8 +203,14 @@ impl ServiceCatalog {
     /// Advances the catalog to the revision of `state`, either by replaying the history or by
     /// scanning the prefix, whichever visits fewer keys. An older state is ignored.
     pub fn update(&mut self, state: &State) {
+        self.try_update(state, u64::MAX);
+    }
+
+    /// Like [`ServiceCatalog::update`], but returns false as soon as the catalog exceeds `bytes_max`.
+    /// It is then incomplete, and must be discarded.
+    pub fn try_update(&mut self, state: &State, bytes_max: u64) -> bool {
         if state.revision <= self.revision {
-            return;
+            return true;
         }
         if self.can_replay(state, self.scan_cost(state)) {
             let records = state.history_from(self.revision.next());
@@ -167,6 +218,9 @@ impl ServiceCatalog {
                 if change.key().starts_with(self.prefix.as_bytes()) {
                     self.changed_at = state.revision;
                     self.set(change.key(), change.after.as_ref());
+                    if self.memory_bytes() > bytes_max {
+                        return false;
+                    }
                 }
             }
         } else {
@@ -181,9 +235,13 @@ impl ServiceCatalog {
             let records = state.keys_in(&self.span(None));
             for record in records.filter(|record| record.mod_revision > before.revision) {
                 self.set(record.key(), Some(record));
+                if self.memory_bytes() > bytes_max {
+                    return false;
+                }
             }
         }
         self.revision = state.revision;
+        true
     }
 
     fn scan_cost(&self, state: &State) -> usize {
@@ -207,16 +265,24 @@ impl ServiceCatalog {
     /// Records the new version of any key, or its deletion.
     fn set(&mut self, key: &[u8], record: Option<&KeyRecord>) {
         let Some(relative_key) = key.strip_prefix(self.prefix.as_bytes()) else { return };
-        self.skipped.remove(key);
+        self.memory_bytes -= self.skipped.remove(key).map_or(0, |old| old.memory_bytes());
         let result = match Drain::parse(relative_key) {
-            Some(drain) => {
-                drain.map(|drain| Arc::make_mut(&mut self.drains).set(drain, key, record.is_some()))
-            }
+            Some(drain) => drain.map(|drain| self.set_drain(drain, key, record.is_some())),
             None => split_key(relative_key)
                 .and_then(|(service, id)| self.set_instance(service, id, record)),
         };
         if let (Err(error), Some(_)) = (result, record) {
-            self.skipped.insert(Arc::new(SkippedKey { key: Bytes::copy_from_slice(key), error }));
+            let skipped = SkippedKey { key: Bytes::copy_from_slice(key), error };
+            self.memory_bytes += skipped.memory_bytes();
+            self.skipped.insert(Arc::new(skipped));
+        }
+    }
+
+    fn set_drain(&mut self, drain: Drain, key: &[u8], exists: bool) {
+        if Arc::make_mut(&mut self.drains).set(drain, key, exists) {
+            let bytes = 2 * (MAP_NODE_BYTES + allocated(key.len()));
+            self.memory_bytes =
+                if exists { self.memory_bytes + bytes } else { self.memory_bytes - bytes };
         }
     }
 
@@ -231,12 +297,14 @@ impl ServiceCatalog {
         let size_before = self.instances.count(from, to);
         let others = self.instances.len() - size_before;
         let sort_key = Bytes::from(sort_key(service, id));
-        self.instances.remove(&sort_key);
+        self.memory_bytes -= self.instances.remove(&sort_key).map_or(0, |old| old.memory_bytes());
         let result = record.map_or(Ok(()), |record| {
             let instance = Instance::parse(record.value())?;
             let (key, service, id) =
                 (Bytes::copy_from_slice(record.key()), service.into(), id.into());
-            self.instances.insert(Arc::new(Registration { sort_key, key, service, id, instance }));
+            let registration = Registration { sort_key, key, service, id, instance };
+            self.memory_bytes += registration.memory_bytes();
+            self.instances.insert(Arc::new(registration));
             Ok(())
         });
         let sizes = Arc::make_mut(&mut self.service_sizes);
@@ -367,6 +435,7 @@ mod tests {
                         prop_assert!(catalog.instances.iter().eq(rebuilt.instances.iter()));
                         prop_assert!(catalog.skipped.iter().eq(rebuilt.skipped.iter()));
                         prop_assert_eq!(&catalog.drains, &rebuilt.drains);
+                        prop_assert_eq!(catalog.memory_bytes, rebuilt.memory_bytes);
                         prop_assert_eq!(&catalog.service_sizes, &rebuilt.service_sizes);
                     }
                 }

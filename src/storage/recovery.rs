@@ -319,12 +319,22 @@ struct Applier {
     recent: RecentLog,
     /// True while reading records that an installed snapshot has superseded.
     in_replaced_log: bool,
+    /// The most memory that the state has had since it was last defragmented.
+    peak_bytes: u64,
 }
 
 impl Applier {
     fn new(state: State, base_index: Index, base_term: Term) -> Self {
         let (pending, recent) = (VecDeque::new(), RecentLog::default());
-        Applier { state, base_index, base_term, pending, recent, in_replaced_log: false }
+        Applier {
+            state,
+            base_index,
+            base_term,
+            pending,
+            recent,
+            in_replaced_log: false,
+            peak_bytes: 0,
+        }
     }
 
     fn handle(
@@ -365,11 +375,28 @@ impl Applier {
         while let Some((entry, proposal)) = self.pending.pop_front_if(|(entry, _)| {
             entry.index <= commit && entry.index == self.state.applied_index.next()
         }) {
-            self.state.apply(entry.index, entry.term, proposal?.as_ref());
-            self.state.free_compacted(64);
+            self.state.replay(entry.index, entry.term, proposal?.as_ref());
+            self.free_compacted();
             self.keep_recent(entry);
         }
         Ok(())
+    }
+
+    /// Frees memory no later than the running member did, so that the replay needs no more of it.
+    fn free_compacted(&mut self) {
+        const FREED_BYTES_MIN: u64 = 16 << 20;
+        self.peak_bytes = self.peak_bytes.max(self.state.memory_bytes());
+        while self.state.has_revisions_to_free() {
+            self.state.free_compacted(1024);
+        }
+        let bytes = self.state.memory_bytes();
+        if self.peak_bytes - bytes > FREED_BYTES_MIN.max(bytes / 4) {
+            self.peak_bytes = bytes;
+            let mut after = self.state.relocate_keys(None);
+            while let Some(key) = after {
+                after = self.state.relocate_keys(Some(&key));
+            }
+        }
     }
 
     /// Retains an applied entry for lagging peers. Does nothing if the member has no peers.

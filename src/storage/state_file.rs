@@ -88,17 +88,22 @@ pub fn save_with(
 /// A checksum mismatch takes precedence over all other errors in the file.
 pub fn load(
     reader: &mut SnapshotReader,
-    on_progress: impl FnMut(u64, u64),
-) -> Result<State, StateFileError> {
-    load_with(reader, Loader::default(), on_progress)
-}
-
-/// Like [`load`], with a given loader.
-pub fn load_with(
-    reader: &mut SnapshotReader,
-    mut loader: Loader,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<State, StateFileError> {
+    let loaded = load_while(reader, Loader::default(), |done, total| {
+        on_progress(done, total);
+        true
+    });
+    Ok(loaded?.expect("loading was not stopped"))
+}
+
+/// Like [`load`], with a given loader. Once `may_continue` returns false, frees what it has loaded,
+/// verifies the rest of the file, and returns `None`.
+pub fn load_while(
+    reader: &mut SnapshotReader,
+    loader: Loader,
+    mut may_continue: impl FnMut(u64, u64) -> bool,
+) -> Result<Option<State>, StateFileError> {
     let name = reader.meta().name().file_name();
     let found = reader.meta().state_version;
     if found != STATE_VERSION {
@@ -107,20 +112,20 @@ pub fn load_with(
     }
     let total = reader.progress().1;
 
-    let mut record_error = None;
+    let (mut loader, mut record_error) = (Some(loader), None);
     let (used_buffers, free_buffers) = crossbeam_channel::bounded(READ_AHEAD_MAX);
     let take = |chunk: Chunk| {
-        if record_error.is_none() {
+        if let (Some(loader), None) = (&mut loader, &record_error) {
             record_error = chunk
                 .parts()
                 .try_for_each(|(part, remaining)| loader.push_part(part, remaining))
                 .err();
         }
-        on_progress(chunk.done, total);
+        loader.take_if(|_| !may_continue(chunk.done, total));
         let _ = used_buffers.try_send(chunk.into_buffer()); // dropped if the channel is full
         Ok(())
     };
     read_ahead(|| reader.chunk(free_buffers.try_recv().unwrap_or_default()), take)?;
-    let state = record_error.map_or_else(|| loader.finish(), Err);
+    let state = record_error.map_or_else(|| loader.map(Loader::finish).transpose(), Err);
     state.map_err(|error| StateFileError::State { name, error })
 }

@@ -340,6 +340,7 @@ fn hello(from: u64, to: u64) -> Hello {
         protocol: PROTOCOL,
         server_version: "0".to_owned(),
         store_bytes_max: None,
+        memory_bytes: None,
         peer_urls: Vec::new(),
     }
 }
@@ -508,6 +509,7 @@ async fn the_peer_port_serves_its_http_routes() {
 fn receiver(published: &Arc<PublishedState>) -> SnapshotReceiverHandle {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let wiring = receiver::SnapshotReceiverDeps {
+        restart: Box::new(|| ()),
         uploads: SnapshotUpload::new(SnapshotDir::new(disk, Path::new("/snap")), CLUSTER),
         published: Arc::clone(published),
         raft_node: Arrivals(tokio::sync::mpsc::unbounded_channel().0).start().recipient(),

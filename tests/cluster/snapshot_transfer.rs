@@ -112,6 +112,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
     let published = PublishedState::new(identity, state(0));
     let (arrived_sender, arrived) = mpsc::unbounded_channel();
     let (receiver, _thread) = receiver::spawn(receiver::SnapshotReceiverDeps {
+        restart: Box::new(|| ()),
         uploads: SnapshotUpload::new(folder(&dir, "to"), CLUSTER),
         published: Arc::clone(&published),
         raft_node: Arrivals(arrived_sender).start().recipient(),
@@ -146,6 +147,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
         protocol: PROTOCOL,
         server_version: String::new(),
         store_bytes_max: None,
+        memory_bytes: None,
         peer_urls: Vec::new(),
         introduction: None,
     };

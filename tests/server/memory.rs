@@ -2,6 +2,7 @@
 //! and disk space.
 
 mod backups;
+mod copies;
 mod followers;
 mod watchers;
 mod writes;
@@ -190,6 +191,23 @@ fn a_serving_member_gets_no_huge_pages() {
     restart(&mut server);
     assert_eq!(memory(&server, "THP_enabled:"), 0);
     assert_within_bound(&server);
+}
+
+#[test]
+fn a_client_gets_no_huge_pages_but_its_program_does() {
+    let server = start_with(&[]);
+    let script = "grep -h THP_enabled /proc/$PPID/status /proc/self/status";
+    let mut lock = std::process::Command::new(env!("CARGO_BIN_EXE_callboard"));
+    lock.arg(format!("--endpoints={}", server.client_addr()));
+    // The client has the original setting while it starts the program.
+    let script = format!(
+        "for _ in $(seq 3000); do grep -q 'THP_enabled:.0' /proc/$PPID/status && break; \
+         sleep 0.01; done; {script}"
+    );
+    let output = lock.args(["lock", "a", "--", "sh", "-c", &script]).output().unwrap();
+    let own = fs::read_to_string("/proc/self/status").unwrap();
+    let own = own.lines().find(|line| line.starts_with("THP_enabled")).unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("THP_enabled:\t0\n{own}\n"));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use callboard::actors::backup_writer::jobs::JobRunner;
 use callboard::actors::raft_node::{driver::RaftDriver, wal_entry::to_wal};
 use callboard::storage::backup::restore::{restore, verify_full_backup};
 use callboard::storage::backup::retention::Retention;
+use callboard::storage::backup::scan::verify_by_streaming;
 use callboard::storage::backup::{BackupCatalog, BackupError, BackupTarget, Listing, RestorePoint};
 use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::codec;
@@ -213,15 +214,16 @@ impl World {
             cluster,
             member: self.members[m].id,
             target: Box::new(target.clone()),
-            verify: Box::new(move |full| {
+            verify: Box::new(move |_, full| {
                 let catalog = target.catalog(cluster)?;
-                let result = verify_full_backup(
-                    &mut target,
-                    &catalog,
-                    full,
-                    &scratch_disk(),
-                    Path::new(SCRATCH),
-                );
+                // Some full backups are verified as if a second copy did not fit in memory.
+                let verify = if full.last.0.is_multiple_of(4) {
+                    verify_by_streaming
+                } else {
+                    verify_full_backup
+                };
+                let result =
+                    verify(&mut target, &catalog, full, &scratch_disk(), Path::new(SCRATCH));
                 if let Err(error) = &result {
                     assert!(matches!(error, BackupError::Target { .. }), "{full}: {error}");
                 }

@@ -240,7 +240,10 @@ impl World {
         let wal = WalWriterEngine::new(wal, snapshot);
         let wal = WalWriterDriver::new(wal, batches, commands, deps);
 
-        let uploads = SnapshotUpload::new(snapshots.clone(), cluster_id);
+        // Some processes have no memory for a second state, and restart when they receive one.
+        let is_small =
+            Random::of(self.options.seed, "memory", m as u64 * 1000 + member.life).per_mille(150);
+        let uploads = SnapshotUpload::new(snapshots.clone(), cluster_id).limited(move || !is_small);
         let deps = SnapshotterDeps {
             disk,
             dir: snapshots,

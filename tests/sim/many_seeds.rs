@@ -30,6 +30,7 @@ fn no_seed_breaks_an_invariant() {
         assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
         for kind in [
             "late founder",
+            "restart for a snapshot",
             "slow disks everywhere",
             "clone",
             "one-way links",

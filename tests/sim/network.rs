@@ -25,6 +25,7 @@ use callboard::wire::{
 use raft::eraftpb::Message;
 
 use super::invariants::{Invariant, Violation, votes};
+use super::plan::Stop;
 use super::random::Random;
 use super::settings::{MS, SECOND};
 use super::world::{Event, World, id_of, number_of};
@@ -293,7 +294,15 @@ impl World {
         let chunks_max = if breaks { self.members[m].random.below(4) as usize } else { usize::MAX };
         let Some(run) = &mut self.members[m].run else { return false };
         let (applied, now) = (run.state().applied_index, Duration::from_micros(self.now));
-        let Ok(state) = upload(&mut run.uploads, &message, file, chunks_max, applied, now) else {
+        let uploaded = upload(&mut run.uploads, &message, file, chunks_max, applied, now);
+        if let Err(UploadError::NeedsRestart) = uploaded {
+            *self.stats.faults.entry("restart for a snapshot").or_default() += 1;
+            // Raft keeps running until the shutdown is complete.
+            let (life, delay) = (self.members[m].life, self.members[m].random.below(200 * MS));
+            self.after(delay, Event::Crash { m, life, stop: Stop::Process, down: 10 * MS });
+            return true;
+        }
+        let Ok(state) = uploaded else {
             self.stop_if_planned(m);
             return false;
         };

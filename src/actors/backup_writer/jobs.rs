@@ -21,7 +21,7 @@ use crate::{
             archive::encode_full,
             check_key,
             lineage::{self, Lineage},
-            retention::Retention,
+            retention::{Retention, RetentionClock},
         },
         disk::Disk,
         mvcc::State,
@@ -31,9 +31,9 @@ use crate::{
     types::{ClusterId, Index, MemberId, UnixNanos},
 };
 
-/// Verifies a full backup by rebuilding its state from the preceding files, if there are any, and
-/// comparing the two.
-pub type Verifier = Box<dyn FnMut(&FileName) -> Result<(), BackupError> + Send>;
+/// Verifies a full backup in the destination, together with the files that precede it.
+pub type Verifier =
+    Box<dyn FnMut(&mut dyn BackupTarget, &FileName) -> Result<(), BackupError> + Send>;
 
 /// Waits until this member has applied every entry that was committed before the call. Returns
 /// false if no quorum confirms that.
@@ -72,7 +72,8 @@ impl JobRunner {
                 return JobOutcome::Full(FullStep::Upload(name), self.upload_full(&name, state));
             }
             Job::Verify(name) => {
-                let result = (self.verify)(&name).and_then(|()| self.mark(&name.verified_marker()));
+                let result = (self.verify)(&mut *self.target, &name)
+                    .and_then(|()| self.mark(&name.verified_marker()));
                 return JobOutcome::Full(FullStep::Verify(name), result);
             }
             Job::Prune(now) => {
@@ -163,21 +164,16 @@ impl JobRunner {
         Ok(())
     }
 
-    /// Deletes expired files. `overdue` is how long the next full backup may have been delayed.
-    fn prune(&mut self, now: UnixNanos, overdue: Duration) -> Result<(), BackupError> {
+    /// Deletes expired files.
+    fn prune(&mut self, now: UnixNanos, failing_for: Duration) -> Result<(), BackupError> {
         let Listing { mut catalog, markers } = self.list(Index(0))?;
         // Only a verified full backup can replace earlier files.
         let is_verified = |chain: &Chain| markers.contains(&chain.full.verified_marker());
         catalog
             .chains
             .truncate(catalog.chains.iter().rposition(is_verified).map_or(0, |at| at + 1));
-        // A forward clock jump must not expire everything, so assume that at most two intervals
-        // have passed since the previous full backup.
-        let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
-        let intervals = (self.full_interval.as_nanos() as u64).saturating_mul(2);
-        let elapsed_max = intervals.saturating_add(overdue.as_nanos() as u64);
-        let now = now.min(UnixNanos(before.full.time.0.saturating_add(elapsed_max)));
-        let expired = self.retention.expired(&catalog, now);
+        let clock = RetentionClock { now, full_interval: self.full_interval, failing_for };
+        let expired = self.retention.expired(&catalog, clock);
         // This includes what is left of files that were lost. Markers go first, so that an
         // interruption does not make an expired file look lost.
         let is_obsolete = |file: FileName| {

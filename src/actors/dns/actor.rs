@@ -56,8 +56,11 @@ impl DnsServer {
             return server_failure(&query.message, query.protocol);
         }
         let state = self.published.state.load();
+        let Ok(catalog) = self.catalog.update(&state) else {
+            return server_failure(&query.message, query.protocol);
+        };
         let mut resolve = |host: &str| self.hosts.addresses(host, pending);
-        self.engine.respond(query, &self.catalog.update(&state), state.auth(), &mut resolve)
+        self.engine.respond(query, &catalog, state.auth(), &mut resolve)
     }
 }
 

@@ -43,6 +43,8 @@ pub struct SnapshotReceiverDeps {
     pub published: Arc<PublishedState>,
     /// Receives each snapshot once its file is durable.
     pub raft_node: Recipient<SnapshotArrived>,
+    /// Restarts the member; see [`UploadError::NeedsRestart`].
+    pub restart: Box<dyn Fn() + Send>,
 }
 
 /// Sends requests to the thread.
@@ -62,7 +64,7 @@ pub fn spawn(
 
 #[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the engine is given it")]
 fn run(deps: SnapshotReceiverDeps, inbox: &Receiver<Request>) {
-    let SnapshotReceiverDeps { mut uploads, published, raft_node } = deps;
+    let SnapshotReceiverDeps { mut uploads, published, raft_node, restart } = deps;
     let applied = || published.state.load().applied_index;
     let started = Instant::now();
     loop {
@@ -85,7 +87,11 @@ fn run(deps: SnapshotReceiverDeps, inbox: &Receiver<Request>) {
                 _ = reply.send(uploads.chunk(body, offset, &bytes, now));
             }
             Some(Request::End(body, message, reply)) => {
-                let result = uploads.end(body, &message, applied());
+                let mut result = uploads.end(body, &message, applied());
+                if let Err(UploadError::NeedsRestart) = result {
+                    restart();
+                    result = Ok(None); // the leader has delivered the snapshot
+                }
                 _ = reply.send(result.map(|state| {
                     if let Some(state) = state {
                         let index = state.applied_index;

@@ -6,6 +6,9 @@
 //! RaftNode is notified of a snapshot only after the file is durable under its final name and has
 //! been read in full. Until then the data is in a temporary file, which is removed at the next
 //! startup.
+//!
+//! If the new state does not fit in memory next to the old one, the member restarts in place and loads
+//! the file alone. Only that frees every reference to the old state, and no client sees an empty one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -83,6 +86,9 @@ pub enum UploadError {
     /// The disk failed. The file was removed.
     #[error(transparent)]
     Disk(DiskError),
+    /// The file is durable under its final name, and the next startup loads it.
+    #[error("the snapshot does not fit in memory next to the current data")]
+    NeedsRestart,
     /// There are too many concurrent requests.
     #[error("the snapshot receiver is busy")]
     Full,
@@ -141,12 +147,21 @@ pub struct SnapshotUpload {
     partial: Option<Partial>,
     /// Has the state with which a received one shares its memory.
     published: Option<Arc<PublishedState>>,
+    /// Returns whether there is memory to load more of a state.
+    has_memory: Box<dyn Fn() -> bool + Send>,
 }
 
 impl SnapshotUpload {
     /// Creates the receiving end for a member of `cluster` whose snapshots are in `dir`.
     pub fn new(dir: SnapshotDir, cluster: ClusterId) -> SnapshotUpload {
-        SnapshotUpload { dir, cluster, last_body: 0, partial: None, published: None }
+        SnapshotUpload {
+            dir,
+            cluster,
+            last_body: 0,
+            partial: None,
+            published: None,
+            has_memory: Box::new(|| true),
+        }
     }
 
     /// Makes received states share the versions that the published state has too.
@@ -155,12 +170,26 @@ impl SnapshotUpload {
         SnapshotUpload { published: Some(published), ..self }
     }
 
-    fn load(&self, reader: &mut SnapshotReader, message: &Message) -> Result<State, UploadError> {
+    /// Makes an upload end with [`UploadError::NeedsRestart`] if `has_memory` returns false while its
+    /// state is being loaded.
+    #[must_use]
+    pub fn limited(self, has_memory: impl Fn() -> bool + Send + 'static) -> SnapshotUpload {
+        SnapshotUpload { has_memory: Box::new(has_memory), ..self }
+    }
+
+    /// Verifies a file and returns its state, or `None` if that does not fit in memory.
+    fn load(
+        &self,
+        reader: &mut SnapshotReader,
+        message: &Message,
+    ) -> Result<Option<State>, UploadError> {
         self.check_meta(reader.meta(), message)?;
         let current = self.published.as_ref().map(|published| published.state.load_full());
         let loader = current.map_or_else(Loader::default, Loader::sharing);
-        let state = state_file::load_with(reader, loader, |_, _| {})?;
-        check_state(&state, message)?;
+        let state = state_file::load_while(reader, loader, |_, _| (self.has_memory)())?;
+        if let Some(state) = &state {
+            check_state(state, message)?;
+        }
         Ok(state)
     }
 
@@ -267,7 +296,7 @@ impl SnapshotUpload {
             return Ok(None);
         }
         let state = match file {
-            // The old and the new state may not fit in memory together. If the process is killed for
+            // Other processes may use the memory that both states need. If this one is killed for
             // that, it starts from this file alone, instead of receiving it again and again.
             File::Growing(mut receiver) if id.len > LARGE_BYTES => {
                 let mut reader = receiver.reader()?;
@@ -283,12 +312,16 @@ impl SnapshotUpload {
             }
             File::Whole => self.load_again(id.name, message)?,
         };
-        Ok(Some(state))
+        state.map(Some).ok_or(UploadError::NeedsRestart)
     }
 
     /// Loads a previously received file. If it is no longer valid, it is moved aside and the next
     /// upload sends it again.
-    fn load_again(&self, name: SnapshotName, message: &Message) -> Result<State, UploadError> {
+    fn load_again(
+        &self,
+        name: SnapshotName,
+        message: &Message,
+    ) -> Result<Option<State>, UploadError> {
         let opened = self.dir.open(name).map_err(UploadError::from);
         let loaded = opened.and_then(|mut reader| self.load(&mut reader, message));
         if let Err(UploadError::Invalid(_)) = loaded {

@@ -196,3 +196,18 @@ fn a_disk_error_leaves_no_incomplete_snapshot() {
     }
     assert!(failed > 15, "{failed}");
 }
+
+#[test]
+fn a_state_that_does_not_fit_is_left_for_the_next_startup_only_if_it_is_intact() {
+    for is_corrupt in [false, true] {
+        let (mut bytes, id, message, _) = snapshot(30, CLUSTER);
+        bytes[1_400_000] ^= u8::from(is_corrupt);
+        let (sim, uploads) = uploads();
+        let mut uploads = uploads.limited(|| false);
+        let body = begin(&mut uploads, id, 0);
+        write(&mut uploads, body, &bytes, 0, bytes.len());
+        let error = uploads.end(body, &message, NONE).err().unwrap();
+        assert_eq!(matches!(error, UploadError::NeedsRestart), !is_corrupt, "{error}");
+        assert_eq!(names(&sim).contains(&id.name.file_name()), !is_corrupt);
+    }
+}

@@ -104,6 +104,7 @@ impl StoreDriver {
         output: &mut impl StoreOutput,
     ) {
         self.proposing.extend(callers);
+        self.engine.set_oldest_awaited(self.proposing.first().map(|(id, _)| id));
         let (started, count) = (ApplyTimer::start(), entries.len());
         self.unapplied = Some(entries);
         while let Some(entries) = self.unapplied.take() {
@@ -178,7 +179,8 @@ impl StoreDriver {
             && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);
         let term = self.published.raft.term();
         if let Some(bytes) = self.published.store_limit() {
-            self.engine.set_store_limit(bytes);
+            let capacity = self.published.memory.size_at_capacity(self.engine.state());
+            self.engine.set_store_limit(bytes, capacity);
         }
         self.handle(StoreInput::Tick { is_leader, term }, output);
         let (gauge, is_shortened) =
@@ -187,7 +189,7 @@ impl StoreDriver {
             tracing::warn!(
                 history_bytes = self.engine.state().history_bytes(),
                 "history is too large for its retention and is compacted earlier; raise \
-                 history-bytes-max if it is set, and quota-backend-bytes otherwise"
+                 history-bytes-max if it is set, and quota-backend-bytes or the memory otherwise"
             );
         }
         gauge.set(is_shortened.into());

@@ -135,6 +135,8 @@ pub enum LeaseEvent {
 #[derive(Debug)]
 pub struct StoreEngine {
     member: MemberId,
+    /// The oldest proposal of this member for which a caller waits, if there is one.
+    oldest_awaited: Option<ProposalId>,
     state: State,
     /// The subscriptions to keys.
     keys: RangeHub,
@@ -143,6 +145,10 @@ pub struct StoreEngine {
     patterns: BTreeMap<SubscriptionId, WatchPattern>,
     lessor: Lessor,
     v3_lessor: V3Lessor,
+    /// When this member started.
+    started: UnixNanos,
+    /// Whether it has applied a lease checkpoint that was proposed since then.
+    has_new_checkpoint: bool,
     compactor: Compactor,
 }
 
@@ -169,7 +175,19 @@ impl StoreEngine {
         });
         let v3_lessor = v3_lessor_of(&state, V3Lessor::default());
         let (keys, paths, patterns) = Default::default();
-        StoreEngine { member, state, keys, paths, patterns, lessor, v3_lessor, compactor }
+        StoreEngine {
+            member,
+            oldest_awaited: Some(ProposalId(0)),
+            state,
+            keys,
+            paths,
+            patterns,
+            lessor,
+            v3_lessor,
+            started: now,
+            has_new_checkpoint: false,
+            compactor,
+        }
     }
 
     /// Sets the checkpoint interval of v3 leases, in ticks.
@@ -183,14 +201,20 @@ impl StoreEngine {
         &self.state
     }
 
+    /// Sets the oldest proposal for which a caller waits. Older ones, such as those from before a
+    /// restart, get no response.
+    pub fn set_oldest_awaited(&mut self, id: Option<ProposalId>) {
+        self.oldest_awaited = id;
+    }
+
     /// Returns the number of subscriptions to v2 paths.
     pub fn watchers(&self) -> usize {
         self.patterns.len()
     }
 
     /// See [`Compactor::set_store_limit`].
-    pub fn set_store_limit(&mut self, bytes: u64) {
-        self.compactor.set_store_limit(bytes);
+    pub fn set_store_limit(&mut self, bytes: u64, capacity: Option<u64>) {
+        self.compactor.set_store_limit(bytes, capacity);
     }
 
     /// Returns whether a size limit has recently cut the history shorter than its retention.
@@ -239,7 +263,12 @@ impl StoreEngine {
                 Err(error) => return vec![StoreEffect::Halt(error)],
             };
             let revision_before = self.state.revision;
-            let outcome = self.state.apply(entry.index, entry.term, proposal.as_ref());
+            let is_awaited = proposal.as_ref().is_some_and(|proposal| {
+                proposal.member == self.member
+                    && self.oldest_awaited.is_some_and(|oldest| proposal.id >= oldest)
+            });
+            let apply = if is_awaited { State::apply } else { State::replay };
+            let outcome = apply(&mut self.state, entry.index, entry.term, proposal.as_ref());
             self.update_clocks(&outcome.leases, &mut effects);
             if let Some(proposal) = &proposal {
                 self.handle_leader_command(proposal, entry.term, &outcome, &mut effects);
@@ -272,7 +301,7 @@ impl StoreEngine {
                 }
                 _ => {}
             }
-            if proposal.member == self.member {
+            if is_awaited {
                 effects.push(StoreEffect::Respond(proposal.id, outcome.applied));
             }
         }

@@ -97,3 +97,16 @@ fn unknown_command_halts_the_store_before_anything_is_published() {
     let [StoreEffect::Halt(error)] = &effects[..] else { panic!("{effects:?}") };
     assert!(error.to_string().contains("install callboard 9.1.0 or later"), "{error}");
 }
+
+#[test]
+fn only_awaited_proposals_get_a_response() {
+    for (member, oldest, expected) in [(1, Some(2), 2), (1, None, 0), (2, Some(1), 0)] {
+        let (state, compactor) = (State::new(Vec::new()), Compactor::new(Retention::Off, 0));
+        let mut engine = StoreEngine::new(MemberId(member), state, compactor, UnixNanos(0));
+        engine.set_oldest_awaited(oldest.map(ProposalId));
+        let entries = (1..=3).map(|index| entry(Index(index), set(&Bytes::new()))).collect();
+        let effects = engine.handle(StoreInput::Apply(entries));
+        let responses = effects.iter().filter(|it| matches!(it, StoreEffect::Respond(..)));
+        assert_eq!(responses.count(), expected);
+    }
+}

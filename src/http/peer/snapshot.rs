@@ -184,7 +184,9 @@ fn error_response(error: &UploadError) -> PeerResponse {
         }
         UploadError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
         UploadError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
-        UploadError::Full | UploadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+        UploadError::Full | UploadError::Stopping | UploadError::NeedsRestart => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
     };
     tracing::warn!(refused = %error, "rejected a snapshot from a peer");
     error_and_close(status, &error.to_string())

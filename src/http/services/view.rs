@@ -95,8 +95,7 @@ impl SharedView {
     /// Returns the result for the published state or a later one.
     pub async fn view(&self, needs_body: bool) -> Result<View, RpcError> {
         let api = &self.api;
-        let catalog =
-            api.catalog.current(api.published.state.load_full()).await.ok_or(RpcError::Stopped)?;
+        let catalog = api.catalog.current(api.published.state.load_full()).await?;
         let (revision, changed_at) = (catalog.revision(), catalog.changed_at());
         let mut latest = self.latest.lock().await;
         if let Some(view) = &*latest

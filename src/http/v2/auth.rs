@@ -38,7 +38,7 @@ use crate::{
         response::{self, ApiResponse},
         routing::{Api, path_tail},
     },
-    service::{ApiContext, auth::HashError, v2_access::Credentials},
+    service::{ApiContext, access::Confirm, auth::HashError, v2_access::Credentials},
     storage::{
         apply::Applied,
         mvcc::auth::{AuthError, AuthState, ROOT, V2AuthOutcome, keys_of_pattern, patterns},
@@ -312,7 +312,7 @@ async fn put_user(
     if updates && !roles.is_empty() {
         return Err(V2AuthHttpError::bad("User JSON contains both roles and grant/revoke"));
     }
-    let password_hash = hash_password(api, password.unwrap_or_default()).await?;
+    let password_hash = hash_password(api, &name, password.unwrap_or_default()).await?;
     let has_roles = !roles.is_empty();
     let put = V2UserPut { name: name.clone(), password_hash, roles, grant, revoke };
     let mut out = br#"{"user":"#.to_vec();
@@ -337,12 +337,15 @@ async fn put_user(
 /// Hashes a password. An empty one means no password.
 async fn hash_password(
     api: &ApiContext,
+    user: &str,
     password: String,
 ) -> Result<Option<PasswordHash>, V2AuthHttpError> {
     if password.is_empty() {
         return Ok(None);
     }
-    api.authenticator.hash(password).await.map(Some).map_err(|error| match error {
+    _ = api.wait_for_auth_state(Confirm::IfPossible).await; // the proposal reports a lost quorum
+    let current = api.published.state.load().auth().password_hash(user).cloned();
+    api.authenticator.rehash(password, current).await.map(Some).map_err(|error| match error {
         HashError::TooLong => V2AuthHttpError::bad(format!("auth: {error}")),
         HashError::TooMany | HashError::Stopping => {
             V2AuthHttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("etcdserver: {error}"))
@@ -449,6 +452,7 @@ fn apply_error(change: &V2AuthChange, error: V3Error) -> V2AuthHttpError {
         | V3Error::Compacted
         | V3Error::FutureRevision
         | V3Error::NoSpace
+        | V3Error::TxnReadsTooMuch
         | V3Error::Corrupt => {
             V2AuthHttpError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
         }

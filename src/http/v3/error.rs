@@ -6,6 +6,7 @@ use std::borrow::Cow;
 
 use crate::{
     actors::mailbox::MailboxError,
+    published::CatalogError,
     service::{
         access::AccessError,
         auth::{HashError, PasswordError},
@@ -240,6 +241,7 @@ impl From<V3Error> for RpcError {
             V3Error::Compacted => RpcError::Compacted,
             V3Error::FutureRevision => RpcError::FutureRevision,
             V3Error::NoSpace => RpcError::NoSpace,
+            V3Error::TxnReadsTooMuch => RpcError::TxnReadsTooMuch,
             V3Error::Corrupt => RpcError::Corrupt,
             V3Error::AuthOldRevision => RpcError::AuthOldRevision,
             V3Error::PermissionDenied => RpcError::PermissionDenied,
@@ -291,6 +293,15 @@ impl From<RequestError> for RpcError {
     }
 }
 
+impl From<CatalogError> for RpcError {
+    fn from(error: CatalogError) -> RpcError {
+        match error {
+            CatalogError::TooLarge => RpcError::with_text(Code::Unavailable, error.to_string()),
+            CatalogError::Stopped => RpcError::Stopped,
+        }
+    }
+}
+
 impl From<FeedError> for RpcError {
     fn from(error: FeedError) -> RpcError {
         match error {
@@ -304,6 +315,7 @@ impl From<FeedError> for RpcError {
 impl From<AccessError> for RpcError {
     fn from(error: AccessError) -> RpcError {
         match error {
+            AccessError::Failed(error) => error.into(),
             AccessError::UserEmpty => RpcError::UserEmpty,
             AccessError::InvalidToken => RpcError::InvalidAuthToken,
             AccessError::OldRevision => RpcError::AuthOldRevision,
@@ -330,7 +342,7 @@ impl From<PasswordError> for RpcError {
             PasswordError::Wrong => RpcError::AuthFailed,
             PasswordError::NoPassword => RpcError::NoPasswordUser,
             PasswordError::TooMany => RpcError::TooManyRequests,
-            PasswordError::Stopping => RpcError::Stopped,
+            PasswordError::Failed(error) => error.into(),
         }
     }
 }

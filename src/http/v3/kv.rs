@@ -8,7 +8,7 @@ use prost::Message as _;
 use super::{
     Services, check,
     convert::{self, range_response, txn_response},
-    error::RpcError,
+    error::{Code, RpcError},
     offload::{INLINE_WORK_MAX, WithPermit},
     pb::{
         KeyValue,
@@ -20,8 +20,8 @@ use super::{
     },
 };
 use crate::{
-    command::{V3Op, V3Range, V3RequestOp, V3Txn},
-    service::caller::RequestContext,
+    command::{V3Op, V3Range, V3Txn},
+    service::{access::Confirm, caller::RequestContext},
     storage::{
         mvcc::{State, auth::KeySpan},
         v3::{self, V3Outcome},
@@ -42,7 +42,6 @@ impl Services {
         let query = convert::range(request);
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
-            authorize(&query)?;
             self.reject_learner()?;
             self.api.read_index().await?;
         }
@@ -69,7 +68,6 @@ impl Services {
     ) -> Result<(T, ResponseHeader), RpcError> {
         let authorize = |(): &()| Ok(self.api.readable_part(caller, keys)?);
         if !serializable {
-            authorize(&())?;
             self.reject_learner()?;
             self.api.read_index().await?;
         }
@@ -125,17 +123,22 @@ impl Services {
         let size = request.encoded_len();
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;
-        let keys_read = self.check_reads(&txn)?;
+        let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
         if v3::writes(&txn) {
             self.check_size(size)?;
             let mut turn = None;
             if keys_read > INLINE_WORK_MAX {
-                self.api.authorize_txn(caller, &txn)?;
+                let authorize = || self.api.authorize_txn(caller, &txn);
+                self.api.confirm_denial(Confirm::Always, authorize).await?;
                 turn = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
             }
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
-            let V3Outcome::Txn(outcome) = outcome else {
-                unreachable!("the outcome of a transaction")
+            let outcome = match outcome {
+                V3Outcome::Txn(outcome) => outcome,
+                V3Outcome::TxnWithoutResults { succeeded } => {
+                    return Err(results_dropped(revision, succeeded));
+                }
+                _ => unreachable!("the outcome of a transaction"),
             };
             return Ok(WithPermit {
                 message: txn_response(self.header(revision), outcome),
@@ -144,7 +147,6 @@ impl Services {
         }
         let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);
         if !serializable {
-            authorize(&txn)?;
             self.api.read_index().await?;
         }
         let header = self.header(Revision(0));
@@ -153,32 +155,6 @@ impl Services {
             Ok(txn_response(header_at(header, state), v3::read_txn(state, txn)?))
         };
         self.run_read(caller, txn, authorize, cost, read).await
-    }
-
-    /// Returns how many keys a transaction can read. Rejects it if it reads the store many times over,
-    /// because every member would have to hold the results.
-    fn check_reads(&self, txn: &V3Txn) -> Result<usize, RpcError> {
-        const KEYS_ALLOWED: usize = 1 << 20;
-        fn keys_read(state: &State, txn: &V3Txn) -> usize {
-            let branch = |ops: &[V3RequestOp]| -> usize {
-                let keys = ops.iter().map(|op| match op {
-                    V3RequestOp::Range(query) => {
-                        v3::range_cost(state, &V3Range { revision: 0, ..query.clone() })
-                    }
-                    V3RequestOp::Txn(inner) => keys_read(state, inner),
-                    V3RequestOp::Put(_) | V3RequestOp::DeleteRange(_) => 0,
-                });
-                keys.sum()
-            };
-            branch(&txn.success).max(branch(&txn.failure))
-        }
-        let state = self.api.published.state.load();
-        let keys = keys_read(&state, txn);
-        if keys <= KEYS_ALLOWED + 2 * state.key_count() {
-            Ok(keys)
-        } else {
-            Err(RpcError::TxnReadsTooMuch)
-        }
     }
 
     /// Compacts the history up to a revision.
@@ -207,6 +183,17 @@ impl Services {
             Ok(())
         }
     }
+}
+
+/// Returns the error for a transaction whose results turned out too large only when it was applied.
+/// Clients treat this code as an unknown outcome, and do not repeat the write.
+fn results_dropped(revision: Revision, succeeded: bool) -> RpcError {
+    let branch = if succeeded { "success" } else { "failure" };
+    let text = format!(
+        "callboard: the {branch} branch of this transaction was applied at revision {revision}, \
+         but its ranges cover too many keys to return; read them separately"
+    );
+    RpcError::with_text(Code::Unknown, text)
 }
 
 /// Returns `header` with the revision of `state`.

@@ -41,21 +41,35 @@ pub fn decode_full<R: Read>(file: R) -> io::Result<impl Read> {
 /// is decompressed twice: to verify it, and then one entry at a time.
 pub fn decode_log<R: Read, E: From<io::Error>>(
     mut file: R,
-    mut each: impl FnMut(Entry) -> Result<(), E>,
+    each: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut compressed = Vec::new();
     file.read_to_end(&mut compressed)?;
-    let mut left = io::copy(&mut Decoder::new(LOG, &compressed[..])?, &mut io::sink())?;
-    let (mut content, mut encoded) = (FrameDecoder::new(&compressed[LOG.len()..]), Vec::new());
-    let truncated = || corrupt("truncated log entry");
-    while left > 0 {
-        let mut len = [0; 4];
-        left = left.checked_sub(4).ok_or_else(truncated)?;
-        content.read_exact(&mut len)?;
-        let len = u64::from(u32::from_le_bytes(len));
-        left = left.checked_sub(len).filter(|_| len <= ENTRY_BYTES_MAX).ok_or_else(truncated)?;
-        encoded.resize(len as usize, 0);
-        content.read_exact(&mut encoded)?;
+    io::copy(&mut Decoder::new(LOG, &compressed[..])?, &mut io::sink())?;
+    read_entries(FrameDecoder::new(&compressed[LOG.len()..]), each)
+}
+
+/// Like [`decode_log`], but does not hold the file in memory. The entries are verified only once this
+/// has succeeded.
+pub fn stream_log(file: impl Read, each: impl FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+    read_entries(Decoder::new(LOG, file)?, each)
+}
+
+fn read_entries<E: From<io::Error>>(
+    mut content: impl Read,
+    mut each: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    // The buffer grows with the bytes that exist, not with a length that may be corrupt.
+    let mut read = |len: u64, buffer: &mut Vec<u8>| {
+        buffer.clear();
+        content.by_ref().take(len).read_to_end(buffer)
+    };
+    let (mut encoded, truncated) = (Vec::new(), || corrupt("truncated log entry"));
+    while read(4, &mut encoded)? > 0 {
+        let len = u64::from(u32::from_le_bytes(*encoded.first_chunk().ok_or_else(truncated)?));
+        if len > ENTRY_BYTES_MAX || read(len, &mut encoded)? as u64 != len {
+            return Err(truncated().into());
+        }
         each(rmp_serde::from_slice(&encoded).map_err(|error| corrupt(&error.to_string()))?)?;
     }
     Ok(())

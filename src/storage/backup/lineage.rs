@@ -8,12 +8,16 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use super::{
-    BackupCatalog, BackupError, BackupTarget, FileName, Listing, archive::decode_log, check_key,
-    restore::load_full,
+    BackupCatalog, BackupError, BackupTarget, FileName, Listing, archive::stream_log, check_key,
+    scan::scan_full,
 };
 use crate::{
     command::Proposal,
-    storage::{disk::Disk, mvcc::State, wal::Entry},
+    storage::{
+        disk::Disk,
+        mvcc::{State, codec::ScannedState},
+        wal::Entry,
+    },
     types::{Revision, UnixNanos},
 };
 
@@ -61,9 +65,9 @@ pub fn compare(
         _ => match spans(catalog).filter(|span| span.file.generation == end.generation).last() {
             Some(span) => has_same_change(target, span.file, span.file.revision, state)?,
             None => match catalog.chains.last().map(|chain| &chain.full) {
-                // Loading a full backup is expensive, so it only settles doubts.
+                // Reading a full backup is expensive, so it only settles doubts.
                 Some(full) if was_at(state, full) == Some(false) => {
-                    has_same_last_change(load_full(target, full, disk, scratch), state)?
+                    has_same_last_change(scan_full(target, full, disk, scratch), state)?
                 }
                 _ => None,
             },
@@ -110,7 +114,7 @@ fn read_log(
 ) -> Result<(), BackupError> {
     let name = file.to_string();
     let read = target.get(&name).and_then(|content| {
-        decode_log(content, |entry| {
+        stream_log(content, |entry| {
             each(entry);
             Ok(())
         })
@@ -166,17 +170,17 @@ fn was_at(state: &State, full: &FileName) -> Option<bool> {
     Some(created <= full.time && superseded.is_none_or(|time| time >= full.time))
 }
 
-/// Returns whether the last change in a loaded full backup is also in this cluster's history.
+/// Returns whether the last change in a full backup is also in this cluster's history.
 /// Returns `None` if either has compacted it, or if the file is unreadable.
-fn has_same_last_change<M>(
-    loaded: Result<(State, M), BackupError>,
+fn has_same_last_change(
+    scanned: Result<ScannedState, BackupError>,
     state: &State,
 ) -> Result<Option<bool>, BackupError> {
-    let backup = match loaded {
+    let backup = match scanned {
         Err(BackupError::Corrupt(..)) => return Ok(None),
-        loaded => loaded?.0,
+        scanned => scanned?,
     };
-    let times = time_of(&backup, backup.revision).zip(time_of(state, backup.revision));
+    let times = backup.last_change.zip(time_of(state, backup.revision));
     Ok(times.map(|(archived, own)| archived == own))
 }
 

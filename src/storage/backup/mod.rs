@@ -12,11 +12,13 @@
 pub mod archive;
 mod catalog;
 mod directory;
+mod download;
 pub mod lineage;
 mod listing;
 mod name;
 pub mod restore;
 pub mod retention;
+pub mod scan;
 mod timeline;
 
 use std::io::{self, Read};

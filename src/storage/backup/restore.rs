@@ -1,18 +1,17 @@
 //! Point-in-time recovery: loads a full backup and replays the log up to the restore point.
 
-use std::{io::Read as _, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use super::{
     BackupCatalog, BackupError, BackupTarget, Chain, FileName, LogPosition, RestorePoint,
-    archive::{decode_full, decode_log},
-    timeline::Timeline,
+    archive::decode_log, download::with_snapshot, timeline::Timeline,
 };
 use crate::{
     command::Proposal,
     storage::{
         disk::Disk,
         mvcc::{State, codec},
-        snapshot::{SnapshotMeta, SnapshotReader},
+        snapshot::SnapshotMeta,
         state_file,
         wal::Entry,
     },
@@ -21,7 +20,6 @@ use crate::{
 
 /// The number of compacted revisions to free after each replayed entry.
 const FREE_BATCH: usize = 64;
-const BUFFER_BYTES: usize = 1 << 20;
 /// How far the log after a point in time is searched for earlier times, in nanoseconds. A wrong time
 /// zone is less than this.
 const CLOCK_ERROR_MAX: u64 = 24 * 3600 * 1_000_000_000;
@@ -121,39 +119,16 @@ fn verify(
     Ok(())
 }
 
-pub(super) fn load_full(
+fn load_full(
     target: &mut dyn BackupTarget,
     name: &FileName,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<(State, SnapshotMeta), BackupError> {
-    let text = name.to_string();
-    let path = name.snapshot().path(scratch);
-    let mut download = || -> Result<(), BackupError> {
-        if disk.exists(&path)? {
-            disk.remove(&path)?;
-        }
-        let mut file = disk.create(&path)?;
-        let source = target.get(&text).map_err(BackupError::of(&text))?;
-        let mut content = decode_full(source).map_err(BackupError::of(&text))?;
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut offset = 0;
-        loop {
-            let len = content.read(&mut buffer).map_err(BackupError::of(&text))?;
-            if len == 0 {
-                return Ok(());
-            }
-            file.write_at(&buffer[..len], offset)?;
-            offset += len as u64;
-        }
-    };
-    let loaded = download().and_then(|()| {
-        let mut reader = SnapshotReader::open(&**disk, &path)?;
+    with_snapshot(target, name, disk, scratch, |reader| {
         let meta = reader.meta().clone();
-        Ok((state_file::load(&mut reader, |_, _| {})?, meta))
-    });
-    _ = disk.remove(&path);
-    loaded
+        Ok((state_file::load(reader, |_, _| {})?, meta))
+    })
 }
 
 /// Applies log entries to a state, up to a restore point.
@@ -257,7 +232,7 @@ impl Replay {
             RestorePoint::Revision(wanted) => Some((wanted, self.state.clone())),
             _ => None,
         };
-        self.state.apply(entry.index, entry.term, proposal.as_ref());
+        self.state.replay(entry.index, entry.term, proposal.as_ref());
         if let Some((_, before)) = limit.filter(|(wanted, _)| self.state.revision > *wanted) {
             self.state = before;
             return Ok(());
@@ -289,6 +264,7 @@ mod tests {
             backup::{
                 DirectoryTarget,
                 archive::{LogEncoder, encode_full},
+                scan::verify_by_streaming,
             },
             sim_disk::SimDisk,
             test_store,
@@ -322,8 +298,14 @@ mod tests {
         name
     }
 
-    /// Verifies a full backup that has the value `new`, after a log that has written `logged`.
-    fn verify_after(logged: &str) -> Result<(), BackupError> {
+    /// Verifies a full backup that has the value `new`, after a log that has written `logged` at
+    /// `index`. Returns the results of replaying and of streaming. A file whose name ends with
+    /// `truncated` loses its last byte.
+    fn verify_after(
+        logged: &str,
+        index: u64,
+        truncated: Option<&str>,
+    ) -> [Result<(), BackupError>; 2] {
         let (disk, scratch): (Arc<dyn Disk>, _) = (Arc::new(SimDisk::new()), Path::new("/scratch"));
         disk.create_dir(scratch).unwrap();
         let mut target = DirectoryTarget::new(Arc::clone(&disk), Path::new("/backup"), MemberId(1));
@@ -336,16 +318,35 @@ mod tests {
         let log = FileName { first: Some(Index(2)), ..full };
         let mut encoder = LogEncoder::default();
         let data = rmp_serde::to_vec(&put(logged)).unwrap().into();
-        encoder.add(&Entry { term: Term(1), index: Index(2), data, ..Entry::default() });
+        encoder.add(&Entry { term: Term(1), index: Index(index), data, ..Entry::default() });
         target.put(&log.to_string(), &mut &encoder.finish()[..]).unwrap();
         let catalog = BackupCatalog::new(vec![earlier, log, full]);
-        verify_full_backup(&mut target, &catalog, &full, &disk, scratch)
+        for name in [log.to_string(), full.to_string()] {
+            if truncated.is_some_and(|suffix| name.ends_with(suffix)) {
+                let mut bytes = Vec::new();
+                target.get(&name).unwrap().read_to_end(&mut bytes).unwrap();
+                target.delete(&name).unwrap();
+                target.put(&name, &mut &bytes[..bytes.len() - 1]).unwrap();
+            }
+        }
+        [
+            verify_full_backup(&mut target, &catalog, &full, &disk, scratch),
+            verify_by_streaming(&mut target, &catalog, &full, &disk, scratch),
+        ]
+    }
+
+    #[test]
+    fn streaming_detects_corrupt_files_and_gaps_too() {
+        for (index, truncated) in [(1, None), (3, None), (2, Some(".log")), (2, Some(".full"))] {
+            let results = verify_after("new", index, truncated);
+            assert!(results.iter().all(Result::is_err), "{index} {truncated:?}: {results:?}");
+        }
     }
 
     #[test]
     fn a_full_backup_that_differs_from_the_log_fails_verification() {
-        verify_after("new").unwrap();
-        let result = verify_after("other");
+        verify_after("new", 2, None).into_iter().for_each(Result::unwrap);
+        let [result, _] = verify_after("other", 2, None);
         assert!(matches!(result, Err(BackupError::Differs(_))), "{result:?}");
     }
 }

@@ -11,12 +11,14 @@ mod extras;
 mod fast_path;
 mod loader;
 mod parts;
+mod scanner;
 #[cfg(test)]
 mod tests;
 
 pub use delta::{accounts_hash, apply_delta, encode_delta, keys_hash};
 pub use extras::{ExtrasLoader, RevisionExtras, encode_extras};
 pub use loader::Loader;
+pub use scanner::{ScannedState, Scanner};
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -3,7 +3,7 @@
 //! revisions.
 
 use super::{
-    V3Applied, V3ApplyOutcome, V3Error, V3Outcome, auth, lease, txn,
+    RangeResults, V3Applied, V3ApplyOutcome, V3Error, V3Outcome, auth, lease, txn,
     write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
@@ -19,10 +19,21 @@ pub fn apply(
     time: UnixNanos,
     command: &V3Command,
 ) -> V3ApplyOutcome {
+    apply_with(state, term, time, command, RangeResults::Build)
+}
+
+/// Like [`apply`], but can skip the ranges of a transaction.
+pub fn apply_with(
+    state: &mut State,
+    term: Term,
+    time: UnixNanos,
+    command: &V3Command,
+    results: RangeResults,
+) -> V3ApplyOutcome {
     let mut writer = V3WriteTxn::new(state, time);
     let result = auth::authorize(writer.state(), command)
         .and_then(|()| check_alarms(writer.state(), &command.op))
-        .and_then(|()| execute(&mut writer, term, &command.op));
+        .and_then(|()| execute(&mut writer, term, &command.op, results));
     let (records, leases) = (writer.records, writer.leases);
     V3ApplyOutcome { applied: V3Applied { revision: state.revision, result }, records, leases }
 }
@@ -31,7 +42,7 @@ pub fn apply(
 /// operation that fails changes nothing.
 pub fn apply_unchecked(state: &mut State, time: UnixNanos, op: &V3Op) {
     let term = state.applied_term;
-    _ = execute(&mut V3WriteTxn::new(state, time), term, op);
+    _ = execute(&mut V3WriteTxn::new(state, time), term, op, RangeResults::Skip);
 }
 
 /// Raises the revision to `revision` and compacts all history up to it. The same permissions and
@@ -51,7 +62,12 @@ pub fn raise_revision(
     V3Applied { revision: state.revision, result: allowed.map(|()| outcome) }
 }
 
-fn execute(writer: &mut V3WriteTxn<'_>, term: Term, op: &V3Op) -> Result<V3Outcome, V3Error> {
+fn execute(
+    writer: &mut V3WriteTxn<'_>,
+    term: Term,
+    op: &V3Op,
+    results: RangeResults,
+) -> Result<V3Outcome, V3Error> {
     let outcome = match op {
         V3Op::Put(put) => {
             check_put(writer.state(), put)?;
@@ -61,7 +77,7 @@ fn execute(writer: &mut V3WriteTxn<'_>, term: Term, op: &V3Op) -> Result<V3Outco
             let (deleted, prev) = writer.delete_range(delete);
             V3Outcome::DeleteRange(deleted, prev)
         }
-        V3Op::Txn(txn) => V3Outcome::Txn(txn::write_txn(writer, txn)?),
+        V3Op::Txn(txn) => txn::write_txn(writer, txn, results)?,
         V3Op::Compact { revision } => {
             compact(writer.state_mut(), *revision)?;
             V3Outcome::Done

@@ -20,6 +20,9 @@ pub enum V3Error {
     /// The requested revision does not exist yet.
     #[error("required revision is a future revision")]
     FutureRevision,
+    /// The ranges of a transaction read the store many times over.
+    #[error("the ranges of this transaction cover too many keys")]
+    TxnReadsTooMuch,
     /// The storage quota is exceeded and the NOSPACE alarm is active.
     #[error("database space exceeded")]
     NoSpace,

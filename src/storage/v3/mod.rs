@@ -12,10 +12,11 @@ mod outcome;
 mod range;
 mod revisions;
 mod txn;
+mod txn_reads;
 mod write_txn;
 
-pub(super) use apply::apply_unchecked;
 pub use apply::{apply, raise_revision};
+pub(super) use apply::{apply_unchecked, apply_with};
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
 };
@@ -23,8 +24,9 @@ pub use browse::{FolderEntry, Page, count_keys, list_folder, search_keys};
 pub use error::V3Error;
 pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;
-pub use outcome::{V3Applied, V3ApplyOutcome, V3Outcome};
+pub use outcome::{OpOutcome, TxnOutcome, V3Applied, V3ApplyOutcome, V3Outcome};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
 pub(super) use txn::has_put;
-pub use txn::{OpOutcome, TxnOutcome, read_txn, read_txn_cost, writes};
+pub use txn::{read_txn, read_txn_cost, writes};
+pub use txn_reads::{RangeResults, check_txn_reads};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{TxnOutcome, V3Error};
+use super::{RangeOutcome, V3Error};
 use crate::{
     storage::{
         apply::LeaseChange,
@@ -33,12 +33,39 @@ pub enum V3Outcome {
     /// The number of deleted keys, and the keys themselves if requested.
     DeleteRange(u64, Vec<KeyRecord>),
     Txn(TxnOutcome),
+    /// A transaction was applied, but the results of its ranges were not wanted or were too large.
+    TxnWithoutResults {
+        /// True if all conditions were met.
+        succeeded: bool,
+    },
     /// The outcome of a v2 request that changed users or roles.
     V2Auth(V2AuthOutcome),
     /// The revision before it was raised.
     RaisedFrom(Revision),
     /// The command has no further result.
     Done,
+}
+
+/// The outcome of a transaction.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TxnOutcome {
+    /// True if all conditions were met.
+    pub succeeded: bool,
+    /// One outcome for each operation of the chosen branch.
+    pub responses: Vec<OpOutcome>,
+}
+
+/// The outcome of an operation in a transaction, with the revision for its header.
+#[derive(Clone, Debug, PartialEq)]
+pub enum OpOutcome {
+    /// The keys that were read.
+    Range(RangeOutcome),
+    /// The previous version of the key, if requested.
+    Put(Revision, Option<KeyRecord>),
+    /// The number of deleted keys, and the keys themselves if requested.
+    DeleteRange(Revision, u64, Vec<KeyRecord>),
+    /// The outcome of a nested transaction.
+    Txn(TxnOutcome),
 }
 
 /// All effects of a v3 command.

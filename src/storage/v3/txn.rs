@@ -8,9 +8,10 @@
 use std::cmp::Ordering;
 
 use super::{
-    RangeOutcome, V3Error,
+    OpOutcome, RangeOutcome, TxnOutcome, V3Error, V3Outcome,
     historical_range::{RangeAtRevision, revision_of},
-    range::{self, range},
+    range::range_cost,
+    txn_reads::{RangeReader, RangeResults},
     write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
@@ -20,28 +21,6 @@ use crate::{
     storage::mvcc::{State, record::KeyRecord},
     types::Revision,
 };
-
-/// The outcome of a transaction.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TxnOutcome {
-    /// True if all conditions were met.
-    pub succeeded: bool,
-    /// One outcome for each operation of the chosen branch.
-    pub responses: Vec<OpOutcome>,
-}
-
-/// The outcome of an operation in a transaction, with the revision for its header.
-#[derive(Clone, Debug, PartialEq)]
-pub enum OpOutcome {
-    /// The keys that were read.
-    Range(RangeOutcome),
-    /// The previous version of the key, if requested.
-    Put(Revision, Option<KeyRecord>),
-    /// The number of deleted keys, and the keys themselves if requested.
-    DeleteRange(Revision, u64, Vec<KeyRecord>),
-    /// The outcome of a nested transaction.
-    Txn(TxnOutcome),
-}
 
 /// Returns whether a transaction may write, that is, whether any branch has a put or a deletion.
 pub fn writes(txn: &V3Txn) -> bool {
@@ -112,40 +91,58 @@ impl<'a> Branch<'a> {
 pub fn read_txn(state: &State, txn: &V3Txn) -> Result<TxnOutcome, V3Error> {
     let branch = Branch::select(state, txn);
     branch.check(state)?;
-    read(state, &branch)
+    read(state, &branch, &mut RangeReader::new(state))
 }
 
-fn read(state: &State, branch: &Branch<'_>) -> Result<TxnOutcome, V3Error> {
+fn read(
+    state: &State,
+    branch: &Branch<'_>,
+    reader: &mut RangeReader,
+) -> Result<TxnOutcome, V3Error> {
     let responses = branch.ops.iter().filter_map(|step| match step {
-        TxnStep::Range(query) => Some(range(state, query).map(OpOutcome::Range)),
-        TxnStep::Txn(inner) => Some(read(state, inner).map(OpOutcome::Txn)),
+        TxnStep::Range(query) => Some(reader.read(state, query).map(OpOutcome::Range)),
+        TxnStep::Txn(inner) => Some(read(state, inner, reader).map(OpOutcome::Txn)),
         TxnStep::Put(_) | TxnStep::DeleteRange(_) => None, // absent from a read-only transaction
     });
     Ok(TxnOutcome { succeeded: branch.succeeded, responses: responses.collect::<Result<_, _>>()? })
 }
 
-/// Executes a transaction that may write.
-pub(super) fn write_txn(writer: &mut V3WriteTxn<'_>, txn: &V3Txn) -> Result<TxnOutcome, V3Error> {
+/// Executes a transaction that may write. The writes do not depend on `results` or on their limit.
+pub(super) fn write_txn(
+    writer: &mut V3WriteTxn<'_>,
+    txn: &V3Txn,
+    results: RangeResults,
+) -> Result<V3Outcome, V3Error> {
     let branch = Branch::select(writer.state(), txn);
     branch.check(writer.state())?;
-    let before = branch.reads_past().then(|| writer.state().clone());
-    write(writer, &branch, before.as_ref())
+    let mut reader = (results == RangeResults::Build).then(|| RangeReader::new(writer.state()));
+    let before = (reader.is_some() && branch.reads_past()).then(|| writer.state().clone());
+    let outcome = write(writer, &branch, before.as_ref(), &mut reader);
+    Ok(match reader {
+        Some(_) => V3Outcome::Txn(outcome),
+        None => V3Outcome::TxnWithoutResults { succeeded: branch.succeeded },
+    })
 }
 
+/// Executes a branch that has passed its check. Removes `reader` when the results exceed their limit.
+/// Without a reader, the outcome lacks the ranges.
 fn write(
     writer: &mut V3WriteTxn<'_>,
     branch: &Branch<'_>,
     before: Option<&State>,
-) -> Result<TxnOutcome, V3Error> {
+    reader: &mut Option<RangeReader>,
+) -> TxnOutcome {
     let mut responses = Vec::with_capacity(branch.ops.len());
     for step in &branch.ops {
-        responses.push(match step {
+        let response = match step {
             TxnStep::Range(query) => {
                 let has_revision = query.revision > 0;
                 let state = before.filter(|_| has_revision).unwrap_or(writer.state());
-                let mut outcome = range(state, query)?;
-                outcome.revision = writer.revision();
-                OpOutcome::Range(outcome)
+                let Some(Ok(outcome)) = reader.as_mut().map(|it| it.read(state, query)) else {
+                    *reader = None;
+                    continue;
+                };
+                OpOutcome::Range(RangeOutcome { revision: writer.revision(), ..outcome })
             }
             TxnStep::Put(put) => {
                 let prev = writer.put(put);
@@ -155,10 +152,11 @@ fn write(
                 let (deleted, prev) = writer.delete_range(delete);
                 OpOutcome::DeleteRange(writer.revision(), deleted, prev)
             }
-            TxnStep::Txn(inner) => OpOutcome::Txn(write(writer, inner, before)?),
-        });
+            TxnStep::Txn(inner) => OpOutcome::Txn(write(writer, inner, before, reader)),
+        };
+        responses.push(response);
     }
-    Ok(TxnOutcome { succeeded: branch.succeeded, responses })
+    TxnOutcome { succeeded: branch.succeeded, responses }
 }
 
 /// Checks that a range can be read. Inside a transaction, unlike in a standalone range request,
@@ -178,7 +176,7 @@ pub fn read_txn_cost(state: &State, txn: &V3Txn) -> usize {
         _ => 1,
     });
     let ops = txn.success.iter().chain(&txn.failure).map(|op| match op {
-        V3RequestOp::Range(query) => range::range_cost(state, query),
+        V3RequestOp::Range(query) => range_cost(state, query),
         V3RequestOp::Txn(inner) => read_txn_cost(state, inner),
         V3RequestOp::Put(_) | V3RequestOp::DeleteRange(_) => 1,
     });

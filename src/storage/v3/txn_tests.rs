@@ -1,12 +1,15 @@
 //! Tests the conditions, branches, order and revisions of transactions.
 
-use super::super::{V3Applied, V3Outcome};
+use super::super::{V3Applied, apply_with, check_txn_reads};
 use super::*;
 use crate::storage::test_store::{TestStore, keys, put, query, query_at, shown};
 use crate::{
-    command::V3Op,
-    storage::mvcc::record::{Action, RevisionRecord},
-    types::LeaseId,
+    command::{V3Command, V3Op},
+    storage::mvcc::{
+        codec,
+        record::{Action, RevisionRecord},
+    },
+    types::{LeaseId, Term, UnixNanos},
 };
 use CompareResult::{Equal, Greater, Less, NotEqual};
 use bytes::Bytes;
@@ -323,4 +326,44 @@ fn txn_cost_counts_conditions_and_both_branches() {
         failure: vec![range_op_at("001", 41)],
     };
     assert_eq!(read_txn_cost(&store.state, &txn), 50 + 1 + 50 + 1 + 11);
+}
+
+#[test]
+fn the_limit_on_results_does_not_change_the_writes() {
+    let mut store = TestStore::new();
+    let puts = (0..2000).map(|key| put_op(&format!("k{key}"), "")).collect::<Vec<_>>();
+    let estimate = |ranges| {
+        let txn =
+            then([puts.clone(), vec![range_op("k..l"); ranges], vec![range_op("a..k")]].concat());
+        check_txn_reads(&store.state, &txn)
+    };
+    assert_eq!([estimate(3), estimate(600)], [Ok(6000), Err(V3Error::TxnReadsTooMuch)]);
+
+    store.v3(V3Op::Txn(then(puts)));
+    let read = read_txn(&store.state, &then(vec![range_op("k..l"); 600]));
+    assert_eq!(read.err(), Some(V3Error::TxnReadsTooMuch));
+
+    let ops = [vec![put_op("a", "1")], vec![range_op("k..l"); 600], vec![put_op("b", "2")]];
+    let applied = store.v3(V3Op::Txn(then(ops.concat())));
+    assert_eq!(applied.result, Ok(V3Outcome::TxnWithoutResults { succeeded: true }));
+    assert_eq!(store.read("a..c", 0), "a=1 b=2");
+}
+
+#[test]
+fn skipping_the_ranges_leads_to_the_same_state() {
+    // A range at a future revision must still make the whole transaction fail.
+    for (revision, expected) in [
+        (0, Ok(V3Outcome::TxnWithoutResults { succeeded: true })),
+        (9, Err(V3Error::FutureRevision)),
+    ] {
+        let txn = then(vec![put_op("a", "1"), range_op_at("a..", revision), put_op("b", "2")]);
+        let command = V3Command { caller: None, op: V3Op::Txn(txn) };
+        let [(built, _), (skipped, result)] =
+            [RangeResults::Build, RangeResults::Skip].map(|results| {
+                let mut state = State::new(Vec::new());
+                let outcome = apply_with(&mut state, Term(1), UnixNanos(1), &command, results);
+                (codec::digest(&state), outcome.applied.result)
+            });
+        assert_eq!((skipped, result), (built, expected));
+    }
 }

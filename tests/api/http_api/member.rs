@@ -58,6 +58,7 @@ pub const NOW: UnixNanos = UnixNanos(1_767_225_600_000_000_000);
 /// Replaces RaftNode: commits each proposal at once. While `hold` is set, it keeps proposals
 /// without a response.
 struct Log {
+    published: Arc<PublishedState>,
     store: Addr<Store>,
     hold: Arc<AtomicBool>,
     kept: Vec<Envelope<Propose>>,
@@ -127,7 +128,14 @@ impl Handler<Envelope<ReadIndex>> for Log {
 
     fn handle(&mut self, envelope: Envelope<ReadIndex>, _ctx: &mut Context<Self>) {
         let (ReadIndex, reply) = envelope.take();
-        _ = reply.send(Ok(self.last));
+        self.commit_overtaking();
+        let (published, last) = (Arc::clone(&self.published), self.last);
+        actix::spawn(async move {
+            while published.state.load().applied_index < last {
+                tokio::task::yield_now().await;
+            }
+            _ = reply.send(Ok(last));
+        });
     }
 }
 
@@ -214,6 +222,7 @@ impl Member {
         let hold = Arc::new(AtomicBool::new(false));
         let overtaking = Arc::new(Mutex::default());
         let log = Log {
+            published: Arc::clone(&published),
             store: store.clone(),
             hold: Arc::clone(&hold),
             kept: Vec::new(),
@@ -269,7 +278,7 @@ impl Member {
             },
             leases: Mailbox::new(keeper.recipient(), Arc::clone(&store_limiter)),
             published,
-            catalog: callboard::published::SharedCatalog::new("/services/"),
+            catalog: callboard::published::SharedCatalog::new("/services/", u64::MAX),
             monitoring: Monitoring {
                 metrics,
                 grpc: Arc::new(GrpcMetrics::new(&Method::labels(), false)),
@@ -303,8 +312,8 @@ impl Member {
         Member { api, clients, probes, hold, overtaking, http }
     }
 
-    /// Commits one of these commands just before each of the next proposals, as if another member
-    /// had been faster.
+    /// Commits one of these commands just before each of the next proposals and read indexes, as if
+    /// another member had been faster.
     pub fn overtake(&self, commands: impl IntoIterator<Item = Command>) {
         self.overtaking.lock().unwrap().extend(commands);
     }

@@ -64,24 +64,26 @@ pub struct Drains {
 }
 
 impl Drains {
-    /// Records whether the complete `key` of a drain exists.
-    pub fn set(&mut self, drain: Drain, key: &[u8], exists: bool) {
+    /// Records whether the complete `key` of a drain exists. Returns whether that has changed.
+    pub fn set(&mut self, drain: Drain, key: &[u8], exists: bool) -> bool {
         let set_in = |drains: &mut BTreeMap<String, Keys>, name: String| {
             let keys = drains.entry(name.clone()).or_default();
             let key = String::from_utf8_lossy(key).into_owned();
-            _ = if exists { keys.insert(key) } else { keys.remove(&key) };
+            let has_changed = if exists { keys.insert(key) } else { keys.remove(&key) };
             if keys.is_empty() {
                 drains.remove(&name);
             }
+            has_changed
         };
         match drain {
             Drain::Host(host) => set_in(&mut self.hosts, host),
             Drain::Instance { service, id } => {
                 let ids = self.instances.entry(service.clone()).or_default();
-                set_in(ids, id);
+                let has_changed = set_in(ids, id);
                 if ids.is_empty() {
                     self.instances.remove(&service);
                 }
+                has_changed
             }
         }
     }

@@ -201,7 +201,7 @@ impl Fixture {
             cluster: OPTIONS.cluster,
             member: MemberId(1),
             target: Box::new(FaultyTarget(open(disk), Arc::clone(&faults))),
-            verify: Box::new(move |full| {
+            verify: Box::new(move |_, full| {
                 if verifier.lock().unwrap().cannot_verify {
                     return Err(BackupError::Unverified(full.to_string(), "no memory".into()));
                 }

@@ -24,13 +24,20 @@ const CATCH_UP_SILENCE_TIMEOUTS: u64 = 10;
 pub struct RetentionLimits {
     /// The size of the log in memory. Entries that are not applied yet may exceed it.
     pub memory_bytes: usize,
+    /// A lower size for a member with little free memory. Entries that BackupWriter has yet to read may
+    /// exceed it, because evicting them would leave a gap in the backup.
+    pub reduced_memory_bytes: usize,
     /// The size of the entries that are retained only in the WAL.
     pub wal_bytes: u64,
 }
 
 impl Default for RetentionLimits {
     fn default() -> RetentionLimits {
-        RetentionLimits { memory_bytes: 64 << 20, wal_bytes: 1 << 30 }
+        RetentionLimits {
+            memory_bytes: 64 << 20,
+            reduced_memory_bytes: usize::MAX,
+            wal_bytes: 1 << 30,
+        }
     }
 }
 
@@ -113,6 +120,11 @@ impl RaftEngine {
     pub(super) fn check_followers(&mut self) {
         let (is_leader, now, timeout) =
             (self.is_leader(), self.now, self.config.election_ticks as u64);
+        // A follower may restart to load its snapshot. Like the limit on the WAL, the time for that
+        // grows with the state.
+        let scale =
+            self.replication.retention.limits.wal_bytes / RetentionLimits::default().wal_bytes;
+        let catch_up_timeouts = CATCH_UP_SILENCE_TIMEOUTS * scale.max(1);
         let Followers { by_id, caught_up_at } = &mut self.replication.followers;
 
         by_id.retain(|&id, follower| {
@@ -120,7 +132,7 @@ impl RaftEngine {
             if progress.state == ProgressState::Replicate && progress.matched >= caught_up_at.0 {
                 (follower.is_catching_up, follower.needed_snapshot) = (false, false);
             }
-            let timeouts = if follower.is_catching_up { CATCH_UP_SILENCE_TIMEOUTS } else { 1 };
+            let timeouts = if follower.is_catching_up { catch_up_timeouts } else { 1 };
             progress.state == ProgressState::Snapshot
                 || now - follower.responded_at < timeouts * timeout
         });
@@ -144,8 +156,10 @@ impl RaftEngine {
         let retention = &self.replication.retention;
         let keep = if self.has_peers() { retention.catch_up_entries } else { 0 };
         let archived = retention.backup_from.map_or(u64::MAX, |from| from.0.saturating_sub(1));
+        let uploaded = if self.is_leader() { archived } else { u64::MAX };
         let log = self.node.mut_store();
         log.compact(Index(self.applied.0.saturating_sub(keep).min(archived).min(replicated)));
+        log.evict(self.applied.min(Index(uploaded)), retention.limits.reduced_memory_bytes);
         log.evict(self.applied, retention.limits.memory_bytes);
         log.compact_evicted(Index(replicated), retention.limits.wal_bytes);
     }
