@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     metrics::Page,
-    service::{ApiContext, v2_access::Credentials},
+    service::{ApiContext, access::Confirm, v2_access::Credentials},
     storage::mvcc::Member,
     tls::PeerAddress,
 };
@@ -72,7 +72,7 @@ async fn handle(api: Api, credentials: Credentials, mut caller: HttpCaller) -> A
             return error.to_response();
         }
         api.wait_for_token(&caller.context).await;
-        if let Err(error) = api.authorize_user(&caller.context) {
+        if let Err(error) = api.require_user(&caller.context, Confirm::Briefly).await {
             return RestError::from(RpcError::from(error)).to_response();
         }
     }

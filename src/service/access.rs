@@ -5,16 +5,18 @@
 //! Users and roles may change after a check, so requests are rechecked: a write when it is applied
 //! ([`crate::storage::v3`]), a linearizable read after its wait, and a watch or other stream after
 //! every change to users or roles ([`ApiContext::auth_revision`]).
+//!
+//! The `authorize` methods use this member's state, which may be stale. Their denials reach a client
+//! only after a read index; see [`ApiContext::confirm_denial`] and the `require` methods.
 
 use std::sync::Arc;
-
-use arc_swap::Guard;
 
 use super::{
     ApiContext,
     activity::trace,
-    auth::{AuthenticatedUser, certificate::CommonName},
+    auth::{VerifiedUser, certificate::CommonName},
     caller::RequestContext,
+    error::RequestError,
 };
 use crate::{
     command::{AuthInfo, KeyRange, V3Op, V3Txn},
@@ -29,7 +31,13 @@ use crate::{
     types::LeaseId,
 };
 
+mod denial;
 mod priority;
+
+pub use denial::Confirm;
+
+/// The key that `etcdctl endpoint health` and similar checks read.
+const HEALTH_KEY: &str = "health";
 
 /// The reason why access was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,6 +54,9 @@ pub enum AccessError {
     /// The user's roles do not permit the operation.
     #[error("permission denied")]
     PermissionDenied,
+    /// A denial could not be confirmed.
+    #[error(transparent)]
+    Failed(#[from] RequestError),
 }
 
 impl From<V3Error> for AccessError {
@@ -58,7 +69,7 @@ impl From<V3Error> for AccessError {
 /// A caller and its current permissions.
 struct AuthorizedUser {
     state: Arc<State>,
-    user: String,
+    user: VerifiedUser,
     permissions: Arc<EffectivePermissions>,
     /// Whether the caller's token predates a change to users or roles.
     is_outdated: bool,
@@ -74,7 +85,7 @@ impl AuthorizedUser {
 /// The authorization for a streamed response, rechecked before each chunk.
 pub struct StreamAuthorization {
     api: Arc<ApiContext>,
-    user: Option<AuthenticatedUser>,
+    user: Option<VerifiedUser>,
     access: Access,
 }
 
@@ -99,6 +110,12 @@ impl StreamAuthorization {
     }
 }
 
+fn has_only_certificate(caller: &RequestContext) -> bool {
+    caller.token.is_none()
+        && caller.authenticated.is_none()
+        && caller.certificate.as_ref().is_some_and(CommonName::is_credential)
+}
+
 impl ApiContext {
     /// Looks up the caller's user and permissions. Returns `None` if authentication is disabled.
     fn authenticate(&self, caller: &RequestContext) -> Result<Option<AuthorizedUser>, AccessError> {
@@ -106,39 +123,53 @@ impl ApiContext {
         if !state.auth().enabled() {
             return Ok(None);
         }
-        let state = Guard::into_inner(state);
-        let auth = state.auth();
-        let by_certificate = caller.certificate.as_ref().and_then(CommonName::user);
-        let found = match (&caller.authenticated, &caller.token, by_certificate) {
-            (Some(authenticated), ..) => authenticated.clone(),
-            (None, Some(token), _) => {
+        let found = self.identify(&state, caller)?;
+        trace::identify(&found.user.name);
+        Ok(Some(found))
+    }
+
+    fn identify(
+        &self,
+        state: &Arc<State>,
+        caller: &RequestContext,
+    ) -> Result<AuthorizedUser, AccessError> {
+        let (auth, certificate) = (state.auth(), caller.certificate.as_ref());
+        let mut is_outdated = false;
+        let (permissions, user) = match (&caller.authenticated, &caller.token) {
+            (Some(user), _) => {
+                (user.permissions(auth).ok_or(AccessError::InvalidToken)?, user.clone())
+            }
+            (None, Some(token)) => {
                 let found = self.authenticator.identify(&self.published, token);
-                found.ok_or(AccessError::InvalidToken)?
+                let found = found.ok_or(AccessError::InvalidToken)?;
+                is_outdated = found.pinned && found.auth_revision < auth.revision();
+                let error =
+                    if is_outdated { AccessError::OldRevision } else { AccessError::InvalidToken };
+                let permissions = auth.permissions_of(&found.user, found.auth_revision);
+                (permissions.ok_or(error)?, VerifiedUser::by_password(auth, found.user))
             }
-            (None, None, Some(name)) => {
-                let (user, auth_revision) = (name.to_owned(), auth.revision());
-                if !auth.users().contains_key(&user) {
-                    return Err(AccessError::PermissionDenied); // valid certificate, unknown user
-                }
-                AuthenticatedUser { user, auth_revision, pinned: false }
+            (None, None) => {
+                let user =
+                    VerifiedUser::by_certificate(certificate).ok_or(AccessError::UserEmpty)?;
+                (user.permissions(auth).ok_or(AccessError::PermissionDenied)?, user)
             }
-            (None, None, None) => return Err(AccessError::UserEmpty),
         };
-        let permissions = auth.permissions_of(&found.user, found.auth_revision).cloned();
-        let is_outdated = found.pinned && found.auth_revision < auth.revision();
-        match permissions {
-            Some(permissions) => {
-                trace::identify(&found.user);
-                Ok(Some(AuthorizedUser { user: found.user, permissions, is_outdated, state }))
-            }
-            None if is_outdated => Err(AccessError::OldRevision),
-            None => Err(AccessError::InvalidToken),
+        let (user, permissions) = (user.with_certificate(certificate), Arc::clone(permissions));
+        Ok(AuthorizedUser { state: Arc::clone(state), user, permissions, is_outdated })
+    }
+
+    /// Identifies the caller while authentication is disabled, so that its request or stream can
+    /// continue if authentication is enabled meanwhile.
+    fn optional_user(&self, state: &Arc<State>, caller: &RequestContext) -> Option<VerifiedUser> {
+        if has_only_certificate(caller) {
+            return VerifiedUser::by_certificate(caller.certificate.as_ref());
         }
+        self.identify(state, caller).ok().map(|found| found.user)
     }
 
     /// Returns the caller's name, or `None` if authentication is disabled.
     pub fn user_of(&self, caller: &RequestContext) -> Result<Option<String>, AccessError> {
-        Ok(self.authenticate(caller)?.map(|found| found.user))
+        Ok(self.authenticate(caller)?.map(|found| found.user.name))
     }
 
     /// Returns the caller's name for the audit log, empty if it has none.
@@ -168,18 +199,23 @@ impl ApiContext {
         self.published.state.load().auth().stamp()
     }
 
-    /// Authorizes a write. Returns the user to record in the log entry, or `None` if authentication
-    /// is disabled.
+    /// Authorizes a write. Returns the user to record in the log entry, which is optional while
+    /// authentication is disabled.
     pub fn authorize(
         &self,
         caller: &RequestContext,
         op: &V3Op,
     ) -> Result<Option<AuthInfo>, AccessError> {
-        let Some(found) = self.authenticate(caller)? else { return Ok(None) };
-        let found = if matches!(op, V3Op::Auth(_)) { found } else { found.for_keys()? };
+        let Some(found) = self.authenticate(caller)? else {
+            let state = self.published.state.load();
+            return Ok(self
+                .optional_user(&state, caller)
+                .map(|user| user.into_auth_info(state.auth())));
+        };
+        let has_keys = matches!(op, V3Op::Put(_) | V3Op::DeleteRange(_) | V3Op::Txn(_));
+        let found = if has_keys { found.for_keys()? } else { found };
         v3::permits(&found.state, &found.permissions, op)?;
-        let auth_revision = found.state.auth().revision();
-        Ok(Some(AuthInfo { user: found.user, auth_revision }))
+        Ok(Some(found.user.into_auth_info(found.state.auth())))
     }
 
     /// Authorizes a read or a watch of these keys.
@@ -188,8 +224,16 @@ impl ApiContext {
         caller: &RequestContext,
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
-        let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        Ok(v3::permits_read(&found.for_keys()?.permissions, keys)?)
+        match self.authenticate(caller) {
+            Ok(None) => Ok(()),
+            Ok(Some(found)) => Ok(v3::permits_read(&found.for_keys()?.permissions, keys)?),
+            // Health checks accept only this error. For other keys, a certificate without a name
+            // gets `UserEmpty`, after which clients that have a password log in.
+            Err(_) if has_only_certificate(caller) && keys.key == HEALTH_KEY => {
+                Err(AccessError::PermissionDenied)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the part of a range that the caller may read. Fails if no part is readable.
@@ -214,9 +258,45 @@ impl ApiContext {
         Ok(v3::permits_txn(&found.state, &found.permissions, txn)?)
     }
 
-    /// Authorizes any user with valid credentials.
-    pub fn authorize_user(&self, caller: &RequestContext) -> Result<(), AccessError> {
-        self.authenticate(caller).map(drop)
+    /// Requires a user, or a client certificate with any name, as probes have.
+    pub async fn require_credentials(
+        &self,
+        caller: &RequestContext,
+        confirm: Confirm,
+    ) -> Result<(), AccessError> {
+        if self.authenticate(caller).is_ok() || has_only_certificate(caller) {
+            return Ok(());
+        }
+        self.require_user(caller, confirm).await
+    }
+
+    /// Requires any user with valid credentials.
+    pub async fn require_user(
+        &self,
+        caller: &RequestContext,
+        confirm: Confirm,
+    ) -> Result<(), AccessError> {
+        self.confirm_denial(confirm, || self.authenticate(caller).map(drop)).await
+    }
+
+    /// Requires a user with the `root` role.
+    pub async fn require_root(
+        &self,
+        caller: &RequestContext,
+        confirm: Confirm,
+    ) -> Result<(), AccessError> {
+        self.confirm_denial(confirm, || self.authorize_root(caller)).await
+    }
+
+    /// Requires read access to the keys of a stream. Returns its [user](Self::stream_user).
+    pub async fn require_watch(
+        &self,
+        caller: &RequestContext,
+        keys: &KeyRange,
+        confirm: Confirm,
+    ) -> Result<Option<VerifiedUser>, AccessError> {
+        let check = || self.authorize_read(caller, keys).and_then(|()| self.stream_user(caller));
+        self.confirm_denial(confirm, check).await
     }
 
     /// Authorizes users with the `root` role.
@@ -230,32 +310,34 @@ impl ApiContext {
     /// Authorizes listing all leases, which requires read access to the keys of every lease.
     pub fn authorize_lease_list(&self, caller: &RequestContext) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        let AuthorizedUser { state, permissions, .. } = found.for_keys()?;
+        let AuthorizedUser { state, permissions, .. } = found;
         let mut leases = state.leases();
         Ok(leases.try_for_each(|lease| v3::permits_lease_keys(&state, &permissions, lease.id))?)
     }
 
     /// Returns the user of a newly authorized stream for later rechecks, because a stream may
-    /// outlive its token. Returns `None` if authentication is disabled.
-    pub fn stream_user(&self, caller: &RequestContext) -> Option<AuthenticatedUser> {
-        let found = self.authenticate(caller).ok().flatten()?;
-        let auth_revision = found.state.auth().revision();
-        Some(AuthenticatedUser { user: found.user, auth_revision, pinned: false })
+    /// outlive its token. The user is optional while authentication is disabled.
+    pub fn stream_user(
+        &self,
+        caller: &RequestContext,
+    ) -> Result<Option<VerifiedUser>, AccessError> {
+        let user = self.authenticate(caller)?.map(|found| found.user);
+        Ok(user.or_else(|| self.optional_user(&self.published.state.load(), caller)))
     }
 
     /// Returns the authorization for a streamed response that has just been authorized.
     pub fn stream_authorization(
         self: &Arc<Self>,
-        caller: &RequestContext,
+        user: Option<VerifiedUser>,
         access: Access,
     ) -> StreamAuthorization {
-        StreamAuthorization { api: Arc::clone(self), user: self.stream_user(caller), access }
+        StreamAuthorization { api: Arc::clone(self), user, access }
     }
 
     /// Checks a watch of these keys against the current users and roles.
     pub fn reauthorize_watch(
         &self,
-        user: Option<&AuthenticatedUser>,
+        user: Option<&VerifiedUser>,
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
         let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
@@ -266,7 +348,7 @@ impl ApiContext {
     /// lease keeps its keys alive, so it requires write access to them.
     pub fn reauthorize_keep_alive(
         &self,
-        user: Option<&AuthenticatedUser>,
+        user: Option<&VerifiedUser>,
         leases: &[i64],
     ) -> Result<(), AccessError> {
         let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
@@ -278,14 +360,13 @@ impl ApiContext {
     /// Returns a user's current permissions, or `None` if authentication is disabled.
     fn current_permissions(
         &self,
-        user: Option<&AuthenticatedUser>,
+        user: Option<&VerifiedUser>,
     ) -> Result<Option<Arc<EffectivePermissions>>, AccessError> {
         let state = self.published.state.load();
         if !state.auth().enabled() {
             return Ok(None);
         }
-        let AuthenticatedUser { user, auth_revision, .. } = user.ok_or(AccessError::UserEmpty)?;
-        let permissions = state.auth().permissions_of(user, *auth_revision).cloned();
+        let permissions = user.ok_or(AccessError::UserEmpty)?.permissions(state.auth()).cloned();
         permissions.map(Some).ok_or(AccessError::InvalidToken)
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 use super::{
-    auth::{AuthenticatedUser, certificate::CommonName},
+    auth::{VerifiedUser, certificate::CommonName},
     limits::Limiter,
 };
 use crate::{
@@ -22,12 +22,14 @@ pub struct RequestContext {
     pub token: Option<String>,
     /// The `hasleader` metadata: the request fails, or its stream ends, if there is no leader.
     pub has_leader: bool,
+    /// Whether the request has the `client-api-version` metadata, which etcd's Go client sends.
+    pub is_go_client: bool,
     /// The client's address.
     pub remote: Option<SocketAddr>,
     /// The common name of the client's certificate. A token takes precedence.
     pub certificate: Option<CommonName>,
-    /// A user whose password has already been verified. Overrides all other credentials.
-    pub authenticated: Option<AuthenticatedUser>,
+    /// A user whose credentials have already been verified. Overrides all other credentials.
+    pub authenticated: Option<VerifiedUser>,
     /// The API's name in the audit log.
     pub api: &'static str,
     /// Limits the connection's watches, if it carries multiple streams.
@@ -40,6 +42,7 @@ impl fmt::Debug for RequestContext {
         f.debug_struct("RequestContext")
             .field("has_token", &self.token.is_some())
             .field("has_leader", &self.has_leader)
+            .field("is_go_client", &self.is_go_client)
             .field("remote", &self.remote)
             .field("api", &self.api)
             .field("certificate", &self.certificate)
@@ -55,7 +58,7 @@ impl RequestContext {
         AuditEvent {
             time: wall_clock(),
             api: self.api,
-            certificate: self.certificate.as_ref().map(CommonName::name),
+            certificate: self.certificate.as_ref().and_then(CommonName::name),
             remote: self.remote,
             operation,
             ..AuditEvent::default()

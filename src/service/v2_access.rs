@@ -12,15 +12,16 @@ use bytes::Bytes;
 
 use super::{
     ApiContext,
+    access::Confirm,
     activity::trace,
-    auth::{AuthenticatedUser, PasswordError, certificate::CommonName},
+    auth::{PasswordError, VerifiedUser, certificate::CommonName},
     error::RequestError,
 };
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},
     service::budget::BudgetClient,
     storage::{
-        mvcc::State,
+        mvcc::{State, auth::EffectivePermissions},
         v2_tree::permissions::{self, RequestPath},
     },
 };
@@ -92,79 +93,93 @@ pub struct Writer {
 /// roles change.
 #[derive(Clone, Debug)]
 pub struct ReadGrant {
-    caller: V2AuthInfo,
+    /// `None` for a guest.
+    user: Option<VerifiedUser>,
     remote: Option<IpAddr>,
     scope: ReadScope,
-}
-
-/// Returns the client in whose turn a large request runs.
-fn budget_client(caller: &V2AuthInfo, remote: Option<IpAddr>) -> BudgetClient {
-    match caller {
-        V2AuthInfo::User(caller) => BudgetClient::User(caller.user.clone()),
-        V2AuthInfo::Guest => BudgetClient::Address(remote),
-    }
 }
 
 impl Credentials {
     /// Returns the client in whose turn the write of `writer` runs if it is large.
     pub fn budget_client(&self, writer: &Writer) -> BudgetClient {
-        budget_client(&writer.caller, self.remote)
+        match &writer.caller {
+            V2AuthInfo::User(caller) => BudgetClient::User(caller.user.clone()),
+            V2AuthInfo::Guest => BudgetClient::Address(self.remote),
+        }
     }
 
-    /// Identifies the user. Returns `None` for a guest.
+    /// Identifies the user. Returns `None` for a guest, and for invalid credentials while
+    /// authentication is disabled.
     async fn user(
         &self,
         api: &ApiContext,
         accepted: Accepted,
-    ) -> Result<Option<AuthenticatedUser>, V2AccessError> {
+    ) -> Result<Option<VerifiedUser>, V2AccessError> {
+        let (state, certificate) = (&api.published.state, self.certificate.as_ref());
+        let is_enabled = state.load().auth().enabled();
+        let exists = |name: &str| state.load().auth().users().contains_key(name);
         let user = match (&self.authorization, accepted) {
-            (Authorization::Missing, _) => Ok(self.user_of_certificate(api)),
+            (Authorization::Missing, _) => {
+                VerifiedUser::by_certificate(certificate).filter(|user| exists(&user.name))
+            }
+            (Authorization::Password { user, .. }, _) if !is_enabled && !exists(user) => None,
             (Authorization::Password { user, password }, _) => {
-                match api
-                    .authenticator
-                    .check_password(&api.published, self.remote, user, password)
-                    .await
-                {
-                    Ok(user) => Ok(Some(user)),
+                match api.verify_password(self.remote, user, password).await {
+                    Ok(checked) => checked.map(|checked| checked.user),
                     Err(PasswordError::Wrong | PasswordError::NoPassword) => {
-                        Err(V2AccessError::Unauthorized)
+                        return Err(V2AccessError::Unauthorized);
                     }
-                    Err(PasswordError::TooMany) => Err(RequestError::LimitExceeded.into()),
-                    Err(PasswordError::Stopping) => Err(RequestError::Stopped.into()),
+                    Err(PasswordError::TooMany) => return Err(RequestError::LimitExceeded.into()),
+                    Err(PasswordError::Failed(error)) => return Err(error.into()),
                 }
             }
-            (Authorization::Token(_), Accepted::Password) => Err(V2AccessError::Unauthorized),
+            (Authorization::Token(_), _) if !is_enabled => None,
+            (Authorization::Token(_), Accepted::Password) => {
+                return Err(V2AccessError::Unauthorized);
+            }
             (Authorization::Token(token), Accepted::PasswordOrToken) => {
                 if api.authenticator.is_ahead(&api.published, token) {
                     _ = api.read_index().await; // on failure, the token is rejected
                 }
-                let user = api.authenticator.identify(&api.published, token);
-                user.map(Some).ok_or(V2AccessError::Unauthorized)
+                let (found, state) =
+                    (api.authenticator.identify(&api.published, token), state.load());
+                let found = found
+                    .filter(|it| state.auth().permissions_of(&it.user, it.auth_revision).is_some());
+                let name = found.ok_or(V2AccessError::Unauthorized)?.user;
+                Some(VerifiedUser::by_password(state.auth(), name))
             }
-        }?;
-        Ok(user.inspect(|found| trace::identify(&found.user)))
-    }
-
-    fn user_of_certificate(&self, api: &ApiContext) -> Option<AuthenticatedUser> {
-        let user = self.certificate.as_ref().and_then(CommonName::user)?.to_owned();
-        let state = api.published.state.load();
-        let auth = state.auth();
-        let auth_revision = auth.revision();
-        let exists = auth.users().contains_key(&user);
-        exists.then_some(AuthenticatedUser { user, auth_revision, pinned: false })
+        };
+        if is_enabled && let Some(user) = &user {
+            trace::identify(&user.name);
+        }
+        Ok(user.map(|user| user.with_certificate(certificate)))
     }
 
     pub async fn authorize(
         &self,
         api: &ApiContext,
-        scope: ReadScope,
+        scope: &ReadScope,
+        confirm: Confirm,
     ) -> Result<ReadGrant, V2AccessError> {
-        let grant = ReadGrant { caller: self.caller(api).await?, remote: self.remote, scope };
-        let state = api.published.state.load();
-        if grant.is_still_valid(&state) { Ok(grant) } else { Err(V2AccessError::Unauthorized) }
+        let check = async || {
+            let user = self.user(api, Accepted::Password).await?;
+            let grant = ReadGrant { user, remote: self.remote, scope: scope.clone() };
+            let state = api.published.state.load();
+            if grant.is_still_valid(&state) { Ok(grant) } else { Err(V2AccessError::Unauthorized) }
+        };
+        confirm_denial(api, confirm, check).await
     }
 
     pub async fn authorize_write(
+        &self,
+        api: &ApiContext,
+        at: RequestPath<'_>,
+        op: &V2Op,
+    ) -> Result<Writer, V2AccessError> {
+        confirm_denial(api, Confirm::Always, async || self.check_write(api, at, op).await).await
+    }
+
+    async fn check_write(
         &self,
         api: &ApiContext,
         at: RequestPath<'_>,
@@ -194,10 +209,12 @@ impl Credentials {
         if !api.published.state.load().auth().enabled() {
             return Ok(V2AuthInfo::Guest); // credentials are ignored while auth is disabled
         }
-        let user = self.user(api, Accepted::Password).await?;
-        Ok(user.map_or(V2AuthInfo::Guest, |AuthenticatedUser { user, auth_revision, .. }| {
-            V2AuthInfo::User(AuthInfo { user, auth_revision })
-        }))
+        let Some(user) = self.user(api, Accepted::Password).await? else {
+            return Ok(V2AuthInfo::Guest);
+        };
+        let state = api.published.state.load();
+        user.permissions(state.auth()).ok_or(V2AccessError::Unauthorized)?;
+        Ok(V2AuthInfo::User(user.into_auth_info(state.auth())))
     }
 
     /// Authorizes users with the `root` role. Returns the user to record in the log entry, or
@@ -206,16 +223,18 @@ impl Credentials {
         &self,
         api: &ApiContext,
     ) -> Result<Option<AuthInfo>, V2AccessError> {
-        self.authorize_root_by(api, Accepted::Password).await
+        let check = async || self.check_root(api, Accepted::Password).await;
+        confirm_denial(api, Confirm::Always, check).await
     }
 
     /// Authorizes users with the `root` role, accepting tokens too. Used for routes that are not
     /// part of etcd's v2 API.
     pub async fn authorize_root_or_token(&self, api: &ApiContext) -> Result<(), V2AccessError> {
-        self.authorize_root_by(api, Accepted::PasswordOrToken).await.map(drop)
+        let check = async || self.check_root(api, Accepted::PasswordOrToken).await;
+        confirm_denial(api, Confirm::Briefly, check).await.map(drop)
     }
 
-    async fn authorize_root_by(
+    async fn check_root(
         &self,
         api: &ApiContext,
         accepted: Accepted,
@@ -225,27 +244,46 @@ impl Credentials {
         }
         let user = self.user(api, accepted).await?.ok_or(V2AccessError::Unauthorized)?;
         let state = api.published.state.load();
-        let permissions = state.auth().permissions_of(&user.user, user.auth_revision);
-        if permissions.is_some_and(|permissions| permissions.is_root()) {
-            Ok(Some(AuthInfo { user: user.user, auth_revision: state.auth().revision() }))
+        if user.permissions(state.auth()).is_some_and(|permissions| permissions.is_root()) {
+            Ok(Some(user.into_auth_info(state.auth())))
         } else {
             Err(V2AccessError::Unauthorized)
         }
     }
 }
 
+/// Like [`ApiContext::confirm_denial`], for a check that has to wait.
+async fn confirm_denial<T>(
+    api: &ApiContext,
+    confirm: Confirm,
+    check: impl AsyncFn() -> Result<T, V2AccessError>,
+) -> Result<T, V2AccessError> {
+    match check().await {
+        Err(V2AccessError::Unauthorized) => {}
+        result => return result,
+    }
+    api.wait_for_auth_state(confirm).await?;
+    check().await
+}
+
 impl ReadGrant {
     /// Returns the client in whose turn the read runs if it is large.
     pub fn budget_client(&self) -> BudgetClient {
-        budget_client(&self.caller, self.remote)
+        let name = self.user.as_ref().map(|user| user.name.clone());
+        name.map_or(BudgetClient::Address(self.remote), BudgetClient::User)
     }
 
     /// Whether the read is still allowed by the users and roles of `state`.
     pub fn is_still_valid(&self, state: &State) -> bool {
         let ReadScope { path, has_slash, recursive } = &self.scope;
         let at = RequestPath { path, has_slash: *has_slash };
-        permissions::is_authorized(state, &self.caller, |held| {
-            permissions::may_read_path(state, held, at, *recursive)
-        })
+        let may_read =
+            |held: &EffectivePermissions| permissions::may_read_path(state, held, at, *recursive);
+        match &self.user {
+            Some(user) if state.auth().enabled() => {
+                user.permissions(state.auth()).is_some_and(|held| may_read(held))
+            }
+            _ => permissions::is_authorized(state, &V2AuthInfo::Guest, may_read),
+        }
     }
 }

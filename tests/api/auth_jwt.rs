@@ -89,6 +89,9 @@ fn a_token_survives_a_crash_but_not_a_change_of_roles() {
             call(&grpc, &token, "/etcdserverpb.Auth/RoleAdd", &role).unwrap();
         let old = read(&grpc, &token).unwrap_err();
         assert!(old.message.ends_with("revision of auth store is old"), "{method}: {old:?}");
+        let lease = pb::LeaseGrantRequest { id: 0, ttl: 60 };
+        let _: pb::LeaseGrantResponse =
+            call(&grpc, &token, "/etcdserverpb.Lease/LeaseGrant", &lease).unwrap();
         read(&grpc, &login(&grpc)).unwrap();
     }
 }

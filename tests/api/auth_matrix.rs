@@ -62,9 +62,8 @@ const CALLERS: [Caller; 9] = [
 impl Caller {
     fn may(self, what: Access) -> bool {
         match self {
-            Caller::Anonymous
-            | Caller::WrongCredentials
-            | Caller::Certificate("stranger" | "nameless") => what == Access::Anyone,
+            Caller::Anonymous | Caller::WrongCredentials => what == Access::Anyone,
+            Caller::Certificate("stranger" | "nameless") => what <= Access::Credentials,
             Caller::Eve | Caller::Certificate("eve") => what <= Access::AnyUser,
             Caller::Bob | Caller::Certificate("bob") => what <= Access::Bob,
             Caller::Root | Caller::Certificate(_) => true,
@@ -509,4 +508,47 @@ fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
         assert_eq!(call.http_response().0, expected, "{caller}");
     }
     assert_eq!(fixture.server.exited(), None);
+}
+
+#[test]
+fn a_certificate_that_names_no_user_passes_health_checks() {
+    let fixture = Fixture::new();
+    for name in ["stranger", "nameless"] {
+        let mut client = Client::new(fixture.addr(Caller::Certificate(name)));
+        for (path, body, status) in [
+            ("/v3/maintenance/status", "{}", 200),
+            ("/v3/maintenance/alarm", "{}", 200),
+            ("/v3/cluster/member/list", "{}", 200),
+            ("/v3/kv/range", r#"{"key":"aGVhbHRo"}"#, 403),
+        ] {
+            let request = Request::new("POST", path).body(body);
+            assert_eq!(client.send(&request).unwrap().status(), status, "{name} {path}");
+            let proxied = request.header("Via", "1.1 proxy");
+            assert_eq!(client.send(&proxied).unwrap().status(), 400, "{name} {path}");
+        }
+    }
+}
+
+#[test]
+fn watches_with_a_certificate_survive_enabling_authentication_and_a_new_password() {
+    let fixture = Fixture::new();
+    let mut root = Client::new(fixture.addr(Caller::Certificate("root")));
+    let mut call = |path: &str, body: &str| {
+        assert_eq!(root.send(&Request::new("POST", path).body(body)).unwrap().status(), 200);
+    };
+    call("/v3/auth/disable", "{}");
+    let bob = fixture.addr(Caller::Certificate("bob"));
+    let [mut v3, v2] = [
+        Request::new("POST", "/v3/watch").body(r#"{"create_request":{"key":"L2luL2s="}}"#),
+        Request::new("GET", "/v2/keys/in/k?wait=true"),
+    ]
+    .map(|request| StreamingResponse::open(bob, &request, TIMEOUT).unwrap());
+    v3.next_line(TIMEOUT).unwrap().expect("the watch is created");
+    call("/v3/auth/enable", "{}");
+    call("/v3/auth/user/changepw", r#"{"name":"bob","password":"new"}"#);
+    call("/v3/kv/put", r#"{"key":"L2luL2s="}"#);
+    for mut watch in [v3, v2] {
+        let line = String::from_utf8(watch.next_line(TIMEOUT).unwrap().unwrap()).unwrap();
+        assert!(line.contains(r#""key""#), "{line}");
+    }
 }

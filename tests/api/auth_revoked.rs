@@ -1,6 +1,6 @@
 //! When a user loses a permission or is deleted, all its open streams end immediately: watches of
 //! every API, election observers, waiting lock requests. No test writes after the change, so no
-//! event can be the cause.
+//! event can be the cause. Other changes end no stream.
 
 use std::{
     io::{Read as _, Write as _},
@@ -71,6 +71,13 @@ fn grant(grpc: &Grpc, token: &str, user: &str, role: &str) {
     auth(grpc, token, "UserGrantRole", &request).unwrap();
 }
 
+/// Sets bob's password to the one that he was created with.
+fn reset_password(grpc: &Grpc, token: &str) {
+    let (name, password) = ("bob".into(), "pw-bob".into());
+    let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    auth(grpc, token, "UserChangePassword", &request).unwrap();
+}
+
 /// The requests and streams that bob has open.
 struct OpenStreams {
     v3: Call,
@@ -139,11 +146,14 @@ impl OpenStreams {
         let last: pb::WatchResponse = self.v3.recv().unwrap().unwrap();
         assert!(last.canceled && last.events.is_empty(), "{last:?}");
         assert!(last.cancel_reason.ends_with(reason), "{last:?}");
+        assert_eq!(self.v3.end().message, reason);
         assert_eq!(self.observed.end().message, reason);
         assert_eq!(self.locking.end().message, reason);
         let line = self.gateway.next_line(TIMEOUT).unwrap().expect("a final message");
         let line = String::from_utf8(line).unwrap();
         assert!(line.contains(r#""canceled":true"#) && line.contains(reason), "{line}");
+        let rest = String::from_utf8(self.gateway.read_rest(TIMEOUT).unwrap()).unwrap();
+        assert!(rest.starts_with(r#"{"error""#) && rest.contains(reason), "{rest}");
         // These have already sent their headers, so they end without an error message.
         assert_eq!(self.poll.read_rest(TIMEOUT).unwrap(), b"");
         assert_eq!(self.stream.read_rest(TIMEOUT).unwrap(), b"");
@@ -212,7 +222,7 @@ fn open_streams_end_when_the_permission_or_the_user_is_removed() {
     };
     let change_password = pb::AuthUserChangePasswordRequest {
         name: "bob".into(),
-        password: "pw-bob".into(),
+        password: "another".into(),
         ..Default::default()
     };
     let delete = pb::AuthUserDeleteRequest { name: "bob".into() };
@@ -234,10 +244,76 @@ fn open_streams_end_when_the_permission_or_the_user_is_removed() {
         open.assert_ended(reason);
         wait_until_only_root_is_left();
         if method != "UserDelete" {
+            reset_password(&grpc, &root);
             auth(&grpc, &root, "RoleGrantPermission", &permission()).unwrap();
             grant(&grpc, &root, "bob", "r");
         }
     }
+}
+
+#[test]
+fn open_streams_survive_the_same_password_and_toggling_authentication() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let grpc = Grpc::connect(server.client_addr());
+    enable(&grpc);
+    let root = login(&grpc, "root");
+    for key in ["/in/e/1", "/in/lock/1"] {
+        call(&grpc, &root, "/etcdserverpb.KV/Put", &put(key)).unwrap();
+    }
+    let bob = login(&grpc, "bob");
+    let mut open = OpenStreams::new(&server, &grpc, &bob);
+    wait_until_open(&server, &grpc, &root);
+    reset_password(&grpc, &root);
+    call(&grpc, &bob, "/etcdserverpb.KV/Put", &put("/in/x")).expect("the token is still valid");
+    auth(&grpc, &root, "AuthDisable", &pb::AuthDisableRequest {}).unwrap();
+    let v2 =
+        Request::new("PUT", "/v2/auth/users/bob").body(r#"{"user":"bob","password":"pw-bob"}"#);
+    assert_eq!(server.client().send(&v2).unwrap().status(), 200);
+    auth(&grpc, "", "AuthEnable", &pb::AuthEnableRequest {}).unwrap();
+
+    let root = login(&grpc, "root");
+    for key in ["/in/e/1", "/in/k", "/in/w/k"] {
+        call(&grpc, &root, "/etcdserverpb.KV/Put", &put(key)).unwrap();
+    }
+    let unlock = v3lockpb::UnlockRequest { key: "/in/lock/1".into() };
+    call(&grpc, &root, "/v3lockpb.Lock/Unlock", &unlock).unwrap();
+    assert_eq!(open.v3.recv::<pb::WatchResponse>().unwrap().unwrap().events.len(), 1);
+    assert!(open.observed.recv_bytes().unwrap().is_some());
+    assert!(open.locking.recv_bytes().unwrap().is_some());
+    for mut response in [open.gateway, open.poll, open.stream, open.events] {
+        let mut lines = std::iter::from_fn(|| response.next_line(TIMEOUT).unwrap());
+        assert!(lines.any(|line| String::from_utf8_lossy(&line).contains(r#""key""#)));
+    }
+    assert_eq!(open.wait.join().unwrap().0, 200);
+}
+
+#[test]
+fn a_stream_ends_with_its_last_watch() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let grpc = Grpc::connect(server.client_addr());
+    enable(&grpc);
+    let (root, bob) = (login(&grpc, "root"), login(&grpc, "bob"));
+    grant(&grpc, &root, "bob", "root");
+    let go_client = [("token", bob.as_str()), ("client-api-version", "3.6")];
+    let mut watch = grpc.stream_with(&go_client, "/etcdserverpb.Watch/Watch");
+    for key in ["/in/k", "/out"] {
+        let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+        let union = pb::watch_request::RequestUnion::CreateRequest(create);
+        watch.send(&pb::WatchRequest { request_union: Some(union) });
+        assert!(!watch.recv::<pb::WatchResponse>().unwrap().unwrap().canceled);
+    }
+    let mut revoke = |role: &str| {
+        let request = pb::AuthUserRevokeRoleRequest { name: "bob".into(), role: role.into() };
+        auth(&grpc, &root, "UserRevokeRole", &request).unwrap();
+        watch.recv::<pb::WatchResponse>()
+    };
+    let first = revoke("root").unwrap().unwrap();
+    assert_eq!((first.canceled, first.watch_id), (true, 1));
+    assert!(revoke("r").unwrap_err().is(14, DENIED), "Go's client reconnects after this code");
+
+    let denied = Request::new("POST", "/v3/watch").body(r#"{"create_request":{"key":"aw=="}}"#);
+    let text = server.client().send(&denied.header("Authorization", &bob)).unwrap().text();
+    assert!(text.contains(r#""canceled":true"#) && text.contains(r#"{"error""#), "{text}");
 }
 
 /// To wait for a lock or election, a client must be allowed to read the keys of all contenders.

@@ -1,6 +1,7 @@
 //! Every API of a real server, as clients use it: requests, watches, users, limits and bad input.
 
 mod api_interop;
+mod auth_accounts;
 mod auth_jwt;
 mod auth_matrix;
 mod auth_revoked;

@@ -3,10 +3,12 @@
 use std::{net::SocketAddr, thread, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard::http::v3::pb::etcdserverpb::LeaseKeepAliveRequest;
 use serde_json::{Value, json};
 use test_support::{
     clock::{now, poll},
     cluster::{Cluster, SETTLE},
+    grpc::Grpc,
     http::{Request, StreamingResponse, TIMEOUT},
     server::Server,
 };
@@ -78,17 +80,25 @@ fn a_token_in_use_stays_valid_on_all_members_and_an_unused_one_expires() {
     let cluster = Cluster::start(2, &["--auth-token-ttl=6", "--bcrypt-cost=4"]);
     let [first, second] = [0, 1].map(|n| cluster.client(n).addr());
     enable_auth(first, &[("ann", "READ")]);
-    let [used, unused] = [(); 2].map(|()| {
+    let tokens = [(); 3].map(|()| {
         let login = rpc(first, "auth/authenticate", &json!({"name": "ann", "password": "pw"}));
-        Request::new("GET", "/kv/in/a").header("Authorization", login["token"].as_str().unwrap())
+        login["token"].as_str().unwrap().to_owned()
     });
+    let grpc = Grpc::connect(first);
+    let mut renewals =
+        grpc.stream_with(&[("token", &tokens[1])], "/etcdserverpb.Lease/LeaseKeepAlive");
+    let [used, renewing, unused] =
+        tokens.map(|token| Request::new("GET", "/kv/in/a").header("Authorization", &token));
     let start = now();
     let keep_using = || {
         assert_eq!(send(first, &used).status(), 404);
+        renewals.send(&LeaseKeepAliveRequest { id: 1 });
+        renewals.recv_bytes().unwrap();
         (now() - start > TTL + TTL / 3).then_some(())
     };
     poll(SETTLE, keep_using).unwrap();
-    assert_eq!([&used, &unused].map(|request| send(second, request).status()), [404, 401]);
+    let statuses = [&used, &renewing, &unused].map(|request| send(second, request).status());
+    assert_eq!(statuses, [404, 404, 401]);
 }
 
 #[test]

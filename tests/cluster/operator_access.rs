@@ -245,16 +245,21 @@ fn root_can_log_in_without_a_quorum() {
     assert_eq!(read.trim(), "v");
     assert_eq!(cluster.token(0, "app"), None, "other users need the log");
     let wrong = json!({"name": "root", "password": "wrong"});
-    assert_eq!(cluster.call(0, "", "/v3/auth/authenticate", &wrong).status(), 400);
+    let status = cluster.call(0, "", "/v3/auth/authenticate", &wrong).status();
+    assert_eq!(status, 503, "the other members may have changed the password");
 
     // The token reaches the other members when the quorum returns.
     let token = cluster.token(0, "root").unwrap();
     cluster.members[1].spawn();
     cluster.wait_for_probe(1, "/readyz", 200);
     poll(SETTLE, || cluster.accepts(1, &token).then_some(())).expect("the token is replicated");
-    let change = json!({"name": "root", "password": "secret"});
+    let change = json!({"name": "root", "password": "another"});
     assert_eq!(cluster.call(0, &token, "/v3/auth/user/changepw", &change).status(), 200);
     assert!(!cluster.accepts(0, &token), "a change of the password revokes the token");
+    let restore =
+        Request::new("PUT", "/v2/auth/users/root").body(r#"{"user":"root","password":"secret"}"#);
+    let restore = restore.header("Authorization", "Basic cm9vdDphbm90aGVy"); // root:another
+    assert_eq!(cluster.members.client(0).send(&restore).unwrap().status(), 200);
 
     // The quorum is lost for good.
     cluster.members[1].kill();

@@ -21,6 +21,7 @@ use crate::{
     clock::wall_clock,
     service::{
         ApiContext,
+        access::Confirm,
         activity::{lag, usage},
         budget::BudgetClient,
         jobs::JOBS,
@@ -79,7 +80,7 @@ async fn handle(
 ) -> ApiResponse {
     let response = async {
         caller.authenticate(&api, LongPoll::start(None)).await.map_err(ReportError::Rejected)?;
-        api.authorize_root(&caller.context).map_err(RpcError::from)?;
+        api.require_root(&caller.context, Confirm::Briefly).await.map_err(RpcError::from)?;
         respond(&api, report, request.query_string()).await
     };
     response.await.unwrap_or_else(|error| {

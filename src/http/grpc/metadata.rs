@@ -165,6 +165,7 @@ impl Metadata {
         let caller = RequestContext {
             token: token.map(|value| bare_token(value.as_bytes())),
             has_leader: text(headers.has_leader) == "true",
+            is_go_client: head.headers.contains_key(CLIENT_API_VERSION),
             remote: from.address,
             certificate,
             authenticated: None,

@@ -64,14 +64,11 @@ impl HttpCaller {
 
     /// Checks the password, if there is one.
     pub async fn check_password(&mut self, api: &ApiContext) -> Result<(), RestError> {
-        let is_enabled = api.published.state.load().auth().enabled();
-        let Some((user, password)) = self.password.take().filter(|_| is_enabled) else {
-            return Ok(());
-        };
+        let Some((user, password)) = self.password.take() else { return Ok(()) };
         let remote = self.context.remote.map(|remote| remote.ip());
-        match api.authenticator.check_password(&api.published, remote, &user, &password).await {
-            Ok(identity) => {
-                self.context.authenticated = Some(identity);
+        match api.verify_password(remote, &user, &password).await {
+            Ok(checked) => {
+                self.context.authenticated = checked.map(|checked| checked.user);
                 Ok(())
             }
             // Use the same message for both, to avoid revealing which users exist.

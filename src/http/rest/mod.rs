@@ -235,7 +235,7 @@ impl RestRequest {
         Ok(response)
     }
 
-    async fn read(self) -> Result<ApiResponse, RestError> {
+    async fn read(mut self) -> Result<ApiResponse, RestError> {
         let Params { prefix, wait, folders, .. } = self.params;
         if wait && !prefix && self.conditions.is_only_none_match() {
             Box::pin(self.wait_for_state()).await

@@ -26,11 +26,11 @@ use crate::{
     },
     metrics::GaugeGuard,
     service::{
+        access::Confirm,
         activity::{
             trace,
             watchers::{Interest, Selection, WatcherGuard},
         },
-        auth::AuthenticatedUser,
         feed::{ChangePoll, PolledChange},
     },
     storage::mvcc::{
@@ -44,9 +44,10 @@ impl RestRequest {
     /// Returns the changes of the next revision that has any:
     /// `{"revision":…,"events":[{"type":"put",…}]}`. At the timeout, returns the revision up to
     /// which there are none.
-    pub(super) async fn wait_for_events(&self) -> Result<ApiResponse, RestError> {
+    pub(super) async fn wait_for_events(&mut self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since", "timeout", "values"])?;
         self.reject_conditions()?;
+        self.authorize_poll().await?;
         let has_timeout = self.params.timeout.is_some();
         let current = self.api.published.state.load().revision.0 as i64;
         let mut since = self.params.since.unwrap_or(current);
@@ -102,13 +103,19 @@ impl RestRequest {
         Ok(modified.header.filter(|_| is_unchanged).map(|header| header.revision))
     }
 
-    /// Authorizes and counts a poll that waits for a change after `after`.
+    /// Authorizes a poll. It may outlive its token, so later checks use the user instead.
+    async fn authorize_poll(&mut self) -> Result<(), RpcError> {
+        let keys = self.key_range();
+        let user = self.api.require_watch(&self.caller, &keys, Confirm::Always).await?;
+        self.caller.authenticated = user;
+        Ok(())
+    }
+
+    /// Counts a poll that waits for a change after `after`.
     fn start_poll(&self, after: Revision) -> Result<KeyPoll<'_>, RpcError> {
         let (api, keys) = (&self.api, self.key_range());
-        api.authorize_read(&self.caller, &keys)?;
         Ok(KeyPoll {
             request: self,
-            user: api.stream_user(&self.caller),
             _permit: PollPermit::acquire(api)?,
             _gauge: GaugeGuard::new(&api.monitoring.metrics.watch_streams),
             poll: ChangePoll::new(api, Topic::Keys(keys.clone()), after),
@@ -147,9 +154,10 @@ impl RestRequest {
     }
 
     /// Returns the key as soon as it does not match `If-None-Match`, or 304 at the timeout.
-    pub(super) async fn wait_for_state(&self) -> Result<ApiResponse, RestError> {
+    pub(super) async fn wait_for_state(&mut self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "timeout", "ttl"])?;
         self.params.shows_ttl()?;
+        self.authorize_poll().await?;
         let mut range = self.poll.read(&self.api, pin!(self.read_key(false))).await?;
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
         let revision = loop {
@@ -191,8 +199,6 @@ impl RestRequest {
 /// A request that waits for a change to its keys.
 struct KeyPoll<'a> {
     request: &'a RestRequest,
-    /// A poll may outlive its token, so it is reauthorized as this user.
-    user: Option<AuthenticatedUser>,
     keys: KeyRange,
     poll: ChangePoll,
     _permit: PollPermit<'a>,
@@ -204,7 +210,8 @@ impl KeyPoll<'_> {
     /// Returns the change, or `None` at the timeout. Fails as soon as the user may not read the keys.
     async fn next(&mut self) -> Result<Option<Rc<PolledChange>>, RpcError> {
         let api = &self.request.api;
-        let authorize = || Ok(api.reauthorize_watch(self.user.as_ref(), &self.keys)?);
+        let user = self.request.caller.authenticated.as_ref();
+        let authorize = || Ok(api.reauthorize_watch(user, &self.keys)?);
         self.request.poll.wait(api, pin!(self.poll.next(api, authorize))).await
     }
 }

@@ -35,6 +35,7 @@ use crate::{
             },
         },
     },
+    service::access::Confirm,
     types::LeaseId,
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
@@ -70,14 +71,16 @@ impl RestRequest {
         ttl: i64,
     ) -> Result<ApiResponse, RestError> {
         let key = Bytes::copy_from_slice(&self.key);
-        let read_access = self.api.authorize_read(&self.caller, &KeyRange::one(key.clone()));
-        let may_read = read_access.is_ok();
-        if !self.conditions.is_empty() {
-            read_access.map_err(RpcError::from)?;
-        }
+        let authorize = || {
+            let read_access = self.api.authorize_read(&self.caller, &KeyRange::one(key.clone()));
+            if !self.conditions.is_empty() {
+                read_access?;
+            }
+            self.authorize_put(&key, 0).map(|()| read_access.is_ok())
+        };
+        let may_read = self.api.confirm_denial(Confirm::Always, authorize).await?;
         let ttl = ttl.max(self.services.ttl_min());
         let mut put = TtlPut { key, value, ttl, may_read, granted: None };
-        self.authorize_put(&put.key, 0)?;
         let mut attempts = 0;
         let outcome = loop {
             attempts += 1;

@@ -98,7 +98,7 @@ struct ServicesRequest {
 }
 
 impl ServicesRequest {
-    async fn respond(&self) -> Result<ApiResponse, RpcError> {
+    async fn authorize(&mut self) -> Result<(), RpcError> {
         let (api, query) = (&self.api, &self.query);
         // This read has no result. It performs the same checks as any other, and waits for the read
         // index.
@@ -106,7 +106,14 @@ impl ServicesRequest {
         let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
         self.poll.read(api, pin!(read)).await?;
         api.require_data()?;
+        // A poll may outlive its token, so later checks use the user instead.
+        self.caller.authenticated = api.stream_user(&self.caller)?;
+        Ok(())
+    }
 
+    async fn respond(&mut self) -> Result<ApiResponse, RpcError> {
+        self.authorize().await?;
+        let (api, query) = (&self.api, &self.query);
         let mut auth_change = query.waits.then(|| api.next_auth_change());
         let mut shared = self.shared_view()?;
         let mut view = shared.view(false).await?;

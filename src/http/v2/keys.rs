@@ -31,6 +31,7 @@ use crate::{
     metrics::V2RequestKind,
     service::{
         ApiContext,
+        access::Confirm,
         budget::Turn,
         error::RequestError,
         quota,
@@ -131,7 +132,12 @@ async fn dispatch(
     }
     let scope = get.scope(Bytes::copy_from_slice(key), has_slash);
     Box::pin(async move {
-        let grant = credentials.authorize(api, scope.clone()).await?;
+        if matches!(get, GetRequest::QuorumRead { .. }) {
+            api.read_index().await?;
+        }
+        let is_local = matches!(get, GetRequest::Read { .. });
+        let confirm = if is_local { Confirm::IfPossible } else { Confirm::Always };
+        let grant = credentials.authorize(api, &scope, confirm).await?;
         Ok(get.handle(Arc::clone(api), request, scope.path, grant).await)
     })
     .await
@@ -214,11 +220,9 @@ impl GetRequest {
         grant: ReadGrant,
     ) -> ApiResponse {
         match self {
-            GetRequest::Read { recursive } => read(api, key, recursive, grant).await,
-            GetRequest::QuorumRead { recursive } => match api.read_index().await {
-                Ok(()) => read(api, key, recursive, grant).await,
-                Err(error) => error_response(&api, &error.into()),
-            },
+            GetRequest::Read { recursive } | GetRequest::QuorumRead { recursive } => {
+                read(api, key, recursive, grant).await
+            }
             GetRequest::Watch { recursive, wait_index, next_event, stream } => {
                 let watch_request = watch::V2WatchRequest {
                     key,

@@ -1,9 +1,11 @@
 //! The Auth service: users, roles and password login. Changes go through the Raft log like any
 //! other write; the log contains only hashes of passwords and tokens, never the secrets.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+
 use super::{
     Services,
-    error::{self, RpcError},
+    error::{Code, RpcError},
     pb::{
         authpb,
         etcdserverpb::{
@@ -24,8 +26,9 @@ use super::{
 use crate::{
     command::{AuthChange, KeyRange, PasswordHash, Permission, V3Op},
     service::{
+        access::Confirm,
         auth::{
-            self, Tokens,
+            self, SimpleToken, Tokens,
             login::{self, LoginError},
         },
         caller::RequestContext,
@@ -39,12 +42,30 @@ use crate::{
 /// Maximum number of login attempts when users or passwords change concurrently.
 const LOGIN_TRIES: usize = 3;
 
+const INVALID_HASH: RpcError =
+    RpcError::new(Code::InvalidArgument, "callboard: the password hash is not a bcrypt hash");
+const EMPTY_PASSWORD: RpcError = RpcError::new(
+    Code::InvalidArgument,
+    "the password is empty; specify one, or create the user with --no-password",
+);
+const UNRESTRICTED_GUEST: RpcError = RpcError::new(
+    Code::FailedPrecondition,
+    "the role guest would let v2 clients without credentials read and write all keys \
+     under /; run `role delete guest` first, or use PUT /v2/auth/enable to keep that access",
+);
+
 impl Services {
+    /// Enables authentication, unless the `guest` role of an earlier v2 setup would defeat it.
     pub async fn auth_enable(
         &self,
         caller: &RequestContext,
         _request: AuthEnableRequest,
     ) -> Result<AuthEnableResponse, RpcError> {
+        self.api.admin_read_index(caller).await?;
+        let is_open = |auth: &AuthState| !auth.enabled() && auth.has_unrestricted_guest();
+        if self.api.settings.enable_v2 && is_open(self.api.published.state.load().auth()) {
+            return Err(UNRESTRICTED_GUEST);
+        }
         Ok(AuthEnableResponse { header: self.change_auth(caller, AuthChange::Enable).await? })
     }
 
@@ -75,19 +96,19 @@ impl Services {
         caller: &RequestContext,
         request: AuthenticateRequest,
     ) -> Result<AuthenticateResponse, RpcError> {
-        let published = &self.api.published;
+        let require_enabled = || {
+            let is_enabled = self.api.published.state.load().auth().enabled();
+            if is_enabled { Ok(()) } else { Err(RpcError::AuthNotEnabled) }
+        };
         let remote = caller.remote.map(|remote| remote.ip());
         for _ in 0..LOGIN_TRIES {
-            if !published.state.load().auth().enabled() {
-                return Err(RpcError::AuthNotEnabled);
-            }
+            self.api.confirm_denial(Confirm::IfPossible, require_enabled).await?;
             let (user, password) = (&request.name, &request.password);
-            let checked = self.api.authenticator.check_password(published, remote, user, password);
-            let auth_revision = checked.await?.auth_revision;
+            let checked = self.api.verify_password(remote, user, password).await?;
+            let auth_revision = checked.ok_or(RpcError::AuthNotEnabled)?.auth_revision;
             let token = match self.api.authenticator.tokens() {
-                Tokens::Jwt(jwt) => auth::sign(jwt, user, auth_revision).map_err(|error| {
-                    RpcError::with_text(error::Code::Unknown, error.to_string())
-                })?,
+                Tokens::Jwt(jwt) => auth::sign(jwt, user, auth_revision)
+                    .map_err(|error| RpcError::with_text(Code::Unknown, error.to_string()))?,
                 Tokens::Simple { .. } => {
                     match login::issue_token(&self.api, user, auth_revision).await {
                         Ok(token) => token,
@@ -108,13 +129,20 @@ impl Services {
         caller: &RequestContext,
         request: AuthUserAddRequest,
     ) -> Result<AuthUserAddResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         if request.name.is_empty() {
             return Err(AuthError::UserEmpty.into());
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
-        let password_hash =
-            if no_password { None } else { Some(self.hash_password(request.password).await?) };
+        let password_hash = if no_password {
+            None
+        } else {
+            let is_empty = request.password.is_empty() && request.hashed_password.is_empty();
+            if is_empty && request.name == ROOT {
+                return Err(EMPTY_PASSWORD); // nobody could log in to set a password
+            }
+            Some(self.hash_password(request.password, &request.hashed_password, None).await?)
+        };
         let change = AuthChange::UserAdd { name: request.name, password_hash };
         Ok(AuthUserAddResponse { header: self.change_auth(caller, change).await? })
     }
@@ -157,13 +185,24 @@ impl Services {
         Ok(AuthUserDeleteResponse { header: self.change_auth(caller, change).await? })
     }
 
+    /// Sets a password. The same password changes nothing, so the user's tokens stay valid: Patroni
+    /// 4.0 does not log in again to renew its lease.
     pub async fn user_change_password(
         &self,
         caller: &RequestContext,
         request: AuthUserChangePasswordRequest,
     ) -> Result<AuthUserChangePasswordResponse, RpcError> {
+        self.api.admin_read_index(caller).await?;
         self.api.authorize_root(caller)?;
-        let password_hash = self.hash_password(request.password).await?;
+        let current = self.api.published.state.load().auth().password_hash(&request.name).cloned();
+        if current.is_some() && request.password.is_empty() && request.hashed_password.is_empty() {
+            return Err(EMPTY_PASSWORD);
+        }
+        let password_hash =
+            self.hash_password(request.password, &request.hashed_password, current.clone()).await?;
+        if current.as_ref() == Some(&password_hash) {
+            return Ok(AuthUserChangePasswordResponse { header: self.header_now() });
+        }
         let change = AuthChange::UserChangePassword { name: request.name, password_hash };
         Ok(AuthUserChangePasswordResponse { header: self.change_auth(caller, change).await? })
     }
@@ -239,7 +278,7 @@ impl Services {
         caller: &RequestContext,
         request: AuthRoleGrantPermissionRequest,
     ) -> Result<AuthRoleGrantPermissionResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         let permission = request.perm.ok_or(AuthError::PermissionNotGiven)?;
         let (read, write) = match authpb::permission::Type::try_from(permission.perm_type) {
             Ok(authpb::permission::Type::Read) => (true, false),
@@ -274,9 +313,29 @@ impl Services {
         Ok(self.header(revision))
     }
 
-    async fn hash_password(&self, password: String) -> Result<PasswordHash, RpcError> {
-        Ok(self.api.authenticator.hash(password).await?)
+    /// Returns the hash to store for a request's password or, without one, its Base64-encoded hash.
+    /// If both are empty, no known password matches the result.
+    async fn hash_password(
+        &self,
+        password: String,
+        encoded_hash: &str,
+        current: Option<PasswordHash>,
+    ) -> Result<PasswordHash, RpcError> {
+        if !password.is_empty() {
+            return Ok(self.api.authenticator.rehash(password, current).await?);
+        }
+        if encoded_hash.is_empty() {
+            return Ok(self.api.authenticator.hash(SimpleToken::make_secret()).await?);
+        }
+        let hash = STANDARD.decode(encoded_hash).ok().and_then(|it| String::from_utf8(it).ok());
+        parse_hash(hash.ok_or(INVALID_HASH)?)
     }
+}
+
+/// Validates a password hash from a client.
+pub(super) fn parse_hash(hash: String) -> Result<PasswordHash, RpcError> {
+    hash.parse::<bcrypt::HashParts>().map_err(|_| INVALID_HASH)?;
+    Ok(PasswordHash(hash))
 }
 
 /// Returns a role's permissions in etcd's format. `root` has one permission covering all keys.

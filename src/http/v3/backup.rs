@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     actors::{backup_writer::TakeFullBackup, mailbox::ReplySender},
-    service::caller::RequestContext,
+    service::{access::Confirm, caller::RequestContext},
 };
 
 const NO_BACKUP: RpcError =
@@ -21,7 +21,7 @@ impl Services {
         caller: &RequestContext,
         _: StoreCopyRequest,
     ) -> Result<StoreCopyResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         let commands = self.api.backup.as_ref().ok_or(NO_BACKUP)?;
         if !self.api.published.is_leader() {
             return Err(RpcError::NotLeader);

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     command::MemberChange,
     service::{
+        access::Confirm,
         caller::RequestContext,
         membership::{self},
     },
@@ -27,7 +28,7 @@ impl Services {
         caller: &RequestContext,
         request: MemberAddRequest,
     ) -> Result<MemberAddResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         let urls =
             membership::peer_urls(&request.peer_ur_ls).map_err(|_| RpcError::MemberBadUrls)?;
         let change = membership::addition(&self.api, urls.clone(), request.is_learner);
@@ -53,9 +54,11 @@ impl Services {
         caller: &RequestContext,
         request: MemberRemoveRequest,
     ) -> Result<MemberRemoveResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         self.change_members(caller, MemberChange::Remove { id: MemberId(request.id) }).await?;
-        let (header, members) = (self.header_without_revision(), self.members());
+        let (header, mut members) = (self.header_without_revision(), self.members());
+        // A member may learn of its own removal from a peer, without applying it.
+        members.retain(|member| member.id != request.id);
         Ok(MemberRemoveResponse { header, members })
     }
 
@@ -65,7 +68,7 @@ impl Services {
         caller: &RequestContext,
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         let mut peer_urls = request.peer_ur_ls;
         peer_urls.sort_unstable();
         self.change_members(caller, MemberChange::Update { id: MemberId(request.id), peer_urls })
@@ -80,10 +83,10 @@ impl Services {
         caller: &RequestContext,
         request: MemberListRequest,
     ) -> Result<MemberListResponse, RpcError> {
-        self.api.authorize_user(caller)?;
         if request.linearizable {
             self.api.admin_read_index(caller).await?;
         }
+        self.api.require_credentials(caller, Confirm::Briefly).await?;
         let (header, members) = (self.header_without_revision(), self.members());
         Ok(MemberListResponse { header, members })
     }
@@ -94,7 +97,7 @@ impl Services {
         caller: &RequestContext,
         request: MemberPromoteRequest,
     ) -> Result<MemberPromoteResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         self.change_members(caller, MemberChange::Promote { id: MemberId(request.id) }).await?;
         let (header, members) = (self.header_without_revision(), self.members());
         Ok(MemberPromoteResponse { header, members })

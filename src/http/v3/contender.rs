@@ -19,7 +19,7 @@ use crate::{
         V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
     },
     service::{
-        access::{Access, StreamAuthorization},
+        access::{Access, Confirm, StreamAuthorization},
         caller::RequestContext,
         error::RequestError,
         feed::{ChangeFeed, FeedError},
@@ -144,14 +144,14 @@ impl Services {
 
     /// Authorizes the caller to read all keys under `name`, which is required to wait on them. The
     /// authorization is rechecked during the wait.
-    pub(super) fn authorize_contender(
+    pub(super) async fn authorize_contender(
         &self,
         caller: &RequestContext,
         name: &[u8],
     ) -> Result<StreamAuthorization, RpcError> {
         let keys = KeyRange::children_of(name);
-        self.api.authorize_read(caller, &keys)?;
-        Ok(self.api.stream_authorization(caller, Access::Read(keys)))
+        let user = self.api.require_watch(caller, &keys, Confirm::Always).await?;
+        Ok(self.api.stream_authorization(user, Access::Read(keys)))
     }
 
     /// Waits until no key under `name` is older than the contender's. Returns the revision at which
@@ -172,7 +172,7 @@ impl Services {
         let exists = |state: &State, key: &[u8]| state.key(key).is_some();
         let mut auth_changes = self.api.published.auth_stamp.subscribe();
         loop {
-            authorization.recheck()?;
+            self.api.confirm_denial(Confirm::Briefly, || authorization.recheck()).await?;
             let state = self.api.published.state.load_full();
             if !exists(&state, &contender.key) {
                 return Ok(None);

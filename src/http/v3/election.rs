@@ -25,7 +25,8 @@ use super::{
 use crate::{
     command::{KeyRange, V3Txn},
     service::{
-        auth::AuthenticatedUser,
+        access::Confirm,
+        auth::VerifiedUser,
         caller::RequestContext,
         feed::{ChangeFeed, FeedError},
         limits::RequestClass,
@@ -56,7 +57,7 @@ impl Services {
     ) -> Result<CampaignResponse, RpcError> {
         let _permit = self.api.limits.acquire_scoped(RequestClass::Held)?;
         let CampaignRequest { name, lease, value } = request;
-        let authorization = self.authorize_contender(caller, &name).map_err(without_code)?;
+        let authorization = self.authorize_contender(caller, &name).await.map_err(without_code)?;
         let lease = self.lease_or_new(caller, lease).await.map_err(without_code)?;
         let key = contender_key(&name, lease);
         let txn = V3Txn {
@@ -103,9 +104,8 @@ impl Services {
         request: LeaderRequest,
     ) -> Result<LeaderResponse, RpcError> {
         let query = first_created(KeyRange::children_of(&request.name));
-        self.api.authorize_read(caller, &query.keys).map_err(without_code)?;
         self.api.read_index().await.map_err(without_code)?;
-        self.api.authorize_read(caller, &query.keys).map_err(without_code)?; // recheck permissions
+        self.api.authorize_read(caller, &query.keys).map_err(without_code)?;
         let state = self.api.published.state.load_full();
         let leader = first_match(&state, &query).ok_or(NO_LEADER_ELECTED)?;
         let kv = Some(KeyValue::Stored(leader));
@@ -124,14 +124,15 @@ impl Services {
     }
 
     /// Streams the current leader, each value that it proclaims, and each new leader.
-    pub fn observe(
+    pub async fn observe(
         &self,
         caller: &RequestContext,
         request: LeaderRequest,
     ) -> Result<ResponseStream<LeaderResponse>, RpcError> {
         let keys = KeyRange::children_of(&request.name);
-        let (auth_revision, user) = (self.api.auth_revision(), self.api.stream_user(caller));
-        self.api.authorize_read(caller, &keys).map_err(without_code)?;
+        let auth_revision = self.api.auth_revision();
+        let user =
+            self.api.require_watch(caller, &keys, Confirm::Always).await.map_err(without_code)?;
         let observer = Observer {
             services: self.clone(),
             user,
@@ -181,7 +182,7 @@ fn contender_of(leader: LeaderKey) -> Result<ContenderKey, RpcError> {
 struct Observer {
     services: Services,
     /// The user; `None` without authentication.
-    user: Option<AuthenticatedUser>,
+    user: Option<VerifiedUser>,
     /// The auth revision at which the user was last authorized.
     auth_revision: u64,
     /// The changes after the last response. `None` before the first.
@@ -205,9 +206,8 @@ impl Observer {
             self.auth_changes.mark_unchanged();
             let auth_revision = self.services.api.auth_revision();
             if self.auth_revision != auth_revision {
-                let authorized =
-                    self.services.api.reauthorize_watch(self.user.as_ref(), &self.election.keys);
-                authorized.map_err(without_code)?;
+                let authorize = || api.reauthorize_watch(self.user.as_ref(), &self.election.keys);
+                api.confirm_denial(Confirm::Briefly, authorize).await.map_err(without_code)?;
                 self.auth_revision = auth_revision;
             }
             if let Some((revision, leader)) = self.election.unsent.pop_front() {

@@ -9,7 +9,7 @@ use super::{
     pb::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse},
 };
 use crate::{
-    service::{caller::RequestContext, jobs::JOBS},
+    service::{access::Confirm, caller::RequestContext, jobs::JOBS},
     storage::{
         etcd_db,
         mvcc::{State, codec},
@@ -41,7 +41,7 @@ impl Services {
         caller: &RequestContext,
         request: HashKvRequest,
     ) -> Result<HashKvResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Briefly).await?;
         let requested_revision = request.revision;
         let seconds = self.api.monitoring.metrics.hash_kv_seconds.clone();
         let (revision, compacted, hash_result) = self
@@ -64,7 +64,7 @@ impl Services {
         caller: &RequestContext,
         _request: HashRequest,
     ) -> Result<HashResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Briefly).await?;
         let seconds = self.api.monitoring.metrics.hash_seconds.clone();
         let hash = move |state: &State| {
             (state.revision, seconds.observe_closure_duration(|| codec::digest(state)))

@@ -31,7 +31,10 @@ use crate::{
         store::ListLeaseExpiries,
     },
     command::{KeyRange, V3Op},
-    service::{auth::AuthenticatedUser, caller::RequestContext, jobs::JOBS, limits::RequestClass},
+    service::{
+        access::Confirm, auth::VerifiedUser, caller::RequestContext, jobs::JOBS,
+        limits::RequestClass,
+    },
     storage::mvcc::State,
     types::LeaseId,
     wire::{LeaseRequest, LeaseState},
@@ -92,7 +95,8 @@ impl Services {
         caller: &RequestContext,
         request: LeaseTimeToLiveRequest,
     ) -> Result<WithPermit<LeaseTimeToLiveResponse>, RpcError> {
-        self.api.authorize_user(caller)?;
+        let user =
+            self.api.confirm_denial(Confirm::Always, || self.api.stream_user(caller)).await?;
         let id = LeaseId(request.id);
         let mut response = LeaseTimeToLiveResponse {
             id: request.id,
@@ -116,7 +120,7 @@ impl Services {
             response.header = self.header(revision);
             let Some(keys) = keys else { return Ok(response.into()) }; // it has since expired
             for key in &keys {
-                self.api.authorize_read(caller, &KeyRange::one(key.clone()))?;
+                self.api.reauthorize_watch(user.as_ref(), &KeyRange::one(key.clone()))?;
             }
             (response.keys, permit) = (keys, found.permit);
         }
@@ -130,9 +134,8 @@ impl Services {
         caller: &RequestContext,
         _request: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, RpcError> {
-        self.api.authorize_lease_list(caller)?;
         self.api.read_index().await?;
-        self.api.authorize_lease_list(caller)?; // permissions may have changed
+        self.api.authorize_lease_list(caller)?;
         let revision = self.api.published.state.load().revision;
         let mut expiries = self.api.store.lease_expiries.send(ListLeaseExpiries)?.await?;
         let sorted = JOBS.encodings.run(move || {
@@ -144,14 +147,16 @@ impl Services {
     }
 
     /// Renews leases, one per stream message.
-    pub fn lease_keep_alive(
+    pub async fn lease_keep_alive(
         &self,
         caller: &RequestContext,
         requests: RequestStream<LeaseKeepAliveRequest>,
     ) -> Result<ResponseStream<LeaseKeepAliveResponse>, RpcError> {
-        self.api.authorize_user(caller)?;
+        let user =
+            self.api.confirm_denial(Confirm::Always, || self.api.stream_user(caller)).await?;
         let keep_alive_stream = KeepAlive {
-            user: self.api.stream_user(caller),
+            user,
+            token: caller.token.clone(),
             services: self.clone(),
             requests: Some(requests),
             responses: VecDeque::new(),
@@ -238,7 +243,9 @@ fn next_id() -> i64 {
 struct KeepAlive {
     services: Services,
     /// The user; `None` without authentication.
-    user: Option<AuthenticatedUser>,
+    user: Option<VerifiedUser>,
+    /// As in etcd, every renewal counts as a use of the token.
+    token: Option<String>,
     /// `None` after the last request or an error. The remaining responses are still sent.
     requests: Option<RequestStream<LeaseKeepAliveRequest>>,
     responses: VecDeque<Result<LeaseKeepAliveResponse, RpcError>>,
@@ -277,7 +284,12 @@ impl KeepAlive {
 
     /// Renews the leases on the leader, if the user is authorized.
     async fn renew(&mut self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
-        self.services.api.reauthorize_keep_alive(self.user.as_ref(), leases)?;
+        let api = &self.services.api;
+        let authorize = || api.reauthorize_keep_alive(self.user.as_ref(), leases);
+        api.confirm_denial(Confirm::Always, authorize).await?;
+        if let Some(token) = &self.token {
+            api.authenticator.touch(&api.published, token);
+        }
         let lease_requests = leases.iter().map(|&id| LeaseRequest::Renew(LeaseId(id))).collect();
         // The stream already holds a permit and sends one batch at a time; an election must not
         // terminate it.

@@ -26,7 +26,7 @@ impl Services {
     ) -> Result<LockResponse, RpcError> {
         let _permit = self.api.limits.acquire_scoped(RequestClass::Held)?;
         let LockRequest { name, lease } = request;
-        let authorization = self.authorize_contender(caller, &name).map_err(without_code)?;
+        let authorization = self.authorize_contender(caller, &name).await.map_err(without_code)?;
         let lease = self.lease_or_new(caller, lease).await.map_err(without_code)?;
         let key = contender_key(&name, lease);
         let first_contender = || V3RequestOp::Range(first_created(KeyRange::children_of(&name)));

@@ -20,7 +20,13 @@ use crate::{
     actors::raft_node::TransferLeadership,
     command::{AlarmKind, Command},
     http::probes::{ETCD_VERSION, alarm_name},
-    service::{access::Access, budget::BudgetClient, caller::RequestContext, jobs::JOBS, memory},
+    service::{
+        access::{Access, Confirm},
+        budget::BudgetClient,
+        caller::RequestContext,
+        jobs::JOBS,
+        memory,
+    },
     storage::{apply::Applied, etcd_db, mvcc::State, snapshot::SnapshotMeta, state_file},
     types::MemberId,
 };
@@ -37,9 +43,9 @@ impl Services {
             AlarmType::try_from(request.alarm).map_err(|_| RpcError::UnknownAlarm)?,
         );
         if action == AlarmAction::Get {
-            self.api.authorize_user(caller)
+            self.api.require_credentials(caller, Confirm::Always).await
         } else {
-            self.api.authorize_root(caller)
+            self.api.require_root(caller, Confirm::Always).await
         }?;
         let alarms = match (action, alarm_kind(alarm)) {
             (AlarmAction::Get, kind) => {
@@ -63,13 +69,12 @@ impl Services {
     }
 
     /// Returns the status of this member.
-    #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
     pub async fn status(
         &self,
         caller: &RequestContext,
         _request: StatusRequest,
     ) -> Result<StatusResponse, RpcError> {
-        self.api.authorize_user(caller)?;
+        self.api.require_credentials(caller, Confirm::Briefly).await?;
         let published = &self.api.published;
         let state = published.state.load();
         let leader = published.raft.leader();
@@ -106,7 +111,7 @@ impl Services {
         caller: &RequestContext,
         _request: DefragmentRequest,
     ) -> Result<DefragmentResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Briefly).await?;
         let api = Arc::clone(&self.api);
         let task = actix::spawn(async move { memory::defragment(&api).await });
         task.await.map_err(|_| RpcError::Stopped)??;
@@ -121,7 +126,7 @@ impl Services {
     ) -> Result<MoveLeaderResponse, RpcError> {
         /// Interval for polling the published leader.
         const POLL_INTERVAL: Duration = Duration::from_millis(5);
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Briefly).await?;
         let published = &self.api.published;
         if !published.is_leader() {
             return Err(RpcError::NotLeader);
@@ -150,7 +155,7 @@ impl Services {
         caller: &RequestContext,
         request: DowngradeRequest,
     ) -> Result<DowngradeResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         self.api.read_index().await?;
         Err(match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => RpcError::NoInflightDowngrade,
@@ -162,13 +167,14 @@ impl Services {
 
     /// Streams a database file that etcd's tools and `callboard restore` can read. It is generated
     /// on the blocking pool, only as fast as the client reads it.
-    pub fn snapshot(
+    pub async fn snapshot(
         &self,
         caller: &RequestContext,
         _request: SnapshotRequest,
     ) -> Result<ResponseStream<SnapshotResponse>, RpcError> {
-        self.api.authorize_root(caller)?;
-        let authorization = self.api.stream_authorization(caller, Access::Root);
+        self.api.require_root(caller, Confirm::Briefly).await?;
+        let authorization =
+            self.api.stream_authorization(self.api.stream_user(caller)?, Access::Root);
         let turn = JOBS
             .snapshots
             .try_enter(BudgetClient::connection(), 0)

@@ -3,14 +3,15 @@
 
 use super::{
     Services,
+    auth::parse_hash,
     error::{Code, RpcError},
     pb::callboardpb::{
         ImportUserRequest, ImportUserResponse, RaiseRevisionRequest, RaiseRevisionResponse,
     },
 };
 use crate::{
-    command::{AuthChange, Command, PasswordHash, V3Op},
-    service::caller::RequestContext,
+    command::{AuthChange, Command, V3Op},
+    service::{access::Confirm, caller::RequestContext},
     storage::{
         apply::Applied,
         mvcc::{RAISED_REVISION_MAX, auth::AuthError},
@@ -21,8 +22,6 @@ use crate::{
 
 const INVALID_REVISION: RpcError =
     RpcError::new(Code::InvalidArgument, "callboard: the revision must be between 0 and 2^60");
-const INVALID_HASH: RpcError =
-    RpcError::new(Code::InvalidArgument, "callboard: the password hash is not a bcrypt hash");
 
 impl Services {
     /// Raises the revision, and compacts all history up to it.
@@ -31,7 +30,9 @@ impl Services {
         caller: &RequestContext,
         request: RaiseRevisionRequest,
     ) -> Result<RaiseRevisionResponse, RpcError> {
-        let caller = self.api.authorize(caller, &V3Op::Compact { revision: request.revision })?;
+        let authorize =
+            || self.api.authorize(caller, &V3Op::Compact { revision: request.revision });
+        let caller = self.api.confirm_denial(Confirm::Always, authorize).await?;
         let revision = u64::try_from(request.revision).ok();
         let revision = revision.filter(|&revision| revision <= RAISED_REVISION_MAX);
         let revision = Revision(revision.ok_or(INVALID_REVISION)?);
@@ -51,13 +52,12 @@ impl Services {
         caller: &RequestContext,
         request: ImportUserRequest,
     ) -> Result<ImportUserResponse, RpcError> {
-        self.api.authorize_root(caller)?;
+        self.api.require_root(caller, Confirm::Always).await?;
         let ImportUserRequest { name, password_hash } = request;
         if name.is_empty() {
             return Err(AuthError::UserEmpty.into());
         }
-        password_hash.parse::<bcrypt::HashParts>().map_err(|_| INVALID_HASH)?;
-        let password_hash = PasswordHash(password_hash);
+        let password_hash = parse_hash(password_hash)?;
         self.api.admin_read_index(caller).await?;
         let exists = self.api.published.state.load().auth().users().contains_key(&name);
         let change = if exists {

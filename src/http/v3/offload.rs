@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     http::chunked::{EncodedResponse, WHOLE_BYTES_MAX},
-    service::{ApiContext, budget::Turn, caller::RequestContext, jobs::JOBS},
+    service::{ApiContext, access::Confirm, budget::Turn, caller::RequestContext, jobs::JOBS},
     storage::{mvcc::State, v3::V3Error},
 };
 
@@ -95,7 +95,9 @@ impl Services {
         read: impl FnOnce(&Arc<State>, &Q, &A) -> Result<T, V3Error> + Send + 'static,
     ) -> Result<WithPermit<T>, RpcError> {
         let work = {
-            let (granted, state) = (authorize(&query)?, self.state()?);
+            let granted =
+                self.api.confirm_denial(Confirm::IfPossible, || authorize(&query)).await?;
+            let state = self.state()?;
             let work = cost(&state, &query, &granted);
             if work <= INLINE_WORK_MAX {
                 return Ok(read(&state, &query, &granted)?.into());

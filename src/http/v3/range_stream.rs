@@ -17,7 +17,10 @@ use super::{
 };
 use crate::{
     command::V3Range,
-    service::{access::Access, caller::RequestContext},
+    service::{
+        access::{Access, Confirm},
+        caller::RequestContext,
+    },
     storage::{
         mvcc::{State, record::KeyRecord},
         v3,
@@ -53,7 +56,6 @@ impl Services {
         }
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
-            authorize(&query)?;
             self.api.read_index().await?;
         }
         let header = self.header(Revision(0));
@@ -64,7 +66,8 @@ impl Services {
         let begin = move |state: &Arc<State>, query: &V3Range, (): &()| {
             RangeCursor::begin(Arc::clone(state), query, header_at(header, state))
         };
-        let authorization = self.api.stream_authorization(caller, Access::Read(query.keys.clone()));
+        let user = self.api.require_watch(caller, &query.keys, Confirm::IfPossible).await?;
+        let authorization = self.api.stream_authorization(user, Access::Read(query.keys.clone()));
         let cursor = self.run_read(caller, query, authorize, revisions_back, begin).await?.message;
         Ok(Box::pin(stream::unfold(Some((authorization, cursor)), |cursor| async {
             let (authorization, mut cursor) = cursor?;

@@ -5,7 +5,11 @@ use super::{
     error::{Code, RpcError},
     pb::callboardpb::{RevisionTime, RevisionTimesRequest, RevisionTimesResponse},
 };
-use crate::{service::caller::RequestContext, storage::mvcc::State, types::Revision};
+use crate::{
+    service::{access::Confirm, caller::RequestContext},
+    storage::mvcc::State,
+    types::Revision,
+};
 
 /// Maximum number of revisions in a request.
 const REVISIONS_MAX: usize = 1000;
@@ -38,7 +42,7 @@ impl Services {
         caller: &RequestContext,
         request: RevisionTimesRequest,
     ) -> Result<RevisionTimesResponse, RpcError> {
-        self.api.authorize_user(caller)?;
+        self.api.require_user(caller, Confirm::IfPossible).await?;
         if request.revisions.len() > REVISIONS_MAX {
             return Err(TOO_MANY);
         }

@@ -13,7 +13,7 @@ use crate::{
     tls::{MaybeTlsStream, identity_of},
 };
 
-/// The common name in a connection's client certificate.
+/// The common name in a connection's client certificate, which may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommonName {
     name: Arc<str>,
@@ -52,11 +52,10 @@ pub fn is_forwarded(has_header: impl Fn(&str) -> bool) -> bool {
 
 impl CommonName {
     /// Reads the common name from a connection's certificate. If `is_user` is set, the name
-    /// authenticates a user. Returns `None` if there is no certificate or no name.
+    /// authenticates a user. Returns `None` if there is no certificate.
     pub fn of_connection(stream: &MaybeTlsStream, is_user: bool) -> Option<CommonName> {
-        let name = identity_of(stream.peer_certificates()?.first()?)?
-            .common_name
-            .filter(|name| !name.is_empty())?;
+        let name =
+            identity_of(stream.peer_certificates()?.first()?)?.common_name.unwrap_or_default();
         Some(CommonName { name: name.into(), is_user })
     }
 
@@ -68,12 +67,17 @@ impl CommonName {
     }
 
     /// Returns the name, whether or not it authenticates a user.
-    pub fn name(&self) -> &str {
-        &self.name
+    pub fn name(&self) -> Option<&str> {
+        Some(&*self.name).filter(|name| !name.is_empty())
     }
 
     /// Returns the user that the name authenticates.
     pub fn user(&self) -> Option<&str> {
-        self.is_user.then_some(&*self.name)
+        self.name().filter(|_| self.is_user)
+    }
+
+    /// Whether the certificate authenticates the request, even if it names no user.
+    pub fn is_credential(&self) -> bool {
+        self.is_user
     }
 }

@@ -36,6 +36,9 @@ pub mod jwt;
 pub(crate) mod login;
 mod password_cache;
 mod throttle;
+mod verified;
+
+pub use verified::VerifiedUser;
 
 /// The maximum password length. bcrypt ignores any further bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
@@ -77,9 +80,9 @@ pub enum PasswordError {
     /// There were too many failed attempts, or too many requests are waiting.
     #[error("too many requests")]
     TooMany,
-    /// The member is shutting down.
-    #[error("server stopped")]
-    Stopping,
+    /// The member is shutting down, or cannot confirm that the password is wrong.
+    #[error(transparent)]
+    Failed(#[from] RequestError),
 }
 
 /// The reason why a password was not hashed.
@@ -96,9 +99,17 @@ pub enum HashError {
     Stopping,
 }
 
-/// A user that is authenticated by a token, password or certificate.
+/// The result of checking a correct password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuthenticatedUser {
+pub struct CheckedPassword {
+    pub user: VerifiedUser,
+    /// The auth revision at which the password was correct.
+    pub auth_revision: u64,
+}
+
+/// The user of a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenUser {
     /// The user's name.
     pub user: String,
     pub auth_revision: u64,
@@ -127,12 +138,29 @@ impl Authenticator {
     }
 
     pub async fn hash(&self, password: String) -> Result<PasswordHash, HashError> {
+        self.rehash(password, None).await
+    }
+
+    /// Hashes a password that replaces `current`. If the password is the same and the configured
+    /// cost is no higher, returns `current`, so that every [`VerifiedUser`] stays valid.
+    pub async fn rehash(
+        &self,
+        password: String,
+        current: Option<PasswordHash>,
+    ) -> Result<PasswordHash, HashError> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(HashError::TooLong);
         }
         let cost = self.bcrypt_cost;
-        match run_bcrypt(None, move || bcrypt::hash(password, cost)).await {
-            Ok(Ok(hash)) => Ok(PasswordHash(hash)),
+        let work = move || {
+            let reusable = current.filter(|PasswordHash(hash)| {
+                hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() >= cost)
+                    && bcrypt::verify(&password, hash).unwrap_or(false)
+            });
+            reusable.map_or_else(|| bcrypt::hash(&password, cost).map(PasswordHash), Ok)
+        };
+        match run_bcrypt(None, work).await {
+            Ok(Ok(hash)) => Ok(hash),
             Ok(Err(_)) => Err(HashError::TooLong),
             Err(RequestError::LimitExceeded) => Err(HashError::TooMany),
             Err(_) => Err(HashError::Stopping),
@@ -146,11 +174,13 @@ impl Authenticator {
         remote: Option<IpAddr>,
         user: &str,
         password: &str,
-    ) -> Result<AuthenticatedUser, PasswordError> {
-        let (auth_revision, user_entry) = {
+    ) -> Result<CheckedPassword, PasswordError> {
+        let (checked, user_entry) = {
             let state = published.state.load();
             let auth = state.auth();
-            (auth.revision(), auth.users().get(user).cloned())
+            let verified = VerifiedUser::by_password(auth, user.to_owned());
+            let checked = CheckedPassword { user: verified, auth_revision: auth.revision() };
+            (checked, auth.users().get(user).cloned())
         };
         let hash = match &user_entry {
             Some(user_entry) => {
@@ -177,11 +207,11 @@ impl Authenticator {
                 if is_first {
                     lock(&self.throttle).succeeded(AttemptKey::of(address, user));
                 }
-                Ok(AuthenticatedUser { user: user.to_owned(), auth_revision, pinned: false })
+                Ok(checked)
             }
             Ok(false) => Err(PasswordError::Wrong),
             Err(RequestError::LimitExceeded) => Err(PasswordError::TooMany),
-            Err(_) => Err(PasswordError::Stopping),
+            Err(_) => Err(RequestError::Stopped.into()),
         }
     }
 
@@ -212,19 +242,26 @@ impl Authenticator {
     }
 
     /// Returns the token's user, or `None` if the token is invalid.
-    pub fn identify(&self, published: &PublishedState, token: &str) -> Option<AuthenticatedUser> {
+    pub fn identify(&self, published: &PublishedState, token: &str) -> Option<TokenUser> {
         match &self.tokens {
             Tokens::Simple { ttl } => {
                 let hash = SimpleToken::read(token)?.hash();
                 let found = published.sessions.touch(&hash, now(), wall_clock(), *ttl)?;
                 let (user, auth_revision) = (found.user, found.auth_revision);
-                Some(AuthenticatedUser { user, auth_revision, pinned: false })
+                Some(TokenUser { user, auth_revision, pinned: false })
             }
             Tokens::Jwt(jwt) => {
                 let claims = jwt.verify(token)?;
                 let (user, auth_revision) = (claims.username, claims.revision);
-                Some(AuthenticatedUser { user, auth_revision, pinned: true })
+                Some(TokenUser { user, auth_revision, pinned: true })
             }
+        }
+    }
+
+    /// Restarts the time to live of a simple token.
+    pub fn touch(&self, published: &PublishedState, token: &str) {
+        if matches!(self.tokens, Tokens::Simple { .. }) {
+            self.identify(published, token);
         }
     }
 

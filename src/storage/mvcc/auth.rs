@@ -2,7 +2,7 @@
 //! effective permissions are computed when users or roles change, so a check is only a search in a
 //! sorted list.
 //!
-//! A verified password or a token is tied to the auth revision at which it was checked or issued.
+//! A token, like the caller of a log entry, is tied to the auth revision at which it was checked.
 //! It becomes invalid if, at a later revision, the user is recreated or gets a new password, or
 //! authentication is disabled. See [`AuthState::permissions_of`].
 
@@ -138,6 +138,11 @@ impl AuthState {
         &self.roles
     }
 
+    /// Returns the password hash of `user`, if the user exists and has one.
+    pub fn password_hash(&self, user: &str) -> Option<&PasswordHash> {
+        self.users.get(user)?.password_hash.as_ref()
+    }
+
     /// Returns the permissions of `user`, who authenticated at `auth_revision`. Returns `None` if
     /// the user does not exist or must authenticate again.
     pub fn permissions_of(
@@ -176,7 +181,7 @@ impl AuthState {
         if self.enabled {
             notices.push(
                 "authentication is enabled, and stricter than in older etcd: the member list, \
-                 status, endpoint health and lease requests need a valid user, and compaction \
+                 status, endpoint health and lease requests need credentials, and compaction \
                  needs root. Patroni 4.0.6 and 4.1.0 need use_proxies, and clients that keep an \
                  old token lose their leases; see \"Stricter authentication\" in migration.md"
                     .to_owned(),

@@ -1,7 +1,7 @@
 //! Requests that are overtaken by a change to keys or permissions while they are in progress.
 
 use callboard::{
-    command::{AuthChange, Command, V3Command, V3Op, V3Put},
+    command::{AuthChange, AuthInfo, Command, PasswordHash, V3Command, V3Op, V3Put},
     http::v3::{
         Services,
         pb::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest},
@@ -39,6 +39,54 @@ async fn a_v2_write_fails_if_a_revocation_is_committed_before_it() {
     let mut client = Client::connect(member.clients).await;
     let response = client.request("PUT", "/v2/keys/k", "value=v").await;
     assert_eq!(response.status, 401, "{}", response.body);
+}
+
+#[actix::test]
+async fn a_member_catches_up_before_it_denies_a_request() {
+    let member = Member::start(Limits::default()).await;
+    let enable = prepare_revocation(&member).await;
+    let as_root = |change| {
+        let caller = Some(AuthInfo { user: "root".into(), auth_revision: u64::MAX });
+        Command::V3(V3Command { caller, op: V3Op::Auth(change) })
+    };
+    let assert_served = async |missed: Command, method: &str, path: &str, body: &str| {
+        member.overtake([missed]);
+        let mut client = Client::connect(member.clients).await;
+        client.send_request(method, path, body).await;
+        let status = client.read_head().await.status;
+        assert!(matches!(status, 200 | 201), "{method} {path} {body}: {status}");
+    };
+    let password_hash = Some(PasswordHash(bcrypt::hash("pw", 4).unwrap()));
+    for (missed, login) in [
+        (enable.clone(), r#"{"name":"root","password":"pw-root"}"#),
+        (
+            as_root(AuthChange::UserAdd { name: "ann".into(), password_hash }),
+            r#"{"name":"ann","password":"pw"}"#,
+        ),
+    ] {
+        assert_served(missed, "POST", "/v3/auth/authenticate", login).await;
+    }
+    for (method, path, body) in [
+        ("PUT", "/v2/keys/k", "value=v"),
+        ("GET", "/v2/keys/k", ""),
+        ("GET", "/v2/keys/k?quorum=true", ""),
+        ("GET", "/v2/keys/k?wait=true", ""),
+        ("GET", "/v2/auth/users", ""),
+        ("GET", "/kv/k?wait&since=1", ""),
+        ("PUT", "/kv/new?ttl=60", "v"),
+        ("GET", "/services", ""),
+        ("POST", "/v3/kv/put", r#"{"key":"aw=="}"#),
+        ("POST", "/v3/kv/range", r#"{"key":"aw=="}"#),
+        ("POST", "/v3/kv/range", r#"{"key":"aw==","serializable":true}"#),
+        ("POST", "/v3/lock/lock", r#"{"name":"aw=="}"#),
+    ] {
+        assert_served(as_root(AuthChange::Disable), method, path, body).await;
+        member.propose(enable.clone()).await;
+    }
+    member.overtake([as_root(AuthChange::Disable)]);
+    let mut client = watch_v3::Client::new(&member);
+    client.watch(watch_range("k", ""));
+    assert!(!client.next_response().await.canceled);
 }
 
 /// The stream waits for its client between the watches that share an event.

@@ -34,6 +34,8 @@ pub struct ExternalEvents {
 pub enum ExternalEvent {
     /// The client sent a request, or its stream failed.
     Request(Result<WatchRequest, RpcError>),
+    /// The client has half-closed the stream.
+    RequestsEnded,
     /// The progress interval has passed.
     Tick,
     /// The member is shutting down, or cannot write to its disk.
@@ -61,8 +63,8 @@ impl ExternalEvents {
         let Some(mut cx) = self.wakes.take_woken(cx) else { return Poll::Pending };
         let event = if let Poll::Ready(error) = self.interrupted.as_mut().poll(&mut cx) {
             ExternalEvent::Interrupted(error)
-        } else if let Some(request) = poll_request(&mut self.requests, &mut cx) {
-            ExternalEvent::Request(request)
+        } else if let Some(event) = poll_request(&mut self.requests, &mut cx) {
+            event
         } else if wants_ticks && self.timer.poll_tick(&mut cx).is_ready() {
             ExternalEvent::Tick
         } else {
@@ -83,14 +85,14 @@ fn timer_period(interval: Duration) -> Duration {
 fn poll_request(
     requests: &mut Option<RequestStream<WatchRequest>>,
     cx: &mut Context<'_>,
-) -> Option<Result<WatchRequest, RpcError>> {
+) -> Option<ExternalEvent> {
     match requests.as_mut()?.as_mut().poll_next(cx) {
         Poll::Pending => None,
         Poll::Ready(None) => {
             *requests = None;
-            None
+            Some(ExternalEvent::RequestsEnded)
         }
-        Poll::Ready(request) => request,
+        Poll::Ready(Some(request)) => Some(ExternalEvent::Request(request)),
     }
 }
 

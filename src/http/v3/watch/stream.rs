@@ -3,6 +3,7 @@
 //!
 //! It buffers nothing itself: memory is bounded by its channel from Store and by the response sink.
 
+mod access;
 mod catch_up;
 mod large;
 mod live;
@@ -32,10 +33,8 @@ use crate::{
         RequestProgress,
         watch_channel::{Demand, WatchChannel, WatchMessage, WatchReceiver},
     },
-    audit_log::AuditedOperation,
     http::v3::{
         RequestStream, Services,
-        audit::Auditable as _,
         error::{Code, RpcError},
         pb::etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -86,6 +85,9 @@ pub struct WatchStream {
     key_bytes: usize,
     /// The auth revision at which the watches were last authorized.
     auth_revision: u64,
+    /// Why a create request was denied. It ends the stream if the client half-closes it while it
+    /// has no watch.
+    denial: Option<RpcError>,
     /// Tags of the watches that are not yet subscribed. They read history in round-robin order.
     catching_up: VecDeque<u64>,
     /// The most recently read history chunk, for reuse by watches with the same keys.
@@ -146,6 +148,7 @@ impl WatchStream {
             next_id: 0,
             key_bytes: 0,
             auth_revision: 0,
+            denial: None,
             catching_up: VecDeque::new(),
             chunk: None,
             has_turn: false,
@@ -191,6 +194,11 @@ impl WatchStream {
                 Next::External(ExternalEvent::Request(request)) => {
                     self.request(request?).await?;
                     self.api().monitoring.metrics.rpc_durations.watch_control.observe(seconds());
+                }
+                Next::External(ExternalEvent::RequestsEnded) => {
+                    if let Some(denial) = self.denial.take().filter(|_| self.watches.is_empty()) {
+                        return Err(denial);
+                    }
                 }
                 Next::External(ExternalEvent::Tick) => self.progress.is_due = true,
                 Next::External(ExternalEvent::Interrupted(error)) => return Err(error.into()),
@@ -275,11 +283,13 @@ impl WatchStream {
     }
 
     async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), RpcError> {
+        let keys = requested_keys(request);
+        let user = match self.authorize_create(&keys).await {
+            Ok(user) => user,
+            Err(error) => return self.deny_create(request, error).await,
+        };
         let state = self.state();
         let header = self.header(state.revision);
-        let keys = requested_keys(request);
-        let auth_revision = self.services.api.auth_revision();
-        let user = self.services.api.stream_user(&self.caller);
         let (watch_id, permit) = match self.check_create(request, &keys) {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -321,7 +331,6 @@ impl WatchStream {
             subscription: None,
             slow_gauge: (next <= state.revision).then(|| GaugeGuard::new(&metrics.slow_watchers)),
             user,
-            auth_revision,
             _gauge: GaugeGuard::new(&metrics.watchers),
             _permit: permit,
             keys,
@@ -343,12 +352,6 @@ impl WatchStream {
         request: &WatchCreateRequest,
         keys: &crate::command::KeyRange,
     ) -> Result<(i64, Option<Permit>), RpcError> {
-        let authorized =
-            self.services.api.authorize_read(&self.caller, keys).map_err(RpcError::from);
-        if let Err(error) = &authorized {
-            self.services.audit_rejected_watch(&self.caller, error, || request.operation());
-        }
-        authorized?;
         if request.start_revision < 0 {
             return Err(RpcError::Compacted);
         }
@@ -400,45 +403,6 @@ impl WatchStream {
                 Some(GaugeGuard::new(&self.services.api.monitoring.metrics.slow_watchers));
             self.catching_up.push_back(tag);
         }
-    }
-
-    /// Reauthorizes the watches if users or roles have changed, and cancels those that may no
-    /// longer read their keys.
-    async fn reauthorize_all(&mut self) -> Result<(), RpcError> {
-        let auth_revision = self.services.api.auth_revision();
-        if std::mem::replace(&mut self.auth_revision, auth_revision) == auth_revision {
-            return Ok(());
-        }
-        self.dissolve_group();
-        let outdated =
-            self.watches.iter().filter(|(_, watch)| watch.auth_revision != auth_revision);
-        let outdated: Vec<u64> = outdated.map(|(tag, _)| *tag).collect();
-        for tag in outdated {
-            self.reauthorize(tag).await?;
-        }
-        Ok(())
-    }
-
-    /// Reauthorizes a watch against the current users and roles. Returns false if it was canceled.
-    async fn reauthorize(&mut self, tag: u64) -> Result<bool, RpcError> {
-        let auth_revision = self.services.api.auth_revision();
-        let Some(watch) = self.watches.get_mut(&tag) else { return Ok(false) };
-        let authorized = self
-            .services
-            .api
-            .reauthorize_watch(watch.user.as_ref(), &watch.keys)
-            .map_err(RpcError::from);
-        let Err(error) = authorized else {
-            watch.auth_revision = auth_revision;
-            return Ok(true);
-        };
-        let operation = AuditedOperation::rejections_only("watch")
-            .range(&watch.keys.key, &watch.keys.range_end);
-        self.services.audit_rejected_watch(&self.caller, &error, || operation);
-        let canceled = responses::canceled(self.services.header_now(), watch.watch_id);
-        self.remove(tag);
-        self.sender.send_canceled(canceled, &error).await?;
-        Ok(false)
     }
 
     /// Requests a progress confirmation from Store, if one is needed and none is in flight.

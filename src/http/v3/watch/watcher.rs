@@ -12,8 +12,7 @@ use crate::{
     },
     metrics::GaugeGuard,
     service::{
-        activity::watchers::WatcherGuard, auth::AuthenticatedUser, feed::Subscription,
-        limits::Permit,
+        activity::watchers::WatcherGuard, auth::VerifiedUser, feed::Subscription, limits::Permit,
     },
     storage::mvcc::{
         record::{Change, RevisionRecord},
@@ -49,9 +48,7 @@ pub struct Watch {
     /// Counts the watch as slow while it is behind.
     pub slow_gauge: Option<GaugeGuard>,
     /// The user; `None` without authentication.
-    pub user: Option<AuthenticatedUser>,
-    /// The auth revision at which it was last authorized.
-    pub auth_revision: u64,
+    pub user: Option<VerifiedUser>,
     pub listing: WatcherGuard,
     /// Counts the watch.
     pub _gauge: GaugeGuard,
@@ -78,7 +75,6 @@ impl Watch {
             subscription: None,
             slow_gauge: None,
             user: None,
-            auth_revision: 0,
             listing: WatcherGuard::default(),
             _gauge: GaugeGuard::new(&gauge),
             _permit: None,

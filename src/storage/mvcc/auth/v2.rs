@@ -79,6 +79,12 @@ pub enum V2AuthError {
 }
 
 impl AuthState {
+    /// Whether the `guest` role may read and write `/*`, as it may when v2 has created it.
+    pub fn has_unrestricted_guest(&self) -> bool {
+        let guest = self.permissions_of_role(GUEST);
+        guest.may_read(&below_root()) && guest.may_write(&below_root())
+    }
+
     pub(crate) fn change_v2(
         &mut self,
         change: &V2AuthChange,

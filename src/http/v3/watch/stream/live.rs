@@ -141,22 +141,12 @@ impl WatchStream {
         }
         let ids = tags.iter().map(|tag| {
             let watch = self.watches.get(tag)?;
-            let is_like_first = watch.filter == filter
-                && watch.next == sent_revision.next()
-                && watch.auth_revision == self.auth_revision
-                && !watch.fragment;
+            let is_like_first =
+                watch.filter == filter && watch.next == sent_revision.next() && !watch.fragment;
             is_like_first.then_some(watch.watch_id)
         });
         let ids = ids.collect::<Option<Vec<i64>>>()?;
         Some(WatchGroup { tags: Arc::clone(tags), ids, filter, sent_revision, progress: None })
-    }
-
-    /// Returns whether a watch may still read its keys. If not, it is canceled.
-    pub(super) async fn is_authorized(&mut self, tag: u64) -> Result<bool, RpcError> {
-        let auth_revision = self.services.api.auth_revision();
-        let is_current =
-            self.watches.get(&tag).is_some_and(|watch| watch.auth_revision == auth_revision);
-        Ok(is_current || self.reauthorize(tag).await?)
     }
 
     /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has

@@ -1,0 +1,86 @@
+//! Confirms denials. A member that is behind may not know of a new user, password or permission, so
+//! it waits for a read index and checks again before it denies a request or a login.
+//!
+//! Health checks rely on this too: they take "permission denied" as proof of a quorum.
+
+use std::net::IpAddr;
+
+use tokio::time::timeout;
+
+use crate::service::{
+    ApiContext,
+    auth::{CheckedPassword, PasswordError, login::OPERATOR_WAIT},
+    error::RequestError,
+};
+
+/// How long a denial waits for a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirm {
+    /// Without a quorum, the request fails as unavailable.
+    Always,
+    /// Without a quorum, the member's own state decides, as it does for a serializable read.
+    IfPossible,
+    /// Like `IfPossible`, for at most [`OPERATOR_WAIT`]. Clients send one token to all members, and
+    /// a partitioned member must reject it early enough for an operator to log in there.
+    Briefly,
+}
+
+impl ApiContext {
+    /// Returns the result of `check`, which is repeated on the latest users and roles if it fails.
+    pub async fn confirm_denial<T, E: From<RequestError>>(
+        &self,
+        confirm: Confirm,
+        check: impl Fn() -> Result<T, E>,
+    ) -> Result<T, E> {
+        if let Ok(granted) = check() {
+            return Ok(granted);
+        }
+        self.wait_for_auth_state(confirm).await?;
+        check()
+    }
+
+    /// Waits until this member has applied all acknowledged changes to users and roles.
+    pub async fn wait_for_auth_state(&self, confirm: Confirm) -> Result<(), RequestError> {
+        // Boxed because this path is rare and would enlarge the future of every call.
+        Box::pin(async {
+            let read = async {
+                tokio::select! {
+                    biased;
+                    () = self.cut_off() => Err(RequestError::NoLeader),
+                    result = self.read_index() => result,
+                }
+            };
+            match confirm {
+                Confirm::Always => read.await?,
+                Confirm::IfPossible => _ = read.await,
+                Confirm::Briefly => _ = timeout(OPERATOR_WAIT, read).await,
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Checks a password, and confirms a failure. Returns `None` if authentication is disabled and
+    /// the password is not a user's.
+    pub async fn verify_password(
+        &self,
+        remote: Option<IpAddr>,
+        user: &str,
+        password: &str,
+    ) -> Result<Option<CheckedPassword>, PasswordError> {
+        let is_enabled = || self.published.state.load().auth().enabled();
+        let check = async || {
+            if !is_enabled() && !self.published.state.load().auth().users().contains_key(user) {
+                return Err(PasswordError::Wrong);
+            }
+            self.authenticator.check_password(&self.published, remote, user, password).await
+        };
+        let mut result = check().await;
+        if matches!(result, Err(PasswordError::Wrong | PasswordError::NoPassword)) {
+            let confirm = if is_enabled() { Confirm::Always } else { Confirm::Briefly };
+            self.wait_for_auth_state(confirm).await?;
+            result = check().await; // cached, unless the user's password has changed
+        }
+        if is_enabled() { result.map(Some) } else { Ok(result.ok()) }
+    }
+}
