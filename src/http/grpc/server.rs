@@ -9,7 +9,7 @@ use std::{
     mem,
     pin::pin,
     rc::Rc,
-    task::{Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -47,8 +47,9 @@ const STREAMS_MAX: u32 = 1 << 15;
 /// Memory budget for the overhead of unread DATA frames, at 256 bytes per frame. Sufficient for a
 /// client that sends thousands of small requests concurrently.
 const FRAME_OVERHEAD_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum number of streams that the client may reset before the server has accepted them.
-const PENDING_RESETS_MAX: usize = 100;
+/// Maximum number of streams that the client may reset before the server has accepted them, in
+/// excess of its other streams. All calls that time out while the member pauses arrive this way.
+const PENDING_RESETS_MAX: usize = 10_000;
 
 /// Runs a connection until it is closed.
 pub async fn serve<S>(
@@ -120,6 +121,8 @@ async fn accept_requests<S>(
     from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
     tracked.window_bytes.set(Some(STREAM_WINDOW_BYTES as usize));
     let (mut client_version, mut waiting_bytes) = (None, 0);
+    // h2 limits only the resets that it reads in one turn.
+    let mut excess_resets = 0_usize;
     poll_fn(|cx| {
         if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
             is_stopping = true;
@@ -144,7 +147,15 @@ async fn accept_requests<S>(
                 }
             }
             // On error, h2 has already sent the reason to the client.
-            let Some(Ok((request, respond))) = ready!(accepted) else { return Poll::Ready(()) };
+            let Some(Ok((request, mut respond))) = ready!(accepted) else { return Poll::Ready(()) };
+            if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
+                if excess_resets == PENDING_RESETS_MAX {
+                    connection.abrupt_shutdown(h2::Reason::ENHANCE_YOUR_CALM);
+                }
+                excess_resets += 1;
+                continue;
+            }
+            excess_resets = excess_resets.saturating_sub(1);
             let (open_call, headers) = (OpenCall::new(&activity), request.headers());
             if context.apis.has_grpc() && (metadata::is_grpc(headers) || !context.apis.has_http()) {
                 let version =

@@ -124,6 +124,23 @@ fn connections_with_protocol_errors_are_closed() {
     }
 }
 
+/// A member that has paused finds the calls that have timed out together with their resets.
+#[test]
+fn calls_that_time_out_during_a_pause_keep_their_connection() {
+    let server = Server::start(&[]);
+    let call =
+        |id| [frame(HEADERS, 4, id, &head(RANGE)), frame(DATA, 1, id, &framed(&get("a")))].concat();
+    let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
+    for id in (1..1000).step_by(2) {
+        bytes.extend(call(id));
+        bytes.extend(frame(RST_STREAM, 0, id, &8_u32.to_be_bytes()));
+    }
+    bytes.extend(call(1001));
+    let has_data = |response: &RawResponse| count(response, DATA) > 0;
+    let response = exchange_until(server.client_addr(), &bytes, QUIET, has_data).unwrap();
+    assert!(has_data(&response) && !response.closed, "{:?}", frames(&response.bytes).last());
+}
+
 /// A path must begin with a slash; otherwise checks that look at the beginning of a path could be
 /// bypassed.
 #[test]
