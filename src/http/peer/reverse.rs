@@ -1,5 +1,5 @@
 //! Opens the streams of peers that respond to this member but cannot connect to it, because its
-//! address has changed or a firewall is in the way.
+//! address has changed, a firewall is in the way, or they have no certificate yet.
 //!
 //! After the handshake, such a reverse stream is like any other: the peer sends, and this member
 //! responds to its pings.
@@ -11,6 +11,7 @@ use tokio::{task::JoinHandle, time::sleep};
 use super::{PeerApiContext, admit::accepted, stream};
 use crate::{
     actors::peer::dial::{Direction, dial},
+    config::Url,
     storage::mvcc::Member,
     tls::Dialer,
     types::MemberId,
@@ -19,8 +20,8 @@ use crate::{
 /// How often the streams are checked, and how long a peer has to open its own.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs until the member shuts down. With `requires_tls`, a peer's messages are accepted only if it
-/// presents a certificate. Must be called inside a `LocalSet`.
+/// Runs until the member shuts down. With `requires_tls`, the messages of a peer that has a TLS URL
+/// are accepted only if it presents a certificate. Must be called inside a `LocalSet`.
 pub fn start(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, requires_tls: bool) {
     actix::spawn(async move {
         let mut tasks: BTreeMap<MemberId, JoinHandle<()>> = BTreeMap::new();
@@ -52,6 +53,9 @@ async fn is_needed(api: &PeerApiContext, peer: MemberId) -> bool {
 
 /// Opens a reverse stream if the peer still needs one, and reads it until it ends.
 async fn open(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, peer: Member, requires_tls: bool) {
+    // While a cluster switches to TLS, the remaining members can be heard only without it.
+    let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.scheme().is_tls());
+    let requires_tls = requires_tls && peer.peer_urls.iter().any(is_tls);
     for url in &peer.peer_urls {
         sleep(INTERVAL).await;
         if !is_needed(&api, peer.id).await {
