@@ -9,7 +9,10 @@ use crate::{
     clock::{steady_clock, wall_clock},
     command::{Command, MemberChange},
     identity,
-    service::{ApiContext, error::RequestError},
+    service::{
+        ApiContext,
+        error::{RequestError, TimeoutCause},
+    },
     storage::{
         apply::Applied,
         mvcc::{
@@ -83,11 +86,12 @@ async fn try_change<E: Display>(
         true = is_removed, if removes_itself => return Ok(()),
     };
     match applied {
-        // The caller may switch this member off next. A leader announces its removal only after a
-        // sync, and then shuts down.
+        // The caller may switch this member off next. If it has been elected with its removal in its
+        // log, it announces the commit only after a sync, and then shuts down.
         Applied::Members(Ok(())) if removes_itself => {
-            _ = tokio::time::timeout(api.settings.election_timeout, api.shutdown.triggered()).await;
-            Ok(())
+            let announced =
+                tokio::time::timeout(api.settings.request_timeout, api.shutdown.triggered());
+            announced.await.map_err(|_| RequestError::TimedOut(TimeoutCause::Unknown).into())
         }
         Applied::Members(result) => result.map_err(MemberChangeError::Invalid),
         other => unreachable!("a change of members was applied as {other:?}"),

@@ -312,3 +312,18 @@ fn leadership_transfer_hands_over_the_remaining_ttl() {
     transfer();
     assert!(left() > handed_over);
 }
+
+#[test]
+fn a_leader_has_a_successor_when_its_removal_succeeds() {
+    for is_forwarded in [false, true] {
+        let mut cluster = Cluster::start(2, &["--strict-reconfig-check=false"]);
+        let leader = cluster.leader();
+        let [leader_id, other_id] =
+            [leader, 1 - leader].map(|n| u64::from_str_radix(&cluster.id(n), 16).unwrap());
+        let [own, other] = [leader, 1 - leader].map(|n| Grpc::connect(cluster.client(n).addr()));
+        let response = remove(if is_forwarded { &other } else { &own }, leader_id).unwrap();
+        cluster[leader].kill();
+        assert_eq!((response.members.len(), status(&other).leader), (1, other_id));
+        cluster.put(1 - leader, "/alone", "yes");
+    }
+}

@@ -91,6 +91,8 @@ struct Requests {
     proposals: Proposals,
     forwarded: ForwardDedup,
     reads: PendingReads,
+    /// The first tick at which a proposal to remove this leader may start another transfer.
+    next_removal_transfer: u64,
 }
 
 /// The extensions to the crate's election rules.
@@ -160,6 +162,7 @@ impl RaftEngine {
                 proposals: Proposals::default(),
                 forwarded: ForwardDedup::default(),
                 reads: PendingReads::new(boot.id, boot.seed),
+                next_removal_transfer: 0,
             },
             batches: Batches::new(&boot.entries),
             disk: DiskHealth::default(),

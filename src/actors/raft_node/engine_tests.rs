@@ -476,7 +476,8 @@ fn removing(removed: u64) -> RaftEngine {
     let command = Command::Members(MemberChange::Remove { id: MemberId(removed) });
     let (id, member, time) = (ProposalId(1), MemberId(7), UnixNanos(0));
     let data = rmp_serde::to_vec(&Proposal { id, member, time, command }).unwrap().into();
-    engine.handle(RaftInput::Propose { id, data, members: true });
+    // A leader does not append its own removal, but may inherit it from its predecessor.
+    engine.node.propose(vec![super::super::conf_change::entry_of(data, true)]);
     settle(&mut engine);
     engine.handle(RaftInput::Step(message(
         MessageType::MsgAppendResponse,

@@ -37,6 +37,8 @@ pub(super) struct ElectionLimits {
     skipped_elections: u32,
     /// The election timer does not run before this tick, unless there is a leader.
     awaits_votes_until: u64,
+    /// The term and the first tick of the last campaign that a leader has requested.
+    transfer_campaign: Option<(Term, u64)>,
 }
 
 impl ElectionLimits {
@@ -148,7 +150,11 @@ impl RaftEngine {
         let is_vote = message.get_msg_type() == MessageType::MsgRequestVote;
         let may_disrupt = is_vote && !self.node.has_pre_vote() && !self.is_leader();
         let (candidate, elapsed) = (message.from, self.node.election_elapsed());
+        let (kind, term) = (message.get_msg_type(), self.term());
         self.step_node(message);
+        if kind == MessageType::MsgTimeoutNow && self.term() > term {
+            self.elections.limits.transfer_campaign = Some((self.term(), self.now));
+        }
         if may_disrupt && self.node.vote() != candidate {
             self.node.set_election_elapsed(elapsed);
         }
@@ -190,6 +196,19 @@ impl RaftEngine {
         }
         self.batches.hold_messages_until.is_some()
             || self.now <= self.elections.limits.awaits_votes_until
+            || self.is_awaiting_predecessor()
+    }
+
+    /// Returns whether this member is the successor in a transfer between the only two voters. It
+    /// needs the old leader's vote, however slow that member's disk is. If the vote is lost, the old
+    /// leader campaigns again.
+    fn is_awaiting_predecessor(&self) -> bool {
+        let is_current = |(term, start): (Term, u64)| {
+            term == self.term() && self.now - start < self.config.proposal_ticks
+        };
+        self.elections.limits.transfer_campaign.is_some_and(is_current)
+            && self.node.role() == StateRole::Candidate
+            && self.membership.voters().count() == 2
     }
 
     /// Ticks the crate. If that would start a campaign that is not allowed, resets the election

@@ -6,8 +6,14 @@
 use bytes::Bytes;
 use raft::eraftpb::Entry;
 
-use super::{super::conf_change::entry_of, RaftEffect, RaftEngine, Transfer};
-use crate::types::{Index, MemberId};
+use super::{
+    super::conf_change::{entry_of, membership_change},
+    RaftEffect, RaftEngine, Transfer,
+};
+use crate::{
+    command::MemberChange,
+    types::{Index, MemberId},
+};
 
 impl RaftEngine {
     /// Starts a transfer to this voter, or to the most up-to-date one.
@@ -28,6 +34,22 @@ impl RaftEngine {
         }
         let transfer = Transfer { term: self.term(), to: MemberId(to) };
         self.effects.push(RaftEffect::CheckpointLeases(transfer));
+    }
+
+    /// Starts a transfer if a proposal removes this leader, and returns whether it does. Such a
+    /// proposal is left to the successor: if this member committed it and then stopped, the others
+    /// might never learn that they no longer need its vote.
+    pub(super) fn transfer_before_removal(&mut self, proposal: &[u8]) -> bool {
+        let own = self.config.id;
+        let removes_leader = matches!(membership_change(proposal), Some(MemberChange::Remove { id }) if id == own)
+            && self.membership.voters().any(|id| id != own);
+        if removes_leader && self.now >= self.requests.next_removal_transfer {
+            // A transfer that fails holds up writes for an election timeout. They proceed in between.
+            self.requests.next_removal_transfer =
+                self.now + 3 * self.config.election_ticks as u64 / 2;
+            self.transfer(None);
+        }
+        removes_leader
     }
 
     /// Appends the checkpoints for a transfer, and begins it.

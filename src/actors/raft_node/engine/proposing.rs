@@ -41,6 +41,10 @@ impl RaftEngine {
                 later.push(id); // one membership change at a time, in a batch of its own
                 continue;
             }
+            if pending.members && self.transfer_before_removal(&pending.data) {
+                later.push(id);
+                continue;
+            }
             let is_too_early = pending.members && self.promotes_too_early(&pending.data);
             let unsupported = self.missing_version(&pending.data).map(ProposeError::Unsupported);
             if let Some(error) =
@@ -113,8 +117,8 @@ impl RaftEngine {
     }
 
     /// Appends a peer's proposals if this member is the leader of the term that the peer expects.
-    /// The peer resends those that are dropped: all during a leadership transfer, and a membership
-    /// change while another is pending.
+    /// The peer resends those that are dropped: all during a leadership transfer, a membership
+    /// change while another is pending, and the removal of this leader.
     pub(super) fn forwarded(&mut self, checked: CheckedForward) {
         if !self.is_leader() || self.node.transferee().is_some() {
             return;
@@ -130,7 +134,9 @@ impl RaftEngine {
         });
         // A membership change is a batch of its own.
         for batch in new.chunk_by(|one, next| !one.members && !next.members) {
-            if batch[0].members && self.node.has_pending_change() {
+            if batch[0].members
+                && (self.node.has_pending_change() || self.transfer_before_removal(&batch[0].data))
+            {
                 self.requests.forwarded.forget(from, batch[0].id);
                 continue;
             }

@@ -1,6 +1,6 @@
 //! Tests of the leader's handling of forwarded proposals.
 
-use super::*;
+use super::{cluster::Cluster, *};
 use crate::wire::{CheckedForward, Forward, ForwardedProposal};
 
 /// Returns a proposal of member 8: an ordinary write, or the addition of a learner.
@@ -29,4 +29,20 @@ fn membership_changes_among_writes_are_appended_one_at_a_time() {
             (Index(last), learners)
         );
     }
+}
+
+#[test]
+fn a_leader_leaves_its_removal_to_a_successor_that_waits_for_its_slow_vote() {
+    let mut cluster = Cluster::of(2, false, 100);
+    let old = cluster.leaders()[0];
+    let (id, member, time) = (ProposalId(1), MemberId(old as u64 + 1), UnixNanos(0));
+    let command = Command::Members(MemberChange::Remove { id: member });
+    let data = rmp_serde::to_vec(&Proposal { id, member, time, command }).unwrap().into();
+    cluster.stall(old);
+    cluster.engine(old).handle(RaftInput::Propose { id, data, members: true });
+    cluster.run(2 * boot().election_ticks + 2);
+    cluster.resume(old);
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [1 - old]);
+    assert_eq!(cluster.engine(old).last_membership_change(), Index(0));
 }
