@@ -7,7 +7,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -24,12 +24,22 @@ pub struct Endpoint {
     pub pool: Pool,
     /// After a failure, the time until which the endpoint is skipped.
     down_until: Mutex<Option<Instant>>,
+    /// Whether the last readiness check failed.
+    pub is_unready: AtomicBool,
+    /// When that check ended. Locked during a check, so that concurrent requests share it.
+    pub checked_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Endpoint {
     /// Creates an endpoint that is up.
     pub fn new(url: Url) -> Arc<Endpoint> {
-        Arc::new(Endpoint { url, pool: Pool::default(), down_until: Mutex::new(None) })
+        Arc::new(Endpoint {
+            url,
+            pool: Pool::default(),
+            down_until: Mutex::new(None),
+            is_unready: AtomicBool::new(false),
+            checked_at: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Returns `host:port`, as in the URL.

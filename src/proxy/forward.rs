@@ -1,19 +1,33 @@
 //! Forwards a request to the first endpoint that responds.
 //!
 //! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
-//! but writes only if the failed endpoint cannot have received them.
+//! but writes only if the failed endpoint cannot have received them. A write therefore goes to an
+//! endpoint that has just passed a readiness check, if there is one.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use hyper::StatusCode;
-use tokio::time::Instant;
-use tracing::{debug, warn};
+use bytes::Bytes;
+use hyper::{HeaderMap, Method, StatusCode, Uri};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
 
 use super::{
     Proxy,
     director::Endpoint,
     upstream::{self, UpstreamError, UpstreamRequest, UpstreamResponse},
 };
+
+/// The readiness check. A `CORRUPT` alarm would fail it on all members, so that is excluded.
+const READY_PATH: &str = "/readyz?exclude=data_corruption";
+/// How long a readiness check may take. A member without a leader responds only after seconds.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the result of a readiness check is used.
+const READY_LIFETIME: Duration = Duration::from_secs(1);
+/// Maximum size of the response to a readiness check.
+const READY_BYTES_MAX: usize = 4096;
 
 /// Why a request got no response. The messages match etcd's, except for `OutcomeUnknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,9 +53,12 @@ pub async fn forward(
     request: &UpstreamRequest,
     client: u64,
 ) -> Result<UpstreamResponse, ForwardError> {
-    let candidates = proxy.director.candidates(client, Instant::now());
+    let mut candidates = proxy.director.candidates(client, Instant::now());
     if candidates.is_empty() {
         return Err(ForwardError::NoEndpoint);
+    }
+    if candidates.len() > 1 && !proxy.settings.proxy_failure_wait.is_zero() {
+        prefer_ready(proxy, &mut candidates, !request.is_repeatable()).await;
     }
     let mut unavailable = None;
     for endpoint in &candidates {
@@ -65,6 +82,76 @@ pub async fn forward(
         }
     }
     unavailable.ok_or(ForwardError::AllFailed(candidates.len()))
+}
+
+/// Moves the endpoints that cannot serve to the end. Only a write waits for checks, but reads use the
+/// same order, so that a client sees its writes.
+async fn prefer_ready(proxy: &Arc<Proxy>, candidates: &mut [Arc<Endpoint>], is_write: bool) {
+    let is_unready = |endpoint: &Arc<Endpoint>| endpoint.is_unready.load(Ordering::Relaxed);
+    for endpoint in candidates.iter() {
+        if is_unready(endpoint) && endpoint.checked_at.try_lock().is_ok_and(|at| is_due(*at)) {
+            tokio::spawn(check_readiness(Arc::clone(proxy), Arc::clone(endpoint)));
+        }
+    }
+    candidates.sort_by_cached_key(is_unready);
+    if is_write {
+        for endpoint in candidates.iter() {
+            check_readiness(Arc::clone(proxy), Arc::clone(endpoint)).await;
+            if !is_unready(endpoint) {
+                break;
+            }
+        }
+        candidates.sort_by_cached_key(is_unready);
+    }
+}
+
+fn is_due(checked_at: Option<Instant>) -> bool {
+    checked_at.is_none_or(|at| at.elapsed() >= READY_LIFETIME)
+}
+
+/// Updates [`Endpoint::is_unready`], unless it is recent.
+async fn check_readiness(proxy: Arc<Proxy>, endpoint: Arc<Endpoint>) {
+    if endpoint.checked_at.try_lock().is_ok_and(|at| !is_due(*at)) {
+        return;
+    }
+    // A task finishes the check even if the client that waits for it has a shorter timeout.
+    let check = tokio::spawn(async move {
+        let mut checked_at = endpoint.checked_at.lock().await;
+        if !is_due(*checked_at) {
+            return;
+        }
+        let is_ready =
+            timeout(READY_TIMEOUT, query_readiness(&proxy, &endpoint)).await.unwrap_or(false);
+        *checked_at = Some(Instant::now());
+        match (endpoint.is_unready.swap(!is_ready, Ordering::Relaxed), is_ready) {
+            (true, true) => info!(endpoint = %endpoint.url, "endpoint is ready again"),
+            (false, false) => {
+                warn!(endpoint = %endpoint.url, "endpoint is not ready; preferring the others")
+            }
+            _ => {}
+        }
+    });
+    _ = check.await; // fails only at shutdown
+}
+
+/// Returns whether an endpoint can serve. One without the route, such as older etcd, counts as ready.
+async fn query_readiness(proxy: &Proxy, endpoint: &Arc<Endpoint>) -> bool {
+    let request = UpstreamRequest {
+        method: Method::GET,
+        target: Uri::from_static(READY_PATH),
+        headers: HeaderMap::new(),
+        body: Bytes::new(),
+    };
+    match upstream::send(endpoint, &request, &proxy.settings, &proxy.endpoints_tls).await {
+        Ok(UpstreamResponse { head, body }) => {
+            _ = body.read_all(READY_BYTES_MAX).await; // makes the connection reusable
+            !head.status.is_server_error()
+        }
+        Err(error) => {
+            record_failure(proxy, endpoint, &error);
+            false
+        }
+    }
 }
 
 fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &UpstreamError) {

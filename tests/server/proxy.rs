@@ -351,6 +351,23 @@ fn a_read_that_an_endpoint_cannot_serve_goes_to_the_next() {
 }
 
 #[test]
+fn writes_avoid_endpoints_until_they_can_serve() {
+    let (frozen, recoveries) = (FakeEndpoint::new(), std::sync::Arc::new(AtomicUsize::new(0)));
+    let healthy = FakeEndpoint::new().serve(|request| request.respond("200 OK", "healthy"));
+    let count = std::sync::Arc::clone(&recoveries);
+    let unready = FakeEndpoint::new().serve(move |request| match count.load(Ordering::Relaxed) {
+        0 => request.respond("503 Service Unavailable", "no leader"),
+        _ => request.respond("200 OK", "recovered"),
+    });
+    let proxy = Proxy::start(&[frozen.addr(), unready, healthy], &[]);
+    for _ in 0..30 {
+        assert_eq!(proxy.send(&put("1")).text(), "healthy");
+    }
+    recoveries.store(1, Ordering::Relaxed);
+    poll(TIMEOUT, || (proxy.send(&put("1")).text() == "recovered").then_some(())).unwrap();
+}
+
+#[test]
 fn an_incomplete_response_is_not_presented_as_complete() {
     let fake = FakeEndpoint::new();
     let proxy = Proxy::start(&[fake.addr()], &[]);
