@@ -218,6 +218,12 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     let help = "Failed certificate reloads. The previous certificates remain in use.";
     page.family(Counter, "callboard_tls_reload_failures_total", help)
         .by("of", of(|it| load(&it.reload_failures)));
+    let help = "Whether the current certificate files were rejected.";
+    page.family(Gauge, "callboard_tls_last_reload_failed", help)
+        .by("of", of(|it| it.has_reload_failed.load(Ordering::Relaxed).into()));
+    let help = "Whether the member's trusted CAs have stopped validating its own certificate.";
+    page.family(Gauge, "callboard_tls_certificate_untrusted", help)
+        .by("of", of(|it| it.is_untrusted.load(Ordering::Relaxed).into()));
 }
 
 fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {

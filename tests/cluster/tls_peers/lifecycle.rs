@@ -217,3 +217,52 @@ fn a_cluster_can_migrate_from_http_to_https() {
         assert!(TcpStream::connect(plain).is_err());
     }
 }
+
+/// etcd's procedure. The members that have not switched yet cannot connect to those that have.
+#[test]
+fn members_can_switch_to_https_with_one_restart_each() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), TestCa::new("members"));
+    certs::write_file(dir.path(), "ca.crt", &authority.pem);
+    authority.sign(dir.path(), "member", VALID);
+    let path = dir.path().display();
+    let members = (0..3).map(|n| Server::named(&format!("n{n}")).with(FAST));
+    let mut cluster = Cluster::founded_by(members).started();
+    for n in 0..3 {
+        let url = format!("https://{}", cluster[n].peer_addr());
+        let update = Request::new("PUT", &format!("/v2/members/{}", cluster.id(n)))
+            .header("Content-Type", "application/json")
+            .body(format!(r#"{{"peerURLs":["{url}"]}}"#));
+        cluster.eventually(n, |client| client.send(&update).ok().filter(|it| it.status() == 204));
+        cluster[n].terminate();
+        cluster[n].spawn_with(&[
+            &format!("--listen-peer-urls={url}"),
+            &format!("--peer-cert-file={path}/member.crt"),
+            &format!("--peer-key-file={path}/member.key"),
+            &format!("--peer-trusted-ca-file={path}/ca.crt"),
+            "--peer-client-cert-auth",
+        ]);
+        for via in 0..3 {
+            cluster.put(via, "/switched", &url);
+        }
+    }
+}
+
+#[test]
+fn a_bad_renewal_is_reported_until_it_is_corrected() {
+    let fixture = Fixture::start(Peers::Mutual, &[]);
+    let dir = fixture.dir();
+    let wait_for = |name: &str, value| {
+        for of in ["peer", "peer-calls"] {
+            let name = format!("callboard_tls_{name}{{of=\"{of}\"}}");
+            poll(SETTLE, || fixture.metric(0, &name).filter(|it| *it == value)).expect(&name);
+        }
+    };
+    TestCa::new("another").sign(&dir, "n0", VALID);
+    wait_for("certificate_untrusted", 1);
+    fixture.cluster[0].wait_for_log("the issuer is not trusted");
+    certs::write_file(&dir, "n0.crt", "truncated");
+    wait_for("last_reload_failed", 1);
+    fixture.authority.sign(&dir, "n0", VALID);
+    wait_for("certificate_untrusted", 0);
+    wait_for("last_reload_failed", 0);
+}

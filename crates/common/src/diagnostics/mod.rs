@@ -115,6 +115,7 @@ const CHECKS: &[Check] = &[
     services::skipped_keys,
     security::certificates,
     security::rejected_certificates,
+    security::untrusted_certificates,
     security::authentication,
     security::plain_text,
     security::any_origin,

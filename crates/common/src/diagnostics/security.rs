@@ -56,8 +56,10 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     let failed = state.members.iter().filter_map(|member| {
         let failures = member.metrics.value("callboard_tls_reload_failures_total")?;
         let loaded = member.metrics.value("callboard_tls_reloads_total").unwrap_or_default();
-        // If another reload succeeded, the mistake has probably been corrected.
-        (failures > 0.0 && loaded == 0.0 && uptime(state, member).is_some()).then(|| {
+        // Releases before 0.5.0 do not report whether the mistake has been corrected.
+        let last = member.metrics.value("callboard_tls_last_reload_failed");
+        let has_failed = last.map_or(failures > 0.0 && loaded == 0.0, |failed| failed > 0.0);
+        (has_failed && uptime(state, member).is_some()).then(|| {
             let name = member.label();
             let message =
                 format!("{name} rejected the new certificate files and still uses the old ones");
@@ -69,9 +71,40 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     failed.collect()
 }
 
-/// Reports what clients can reach without credentials.
+/// Existing connections hide a renewal that the other side will reject.
+pub fn untrusted_certificates(state: &ClusterState) -> Vec<Problem> {
+    let is_untrusted = |member: &&MemberState| {
+        member.metrics.value("callboard_tls_certificate_untrusted") > Some(0.0)
+    };
+    let problems = state.members.iter().filter(is_untrusted).map(|member| {
+        let message =
+            format!("the trusted CAs of {} no longer validate its certificate", member.label());
+        Problem::new(Severity::Warning, "untrusted-certificate", message)
+            .because(
+                "New connections may fail. Replace the certificate, or trust its CA everywhere. If \
+                 the separate CA is intended, restart the member",
+            )
+            .log([member], "--grep certificate -n 5")
+    });
+    problems.collect()
+}
+
+/// Reports what clients can reach without credentials, or beyond what was granted.
 pub fn authentication(state: &ClusterState) -> Vec<Problem> {
-    public_without_authentication(state).into_iter().chain(guest_access(state)).collect()
+    let anonymous = public_without_authentication(state).into_iter().chain(guest_access(state));
+    anonymous.chain(empty_key_permissions(state)).collect()
+}
+
+/// Releases before 0.4.0 kept etcd's permissions with an empty key, which grant nothing there.
+fn empty_key_permissions(state: &ClusterState) -> impl Iterator<Item = Problem> {
+    state.empty_key_permissions.iter().map(|(role, repair)| {
+        let message = format!("the role {role} has a permission with an empty key");
+        let problem = Problem::new(Severity::Error, "empty-key-permission", message).because(
+            "It granted nothing in etcd, but covers all keys up to its range end here. Grant the \
+             role the keys that it needs, and revoke this permission",
+        );
+        problem.client(repair)
+    })
 }
 
 /// The `guest` role opens keys although authentication is enabled. This is only advice, because v2
@@ -185,6 +218,16 @@ fn is_public_address(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::diagnostics::tests::{cluster, described};
+
+    #[test]
+    fn a_permission_with_an_empty_key_is_an_error() {
+        let mut state = cluster(&[""]);
+        let repair = "role revoke-permission old '' --from-key";
+        state.empty_key_permissions = vec![("old".to_owned(), repair.to_owned())];
+        let expected =
+            format!("error: the role old has a permission with an empty key; callboard {repair}");
+        assert_eq!(described(&state), [expected]);
+    }
 
     #[test]
     fn the_ranges_of_the_guest_role_are_named() {

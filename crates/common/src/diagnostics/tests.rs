@@ -369,14 +369,22 @@ fn check_metrics(lines: &[&str], expected: &str) {
 }
 
 #[test]
-fn a_quota_that_does_not_fit_in_memory_is_reported_with_one_that_does() {
-    let mut state = cluster(&[]);
-    state.members[1].metrics = Metrics::parse("callboard_memory_limit_bytes 1879048192");
-    let problems = described(&state);
-    assert!(
-        problems.iter().any(|it| it.contains("can need 3.5 GB") && it.contains("1073741824")),
-        "{problems:?}"
-    );
+fn the_member_with_the_least_memory_is_named() {
+    for (data, has_alarm, expected) in [
+        (1e6, false, ["advice: ", "537 MB of memory, which holds 456 MB"]),
+        (4e8, false, ["warning: ", "88% of that is in use"]),
+        (4.55e8, true, ["error: ", "the data fills the 537 MB of memory of"]),
+    ] {
+        let mut state = cluster(&[]);
+        let page =
+            format!("callboard_memory_limit_bytes 536870912\ncallboard_memory_data_bytes {data}");
+        state.members[1].metrics = Metrics::parse(&page);
+        state.alarms.extend(has_alarm.then(|| Alarm { member: 1, kind: "NOSPACE".into() }));
+        let (problems, name) = (described(&state), state.members[1].label());
+        let is_expected =
+            |it: &String| it.contains(&name) && expected.iter().all(|part| it.contains(part));
+        assert!(problems.iter().any(is_expected), "{problems:?}");
+    }
 }
 
 #[test]
@@ -433,6 +441,18 @@ fn problems_are_detected_from_metrics() {
         (
             &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
             "warning: n2 rejected the new certificate files and still uses the old ones",
+        ),
+        (
+            &[
+                "callboard_tls_reload_failures_total 1",
+                "callboard_tls_reloads_total 1",
+                "callboard_tls_last_reload_failed 1",
+            ],
+            "warning: n2 rejected the new certificate files and still uses the old ones",
+        ),
+        (
+            &["callboard_tls_certificate_untrusted 1"],
+            "warning: the trusted CAs of n2 no longer validate its certificate",
         ),
     ] {
         check_metrics(lines, expected);

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use rustls::{AlertDescription, CertificateError, Error, pki_types::ServerName};
+use rustls::{AlertDescription, CertificateError, Error, PeerMisbehaved, pki_types::ServerName};
 
 use super::pem::PemError;
 
@@ -27,6 +27,11 @@ pub fn handshake_failure(error: &io::Error) -> String {
             ..
         })) => presented.concat(),
         Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
+        Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
+            "the client's TLS server name (SNI) is not a host name, and may include a port; \
+             upgrade the client, or set its server name"
+                .to_owned()
+        }
         _ => error.to_string(),
     }
 }

@@ -15,10 +15,16 @@ use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tracing::{info, warn};
 use x509_parser::prelude::*;
 
-use super::{FileSetting, TlsConfig, TlsError, client_config, files, server_config};
+use super::{
+    FileSetting, Purpose, TlsConfig, TlsError, check_own_certificate, client_config, files,
+    server_config,
+};
 
 /// A rustls server or client configuration that can be built from a [`TlsConfig`].
 pub trait ReloadableConfig: Sized + Send + Sync + 'static {
+    /// The purpose for which it presents its certificate.
+    const PURPOSE: Purpose;
+
     /// Builds the configuration from the configured files.
     fn build(settings: &TlsConfig, protocols: &[&[u8]]) -> Result<Arc<Self>, TlsError>;
 
@@ -29,12 +35,16 @@ pub trait ReloadableConfig: Sized + Send + Sync + 'static {
 }
 
 impl ReloadableConfig for ServerConfig {
+    const PURPOSE: Purpose = Purpose::Server;
+
     fn build(settings: &TlsConfig, protocols: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
         server_config(settings, protocols)
     }
 }
 
 impl ReloadableConfig for ClientConfig {
+    const PURPOSE: Purpose = Purpose::Client;
+
     fn build(settings: &TlsConfig, protocols: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
         client_config(settings, protocols)
     }
@@ -52,6 +62,10 @@ pub struct CertificateMetrics {
     pub reloads: AtomicU64,
     /// The number of file changes that were rejected as invalid.
     pub reload_failures: AtomicU64,
+    /// Whether the current files were rejected as invalid.
+    pub has_reload_failed: AtomicBool,
+    /// Whether the trusted CAs validated an earlier certificate, but do not validate this one.
+    pub is_untrusted: AtomicBool,
     /// When the certificate or its CA expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
     /// Whether a TLS configuration exists. The metrics are exported only if it does.
@@ -64,6 +78,9 @@ pub struct ReloadingConfig<S> {
     protocols: &'static [&'static [u8]],
     current: ArcSwap<S>,
     last_load: Mutex<LastLoad>,
+    /// Whether the trusted CAs have ever validated the certificate. If not, the two sides of a
+    /// connection have separate CAs.
+    has_been_trusted: AtomicBool,
     /// Reload counters and the certificate's expiry time.
     pub metrics: Arc<CertificateMetrics>,
 }
@@ -110,10 +127,12 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
             protocols,
             current: ArcSwap::new(config),
             last_load: Mutex::new(last_load),
+            has_been_trusted: AtomicBool::new(false),
             metrics,
             settings,
         };
         reloading.update_expiry();
+        reloading.update_trust();
         Ok(Arc::new(reloading))
     }
 
@@ -145,6 +164,7 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
                 last_load.error = None;
                 self.current.store(config);
                 self.update_expiry();
+                self.update_trust();
                 self.metrics.reloads.fetch_add(1, Ordering::Relaxed);
                 info!("reloaded TLS certificates");
             }
@@ -157,6 +177,19 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
                     last_load.error = Some(text);
                 }
             }
+        }
+        self.metrics.has_reload_failed.store(last_load.error.is_some(), Ordering::Relaxed);
+    }
+
+    /// Reports a certificate that is no longer trusted. The files are used nevertheless, because the
+    /// removal of a CA must take effect, and the other side may trust more CAs.
+    fn update_trust(&self) {
+        let Some(result) = check_own_certificate(&self.settings, S::PURPOSE) else { return };
+        let has_been_trusted = self.has_been_trusted.fetch_or(result.is_ok(), Ordering::Relaxed);
+        let error = result.err().filter(|_| has_been_trusted);
+        self.metrics.is_untrusted.store(error.is_some(), Ordering::Relaxed);
+        if let Some(error) = error {
+            warn!(%error, "the trusted CAs no longer validate this certificate; new connections may fail");
         }
     }
 

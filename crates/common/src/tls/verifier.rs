@@ -129,7 +129,7 @@ fn check_host(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result
 }
 
 /// Describes a path validation error for operators.
-fn describe(error: &ChainError, purpose: Purpose) -> String {
+pub(super) fn describe(error: &ChainError, purpose: Purpose) -> String {
     let text = match error {
         ChainError::CertExpired { not_after, .. } => {
             return format!("a certificate in the chain expired at {}", date(*not_after));
