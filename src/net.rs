@@ -16,6 +16,9 @@ use rustix::{
 /// firewalls, and close the connections of clients that have vanished.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The length of an accept queue.
+const BACKLOG: i32 = 4096;
+
 /// A listening socket, and whether it accepts TLS connections, plaintext connections, or both.
 #[derive(Debug)]
 pub struct BoundSocket {
@@ -52,6 +55,16 @@ pub fn bind(host: impl ToSocketAddrs) -> io::Result<TcpListener> {
     listen_at_first(&resolve(&host)?).map(|(_, socket)| socket)
 }
 
+/// Makes a listener refuse connections, or accept them again. It stays bound to its address.
+pub fn set_listening(socket: &TcpListener, is_listening: bool) -> io::Result<()> {
+    if is_listening {
+        rustix::net::listen(socket, BACKLOG)?;
+    } else if sockopt::socket_acceptconn(socket)? {
+        rustix::net::shutdown(socket, rustix::net::Shutdown::Read)?;
+    }
+    Ok(())
+}
+
 /// Reserves an ephemeral port on `host` for as long as the returned socket stays open. Nothing
 /// listens on the port until [`bind`] is called for it.
 pub fn reserve_port(host: &str) -> io::Result<(OwnedFd, u16)> {
@@ -75,7 +88,6 @@ fn resolve(host: &impl ToSocketAddrs) -> io::Result<Vec<SocketAddr>> {
 }
 
 fn listen_at_first(addresses: &[SocketAddr]) -> io::Result<(SocketAddr, TcpListener)> {
-    const BACKLOG: i32 = 4096;
     first_success(addresses, |address| {
         let socket = open(address)?;
         // Accepted connections inherit these options.

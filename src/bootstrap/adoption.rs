@@ -1,9 +1,12 @@
 //! Queries the peers of a member that is adopting etcd's data.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use callboard_common::http1::HttpClient;
-use hyper::StatusCode;
+use hyper::{
+    HeaderMap, StatusCode,
+    header::{self, HeaderValue},
+};
 
 use super::{
     poller::Poller,
@@ -15,10 +18,13 @@ use crate::{
         State,
         codec::{self, CodecError},
     },
+    tls::Dialer,
     types::MemberId,
     wire::{
         adoption::{ADOPTION_PATH, DeltaRequest},
+        hello::{PROBE_QUERY, STREAM_PATH, UPGRADE},
         report::{Busy, PeerReport, REPORT_PATH},
+        timeouts::CONNECT_TIMEOUT,
     },
 };
 
@@ -67,6 +73,14 @@ impl Poller<Peer> {
         self.results.values().any(|it| matches!(it, Err(QueryError::Busy)))
     }
 
+    /// Returns whether more peers run etcd than Callboard, or `None` until all have been queried.
+    pub fn is_mostly_etcd(&self) -> Option<bool> {
+        let results = || self.results.values();
+        let etcd = results().filter(|it| matches!(it, Err(QueryError::Etcd))).count();
+        let switched = results().filter(|it| matches!(it, Ok(_) | Err(QueryError::Busy))).count();
+        (!self.has_pending_peer()).then_some(etcd > switched)
+    }
+
     /// Returns the URL of a waiting member.
     pub fn url_of(&self, member: MemberId) -> Option<&str> {
         self.results.iter().find_map(|(url, result)| match result {
@@ -110,6 +124,8 @@ impl Poller<Peer> {
 async fn query(client: &HttpClient, url: &str) -> Result<Peer, QueryError> {
     let mut response = client.fetch(url, ADOPTION_PATH, None, QUERY_TIMEOUT).await?;
     if response.status() == StatusCode::OK {
+        // The peer counts toward a quorum only if a stream to it will work.
+        probe_upgrade(client, url).await?;
         return Ok(Peer::Waiting(serde_json::from_slice(response.body())?));
     }
     if response.status() == StatusCode::NOT_FOUND {
@@ -123,5 +139,35 @@ async fn query(client: &HttpClient, url: &str) -> Result<Peer, QueryError> {
         StatusCode::NOT_FOUND => Err(QueryError::Etcd),
         _ if Busy::parse(response.body()).is_some() => Err(QueryError::Busy),
         status => Err(QueryError::Status(status)),
+    }
+}
+
+/// Requests the protocol upgrade with which a stream begins.
+async fn probe_upgrade(client: &HttpClient, url: &str) -> Result<(), QueryError> {
+    let headers = HeaderMap::from_iter([
+        (header::CONNECTION, HeaderValue::from_static("upgrade")),
+        (header::UPGRADE, HeaderValue::from_static(UPGRADE)),
+    ]);
+    let path = format!("{STREAM_PATH}?{PROBE_QUERY}");
+    let response = client.fetch_with_headers(url, &path, None, headers, QUERY_TIMEOUT).await?;
+    match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => Ok(()),
+        _ if Busy::parse(response.body()).is_some() => Ok(()), // a release before 0.5.0
+        status => Err(QueryError::NoUpgrade(status)),
+    }
+}
+
+/// Returns whether ordinary requests for `url` reach this starting process, but upgrades do not.
+pub async fn blocks_own_upgrade(dialer: &Arc<Dialer>, url: &str, process: u64) -> bool {
+    let client = HttpClient::new(Arc::clone(dialer), CONNECT_TIMEOUT);
+    match client.fetch(url, REPORT_PATH, None, QUERY_TIMEOUT).await {
+        Ok(response) => {
+            Busy::parse(response.body()).is_some_and(|busy| busy.process == Some(process))
+                && matches!(probe_upgrade(&client, url).await, Err(QueryError::NoUpgrade(_)))
+        }
+        Err(error) => {
+            tracing::warn!(url, %error, "cannot reach this member's own peer URL; check that its peers can");
+            false
+        }
     }
 }

@@ -19,6 +19,7 @@ mod v3_discovery;
 use callboard_common::dns::Resolver;
 use callboard_common::http1::HttpClient;
 
+pub use self::adoption::blocks_own_upgrade;
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
 pub use self::poller::Poller;

@@ -32,6 +32,8 @@ pub(super) enum QueryError {
     Pending,
     #[error("it still runs etcd")]
     Etcd,
+    #[error("a proxy in front of it does not pass on protocol upgrades (status {0})")]
+    NoUpgrade(StatusCode),
     #[error("it has no data")]
     Empty,
     #[error("the response has no cluster ID")]

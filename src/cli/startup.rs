@@ -29,7 +29,6 @@ pub(super) fn load_config(
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
-    node::disable_huge_pages();
     let (mut notices, mut is_check) = (Vec::new(), false);
     let environment: Vec<_> = environment.into_iter().collect();
     // systemd sets this variable for the commands of a reload.
@@ -111,10 +110,13 @@ fn check(loaded: &LoadedConfig, main_pid: Option<u32>, streams: &mut StdStreams<
         streams.print_error_with_notices(notices, &error);
         return error.exit_status().code();
     }
-    if let Err(error) = node::check_files(config) {
-        streams.print_error_with_notices(notices, &error);
-        return ExitStatus::Failure.code();
-    }
+    let file_notices = match node::check_files(config) {
+        Ok(notices) => notices,
+        Err(error) => {
+            streams.print_error_with_notices(notices, &error);
+            return ExitStatus::Failure.code();
+        }
+    };
     if let Some(unused) = main_pid.and_then(|pid| UnusedFile::find(pid, &loaded.sources)) {
         if unused.is_error {
             streams.print_error_with_notices(notices, &unused);
@@ -122,7 +124,7 @@ fn check(loaded: &LoadedConfig, main_pid: Option<u32>, streams: &mut StdStreams<
         }
         streams.print(&format!("notice: {unused}\n"));
     }
-    let notices = notices.iter().map(|notice| format!("notice: {notice}\n"));
+    let notices = notices.iter().chain(&file_notices).map(|notice| format!("notice: {notice}\n"));
     streams.print(&notices.chain(["The configuration is valid.\n".to_owned()]).collect::<String>());
     0
 }

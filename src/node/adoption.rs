@@ -1,6 +1,7 @@
 //! Adopts etcd's data directory at startup: gives the loop in [`crate::admission::adoption`] the
 //! real files, peers and clock, and logs its progress.
 
+mod connections;
 mod late;
 mod preflight;
 
@@ -8,7 +9,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-pub use self::preflight::AdoptionError;
+pub use self::{connections::verify_certificates, preflight::AdoptionError};
 use super::{RunError, backup, boot, dns::BoundDns, http_setup, ports::Ports, system};
 use crate::{
     admission::adoption::{
@@ -71,6 +72,9 @@ pub(super) async fn adopt(
     ports.open_peer_port(config)?;
     check_files_and_sockets(config)?;
     let mut is_fenced = files.pledged().is_some();
+    if !is_fenced {
+        check_connections(config, dialer, ports).await?;
+    }
     let adoption = async {
         let (paths, files) = blocking(move || files.locate().map(|paths| (paths, files))).await?;
         let mut host = Adoption {
@@ -99,7 +103,26 @@ pub(super) async fn adopt(
     let is_late = matches!(result, Err(AdoptionError::Join(_) | AdoptionError::Late(_)));
     let is_fenced = Some(is_fenced).filter(|_| !is_late);
     ports.status.borrow_mut().adoption = None;
-    result.map_err(|error| RunError::Adoption { error, is_fenced })
+    result.map_err(|error| RunError::Adoption { error, is_fenced })?;
+    ports.refuse_clients(false).await
+}
+
+/// Checks the member's certificates and its peer URLs before etcd is locked out.
+async fn check_connections(
+    config: &Config,
+    dialer: &Arc<Dialer>,
+    ports: &Ports,
+) -> Result<(), RunError> {
+    for error in verify_certificates(config)? {
+        tracing::warn!(%error, "the trusted CAs do not validate this member's certificate");
+    }
+    if config.force_new_cluster {
+        return Ok(());
+    }
+    let process = ports.status.borrow().process;
+    let checked = connections::check_upgrades(config, dialer, process).await;
+    // Whether the peers can still return to etcd is not known yet.
+    checked.map_err(|error| RunError::Adoption { error, is_fenced: None })
 }
 
 /// Opens and closes what the member otherwise opens only after its data, so that an error in the
@@ -118,7 +141,7 @@ fn check_files_and_sockets(config: &Config) -> Result<(), RunError> {
 struct Adoption<'a> {
     config: &'a Config,
     dialer: &'a Arc<Dialer>,
-    ports: &'a Ports,
+    ports: &'a mut Ports,
     /// Where etcd's files are before this process pledges.
     paths: EtcdPaths,
     /// `None` while a blocking task has the files, and once the adoption has ended.
@@ -174,6 +197,13 @@ impl AdoptionHost for Adoption<'_> {
         match deadline {
             Some(deadline) => _ = timeout_at(self.epoch + deadline, self.probe.next()).await,
             None => self.probe.next().await,
+        }
+        // While etcd serves the cluster, load balancers must send the clients there. After that,
+        // clients resume soonest if their connections wait here.
+        if let Some(is_etcd_serving) = self.probe.is_mostly_etcd()
+            && let Err(error) = self.ports.refuse_clients(is_etcd_serving).await
+        {
+            tracing::warn!(%error, "cannot change the client listeners; retrying");
         }
     }
 

@@ -320,6 +320,12 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     if has_format {
         return Ok(());
     }
+    if let Some(segment) = find_file(disk, &root.join("member/wal"), "wal")?
+        && is_etcd_segment(&read_start(disk, &segment)?)
+        && !disk.exists(&database)?
+    {
+        return Err(DataDirError::EtcdWithoutDatabase(root.to_owned()));
+    }
     match find_conflicting_file(disk, root)? {
         Some(found) => Err(DataDirError::Occupied { root: root.to_owned(), found }),
         None => Ok(()),

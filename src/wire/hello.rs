@@ -9,6 +9,8 @@ pub const PROTOCOL: u32 = 1;
 /// The value of the `Upgrade` header.
 pub const UPGRADE: &str = "callboard-peer";
 pub const STREAM_PATH: &str = "/raft/stream";
+/// The query of a request for [`STREAM_PATH`] that only tests whether an upgrade gets through.
+pub const PROBE_QUERY: &str = "probe";
 /// Opens a stream on which the accepting member sends, because it cannot connect to the caller.
 pub const REVERSE_STREAM_PATH: &str = "/raft/reverse-stream";
 /// Present in the request for a reverse stream if the caller has recorded the accepting member.
@@ -31,6 +33,8 @@ pub const SERVER_VERSION: &str = "X-Callboard-Server-Version";
 pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
 /// See [`Hello::store_bytes_max`]; a decimal number.
 pub const STORE_LIMIT: &str = "X-Callboard-Store-Limit";
+/// See [`Hello::memory_bytes`]; a decimal number.
+pub const MEMORY_LIMIT: &str = "X-Callboard-Memory-Limit";
 
 /// The maximum length of the server version and of the URL list. Longer values are ignored.
 const TEXT_MAX: usize = 4096;
@@ -50,8 +54,10 @@ pub struct Hello {
     /// The connecting member's peer URLs. A lagging member may not know a new member yet, even if
     /// that member is already the leader. These URLs allow it to respond.
     pub peer_urls: Vec<String>,
-    /// The largest store that fits in its memory, if it has the default history.
+    /// The size of the store within which its history should stay, if it has the default history.
     pub store_bytes_max: Option<u64>,
+    /// Its memory limit. `None` for releases before 0.5.0.
+    pub memory_bytes: Option<u64>,
     /// Its history. `None` for releases before 0.3.0.
     pub introduction: Option<Introduction>,
 }
@@ -148,12 +154,13 @@ impl Hello {
             (PEER_URLS, self.peer_urls.join(",")),
         ];
         headers.extend(self.store_bytes_max.map(|bytes| (STORE_LIMIT, bytes.to_string())));
+        headers.extend(self.memory_bytes.map(|bytes| (MEMORY_LIMIT, bytes.to_string())));
         headers.extend(self.introduction.iter().flat_map(Introduction::headers));
         headers
     }
 
     /// Reads the message from request headers. `header` returns the value of a header.
-    /// [`SERVER_VERSION`], [`PEER_URLS`], [`STORE_LIMIT`] and the introduction may be missing.
+    /// [`SERVER_VERSION`], [`PEER_URLS`], the limits and the introduction may be missing.
     pub fn parse<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Hello, HelloError> {
         let hex = |name: &'static str| {
             let digits = |text: &&str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -175,6 +182,7 @@ impl Hello {
             server_version: text(SERVER_VERSION).to_owned(),
             peer_urls: urls.map(str::to_owned).collect(),
             store_bytes_max: text(STORE_LIMIT).parse().ok(),
+            memory_bytes: text(MEMORY_LIMIT).parse().ok(),
             introduction: Introduction::parse(&header)
                 .map_err(|it| HelloError::Header { name: it.0 })?,
         })
@@ -221,6 +229,7 @@ mod tests {
             protocol: PROTOCOL,
             server_version: "0.1.0".to_owned(),
             store_bytes_max: None,
+            memory_bytes: None,
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
             introduction: Some(Introduction::default()),
         }

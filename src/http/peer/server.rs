@@ -14,7 +14,7 @@ use std::{
 };
 
 use hyper::{
-    Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode, Uri,
     body::Incoming,
     header::{self, HeaderMap, HeaderValue},
     server::conn::http1,
@@ -45,7 +45,7 @@ use crate::{
     types::MemberId,
     wire::{
         HelloError,
-        hello::{PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
+        hello::{PROBE_QUERY, PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         rejoin::REJOIN_PATH,
         report::REPORT_PATH,
     },
@@ -227,6 +227,9 @@ async fn route(
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         return response;
     }
+    if let Some(response) = respond_to_probe(request.uri(), request.headers()) {
+        return response;
+    }
     match request.uri().path() {
         STREAM_PATH | REVERSE_STREAM_PATH | REPORT_PATH if request.method() != Method::GET => {
             pages::method_not_allowed("GET")
@@ -271,16 +274,33 @@ fn switch_protocols(
     if is_reverse && request.headers().contains_key(RECORDED) {
         published.history.update(|it| it.witnessed_by(peer));
     }
-    let mut response = Response::new(http_body_util::Full::default());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut response = upgrade_response();
     let (hello, headers) = (published.hello(peer), response.headers_mut());
-    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE));
     headers.extend(hello.headers().into_iter().filter_map(|(name, value)| {
         Some((header::HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
     }));
     let roster_size = hello.introduction.filter(|_| is_reverse).map(|own| own.roster.size());
     (response, Some(Upgrade { peer, roster_size, socket: hyper::upgrade::on(&mut request) }))
+}
+
+fn upgrade_response() -> PeerResponse {
+    let mut response = Response::new(http_body_util::Full::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE));
+    response
+}
+
+/// Responds to a request that tests whether an upgrade gets through. `None` for other requests.
+pub(in crate::http) fn respond_to_probe(uri: &Uri, headers: &HeaderMap) -> Option<PeerResponse> {
+    (uri.path() == STREAM_PATH && uri.query() == Some(PROBE_QUERY)).then(|| {
+        if is_upgrade(headers) {
+            upgrade_response()
+        } else {
+            text(StatusCode::UPGRADE_REQUIRED, "the request has no upgrade\n")
+        }
+    })
 }
 
 /// Whether the headers specify the body length ambiguously. An intermediate proxy could then

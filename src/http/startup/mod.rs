@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use hyper::{
     Request, Response, StatusCode,
     body::Incoming,
-    header::{CONTENT_TYPE, HeaderValue},
+    header::{CONNECTION, CONTENT_TYPE, HeaderValue},
     server::conn::http1,
     service::service_fn,
 };
@@ -28,7 +28,9 @@ use tokio::{
 
 use self::backlog::Backlog;
 use super::{
-    peer::{PeerResponse, Rejections, add_introduction, json, text, whole},
+    peer::{
+        PeerResponse, Rejections, add_introduction, json, server::respond_to_probe, text, whole,
+    },
     scrape,
     server::{
         BoundListener, BoundUnixListener,
@@ -191,11 +193,14 @@ impl Responder {
             let (head, mut body) = request.into_parts();
             // Closing a connection with unread data would reset it, and discard the response.
             while let Some(Ok(_)) = body.frame().await {}
-            Ok::<_, Infallible>(self.page(head.uri.path()))
+            let mut response = respond_to_probe(&head.uri, &head.headers)
+                .filter(|_| matches!(self.port, Port::Peers(_)))
+                .unwrap_or_else(|| self.page(head.uri.path()));
+            // An upgrade keeps its header, which proxies check. It ends the connection too.
+            response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+            Ok::<_, Infallible>(response)
         };
-        let mut builder = http1::Builder::new();
-        _ = builder
-            .keep_alive(false)
+        _ = http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service_fn(&handler))
             .await;
     }

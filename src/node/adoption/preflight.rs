@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use callboard_common::sizes::format_size;
+use callboard_common::{capacity::capacity, sizes::format_size};
 use rustix::{
     fs::{Access, AtFlags, CWD, accessat, stat, statvfs},
     process::geteuid,
@@ -17,7 +17,7 @@ use crate::{
     clock::wall_clock,
     command::PasswordHash,
     config::Config,
-    metrics::memory_limit,
+    metrics::{InsufficientMemory, memory_limit},
     storage::{
         adoption::EtcdFilesError,
         disk::{Disk as _, DiskError, RealDisk},
@@ -25,9 +25,6 @@ use crate::{
         member_init::MemberInitError,
     },
 };
-
-/// The memory that a member needs in addition to its data.
-const BASE_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Why etcd's data cannot be adopted.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +50,12 @@ pub enum AdoptionError {
          again, or replace it with `callboard member replace`"
     )]
     Late(Box<AdoptionError>),
+    /// The peers could not open streams to these URLs of the member.
+    #[error(
+        "a proxy in front of {0} does not pass on protocol upgrades, which the members need; make \
+         it forward the Connection and Upgrade headers, or forward TCP"
+    )]
+    NoUpgrade(String),
     /// A file or directory cannot be changed.
     #[error("no write access to {}: {error}; it needs the user that runs etcd, and a writable volume", .path.display())]
     Access {
@@ -61,11 +64,8 @@ pub enum AdoptionError {
         error: io::Error,
     },
     /// The data does not fit in the memory of the machine or container.
-    #[error(
-        "the data does not fit in {} of memory; add memory, or compact etcd's history first",
-        format_size(*.0)
-    )]
-    Memory(u64),
+    #[error("{0}, or compact etcd's history first")]
+    Memory(InsufficientMemory),
     /// The data exceeds the quota.
     #[error(
         "the data needs {}, but the quota is {}; set quota-backend-bytes above {size} on all \
@@ -127,11 +127,21 @@ pub(super) fn read(
         ttl_min: (config.election_timeout.as_millis() as u64 * 3 / 2).div_ceil(1000),
         learners_max: config.max_learners as u64,
         hash_password: &hash_password,
-        // The allocator needs up to a quarter more than the state's own estimate.
-        state_bytes_max: memory.saturating_sub(BASE_MEMORY_BYTES) / 5 * 4,
+        state_bytes_max: capacity(memory),
     };
-    let mut member = match etcd_dir::read_member(&RealDisk, paths, &options, on_progress) {
-        Err(EtcdDirError::TooLarge(_)) => return Err(AdoptionError::Memory(memory)),
+    let mut progress = (0, 0);
+    let read = etcd_dir::read_member(&RealDisk, paths, &options, &mut |done, total| {
+        progress = (done, total);
+        on_progress(done, total);
+    });
+    let mut member = match read {
+        Err(EtcdDirError::TooLarge(loaded)) => {
+            return Err(AdoptionError::Memory(InsufficientMemory::new(
+                memory,
+                loaded + 1,
+                progress,
+            )));
+        }
         member => member?,
     };
     let size = member.state.size_bytes();

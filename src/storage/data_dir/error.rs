@@ -62,6 +62,14 @@ pub enum DataDirError {
         /// The file that would be overwritten.
         found: PathBuf,
     },
+    /// The directory has etcd's log, but not its database.
+    #[error(
+        "{} has etcd's log but no member/snap/db, so it cannot be adopted, and was not modified. \
+         If it is from etcd 2, convert it with `callboard restore`; otherwise, restore that file \
+         or replace the member",
+        .0.display()
+    )]
+    EtcdWithoutDatabase(PathBuf),
     /// The WAL directory belongs to an etcd member.
     #[error(
         "wal-dir {} contains an etcd log, which Callboard does not modify: set wal-dir to this \

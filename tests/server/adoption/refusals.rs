@@ -126,3 +126,12 @@ fn a_database_without_a_log_is_kept_and_explained() {
     fs::remove_dir_all(member.server.data_dir().join("member/wal")).unwrap();
     member.assert_rejected(&[], "move its `member` directory away");
 }
+
+#[test]
+fn a_log_without_a_database_is_explained() {
+    let mut member = Member::single(&[]);
+    member.server.kill();
+    fs::remove_file(member.server.data_dir().join("member/snap/db")).unwrap();
+    let (is_adoptable, verdict) = member.check(&[]);
+    assert!(!is_adoptable && verdict.contains("but no member/snap/db"), "{verdict}");
+}

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, fmt, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use tokio::{net::TcpStream, time::timeout};
@@ -113,10 +113,23 @@ impl HttpClient {
         upload: Option<Upload>,
         limit: Duration,
     ) -> Result<Response<Bytes>, FetchError> {
-        let Some((address, host, request)) = self.request_for(url, path, upload) else {
+        self.fetch_with_headers(url, path, upload, HeaderMap::new(), limit).await
+    }
+
+    /// Like [`Self::fetch`], with additional request headers.
+    pub async fn fetch_with_headers(
+        &self,
+        url: &str,
+        path: &str,
+        upload: Option<Upload>,
+        headers: HeaderMap,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, FetchError> {
+        let Some((address, host, mut request)) = self.request_for(url, path, upload) else {
             let url = format!("{url}{path}");
             return Err(FetchError { server: url.clone(), cause: HttpError::Url(url) });
         };
+        request.headers_mut().extend(headers);
         let exchange = async {
             let mut connection = self.connect(&address).await?;
             let response = connection.send(request).await.map_err(HttpError::Exchange)?;
