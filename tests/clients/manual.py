@@ -1,0 +1,85 @@
+"""Checks the tables of the manual against the expectations. UPDATE_GOLDEN=1 rewrites them."""
+
+import difflib
+import os
+import re
+import sys
+from collections import defaultdict
+
+from clients import CLIENTS, ROOT
+from events import EVENTS
+from expectations import EXCEPTIONS, required, table_errors
+
+PAGE = ROOT / "docs/compatible-clients.md"
+
+
+def quote(names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def interruptions(client):
+    """Describes the activities that may stop although the client has access afterward."""
+    events = defaultdict(list)
+    for event in EVENTS:
+        if client in event.clients(is_etcd=False) and client.login not in event.revokes:
+            if stopped := [it for it in client.activities if (client, it) not in required(event)]:
+                events[" and ".join(stopped).capitalize()].append(event.name)
+    return ". ".join(f"{stopped}: {quote(names)}" for stopped, names in events.items()) or "None"
+
+
+def describe_clients(names):
+    """Names each client, with as much detail as distinguishes it from the others."""
+    chosen = [client for client in CLIENTS if client.name in names]
+
+    def describe(client):
+        others = [it for it in CLIENTS if it.title == client.title and it not in chosen]
+        if any(it.api == client.api for it in others):
+            return f"{client.title} ({client.api} with a {client.login})"
+        return f"{client.title} ({client.api})" if others else client.title
+
+    return ", ".join(dict.fromkeys(map(describe, chosen)))
+
+
+def replace_table(page, header, rows):
+    header_line, *lines = [f"| {' | '.join(row)} |\n" for row in [header, *rows]]
+    table = "".join([header_line, "|---" * len(header) + "|\n", *lines])
+    page, count = re.subn(re.escape(header_line) + r"(\|.*\n)*", lambda _: table, page)
+    assert count == 1, f"{PAGE} needs one table that begins with {header_line}"
+    return page
+
+
+def main():
+    found = PAGE.read_text()
+    expected = replace_table(
+        found,
+        ["Client", "API", "Login", "Activities", "Possible interruptions"],
+        [
+            [it.title, it.api, it.login, ", ".join(it.activities), interruptions(it)]
+            for it in CLIENTS
+        ],
+    )
+    expected = replace_table(
+        expected,
+        ["Events", "Clients", "Activities", "Reason"],
+        [
+            [
+                quote(it.events.split()),
+                describe_clients(it.clients.split()),
+                ", ".join(it.activities.split()),
+                it.reason,
+            ]
+            for it in EXCEPTIONS
+        ],
+    )
+    errors = list(table_errors())
+    described = found.partition("\n## Events\n")[2].partition("\n## ")[0]
+    errors += [f"{PAGE} lacks {it.name}" for it in EVENTS if f"`{it.name}`" not in described]
+    if os.environ.get("UPDATE_GOLDEN"):
+        PAGE.write_text(expected)
+    elif found != expected:
+        errors.append(f"{PAGE} is outdated; set UPDATE_GOLDEN=1")
+        errors += difflib.unified_diff(found.splitlines(), expected.splitlines(), n=0, lineterm="")
+    sys.exit("\n".join(errors) or 0)
+
+
+main()

@@ -1,0 +1,106 @@
+"""Runs the client suite. main.rs starts this file, and README.md describes its variables."""
+
+import os
+import shutil
+import sys
+import tempfile
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from queue import SimpleQueue
+
+import expectations
+import recordings
+from cluster import PORTS_PER_CLUSTER, Server
+from events import EVENTS
+from processes import WAIT
+from scenario import Scenario
+
+SERVER = Server(os.environ["CLIENTS_SERVER"])
+PREVIOUS = Server(os.environ["CALLBOARD_PREVIOUS"])
+FREE_PORTS = SimpleQueue()
+
+# Clients choose members at random and have fixed timeouts, so on a busy machine one can stop on any
+# server. An activity fails the test if it stops in each attempt.
+ATTEMPTS = 3
+
+# How many seconds a recording waits for the activities. Most events stop some of them.
+RECORDING_WAIT = 15
+
+
+def observe(event, directory, awaited, timeout):
+    ports = FREE_PORTS.get()
+    with ExitStack() as cleanup:
+        cleanup.callback(FREE_PORTS.put, ports)
+        return Scenario(cleanup, directory, ports, event, SERVER, PREVIOUS).run(awaited, timeout)
+
+
+def record(event, directory):
+    if event.is_recorded:
+        awaited = {cell for cell in expectations.CELLS if cell[0].login not in event.revokes}
+        working = observe(event, directory, awaited, RECORDING_WAIT)
+        recordings.add_run(SERVER, event, event.clients(SERVER.is_etcd), working)
+    return []
+
+
+def check(event, directory):
+    """Returns a description of each activity that does not behave as expected."""
+    required = expectations.required(event)
+    stopped = set(required)
+    for attempt in range(1, ATTEMPTS + 1):
+        logs = directory / f"attempt-{attempt}"
+        logs.mkdir()
+        try:
+            working = observe(event, logs, required, WAIT)
+        except TimeoutError as error:
+            errors = [str(error)]
+        else:
+            if leaks := working & expectations.forbidden(event):
+                return [f"{client.name}: the {it} continues without access" for client, it in leaks]
+            stopped -= working
+            errors = sorted(describe_stop(event, logs, *cell) for cell in stopped)
+        if not errors or attempt == ATTEMPTS:
+            return errors
+        report(event, "trying again", errors)
+
+
+def describe_stop(event, logs, client, activity):
+    servers = " and ".join(expectations.references(event, client, activity))
+    log = (logs / f"{client.name}.log").read_text().splitlines()[-3:]
+    return "\n      ".join([f"{client.name}: the {activity} stops, unlike on {servers}", *log])
+
+
+def report(event, result, errors):
+    print("\n  ".join([f"{event.name}: {result}", *errors]), flush=True)
+
+
+def run(event):
+    """Returns whether the event passes. Otherwise, its directory is kept."""
+    directory = Path(tempfile.mkdtemp(prefix=f"callboard-clients-{event.name}-"))
+    try:
+        errors = (record if os.environ.get("CLIENTS_RECORD") else check)(event, directory)
+    except Exception:
+        errors = traceback.format_exc().splitlines()
+    has_logs = errors or os.environ.get("CLIENTS_KEEP_LOGS")
+    result = "FAILED" if errors else "ok"
+    report(event, f"{result}, with logs in {directory}" if has_logs else result, errors)
+    if not has_logs:
+        shutil.rmtree(directory)
+    return not errors
+
+
+def main():
+    ports = [int(port) for port in sys.argv[1:]]
+    for end in range(PORTS_PER_CLUSTER, len(ports) + 1, PORTS_PER_CLUSTER):
+        FREE_PORTS.put(ports[end - PORTS_PER_CLUSTER : end])
+    events = {event.name: event for event in EVENTS}
+    names = (os.environ.get("CLIENTS_EVENTS") or ",".join(events)).split(",")
+    if unknown := set(names) - set(events):
+        sys.exit(f"unknown events {sorted(unknown)}; choose from {', '.join(events)}")
+    with ThreadPoolExecutor(FREE_PORTS.qsize()) as pool:
+        results = list(pool.map(run, [events[name] for name in names]))
+    sys.exit(0 if all(results) else 1)
+
+
+main()
