@@ -1,8 +1,11 @@
 //! `user`, `role` and `auth`.
 
+use std::fs;
+
+use sha2::{Digest as _, Sha256};
 use test_support::server::Server;
 
-use crate::harness::{check_session, run, run_with_input};
+use crate::harness::{check_session, restore_from, run, run_as_etcdctl, run_with_input};
 
 #[test]
 fn output_matches_etcdctl() {
@@ -19,6 +22,8 @@ fn a_password_is_a_whole_line() {
 
     let password = "\u{feff}correct horse\r\n";
     assert_eq!(run_with_input(&server, &add, password).stdout, "User root created\n");
+    let unset = run_as_etcdctl(&server, &["user", "passwd", "root", "--interactive=false"]);
+    assert_eq!(unset.status, 128, "{unset:?}");
     assert_eq!(run(&server, &["auth", "enable"]).stdout, "Authentication Enabled\n");
     let list = ["user", "list", "--user=root", "--password=correct horse"];
     assert_eq!(run(&server, &list).stdout, "root\n");
@@ -27,4 +32,44 @@ fn a_password_is_a_whole_line() {
     let output = run(&server, &["user", "list", "--user=root:correct"]);
     assert_eq!(output.status, 2);
     assert!(output.stderr.contains("check --user and --password"), "{}", output.stderr);
+}
+
+#[test]
+fn doctor_prints_the_repair_of_a_permission_with_an_empty_key() {
+    let mut server = Server::start(&["--bcrypt-cost=4"]);
+    let path = server.dir().join("saved.db").display().to_string();
+    let as_root = |server: &Server, line: &str| {
+        let words = line.split(' ').map(|word| word.trim_matches('\''));
+        run(server, &words.chain(["--user=root:pw"]).collect::<Vec<_>>())
+    };
+    for line in [
+        "user add root:pw",
+        "role add old",
+        "role grant-permission old read AAA --from-key",
+        "role grant-permission old read BBB end",
+        "auth enable",
+        &format!("snapshot save {path}"),
+    ] {
+        assert_eq!(as_root(&server, line).status, 0, "{line}");
+    }
+    // No request creates such a permission, so replace the keys with empty ones of the same encoded
+    // length.
+    let mut database = fs::read(&path).unwrap();
+    database.truncate(database.len() - 32);
+    for key in [b"\xc4\x03AAA", b"\xc4\x03BBB"] {
+        let at = memchr::memmem::find(&database, key).unwrap();
+        database[at..at + key.len()].copy_from_slice(b"\xc6\0\0\0\0");
+    }
+    let checksum = Sha256::digest(&database);
+    fs::write(&path, [&database[..], &checksum[..]].concat()).unwrap();
+    restore_from(&mut server, &path);
+
+    let report = as_root(&server, "doctor");
+    assert_eq!(report.status, 1, "{report:?}");
+    for end in ["--from-key", "end"] {
+        let repair = format!("role revoke-permission old '' {end}");
+        assert!(report.stdout.contains(&repair), "{report:?}");
+        assert_eq!(as_root(&server, &repair).status, 0, "{repair}");
+    }
+    assert!(!as_root(&server, "doctor").stdout.contains("empty key"));
 }

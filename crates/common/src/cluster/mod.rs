@@ -54,6 +54,9 @@ pub struct ClusterState {
     pub skipped_services: Vec<crate::services::SkippedKey>,
     /// The key ranges of the `guest` role, if the user may see them. Only `doctor` asks.
     pub guest_ranges: Vec<String>,
+    /// The role of each permission with an empty key, and the command that revokes it. Only
+    /// `doctor` asks.
+    pub empty_key_permissions: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -395,6 +398,23 @@ impl MemberState {
     /// Returns the fraction of the quota in use, from 0 to 1.
     pub fn quota_used(&self) -> Option<f64> {
         Some(self.db_size? as f64 / self.quota? as f64)
+    }
+
+    /// Returns the memory limit, if the member reports one.
+    pub fn memory(&self) -> Option<u64> {
+        Some(self.metrics.value("callboard_memory_limit_bytes")? as u64).filter(|&bytes| bytes > 0)
+    }
+
+    /// Returns the fraction of the capacity in use. Releases before 0.5.0 report only the store's size.
+    pub fn capacity_used(&self) -> Option<f64> {
+        let size = self.db_size.map(|bytes| bytes as f64);
+        let data = self.metrics.value("callboard_memory_data_bytes").or(size)?;
+        Some(data / crate::capacity::capacity(self.memory()?) as f64)
+    }
+
+    /// Returns the fraction in use of the quota or the capacity, whichever is fuller.
+    pub fn space_used(&self) -> Option<f64> {
+        self.quota_used().into_iter().chain(self.capacity_used()).reduce(f64::max)
     }
 
     /// Stores the metrics and uses them to fill in fields that the member has not reported.

@@ -6,17 +6,22 @@ use std::fmt::Write as _;
 use callboard_client::{
     context::Context,
     error::CommandError,
+    input::quoting::shell_quoted,
     output::{Report, Table, Text, TextColor, to_json},
-    rpc::api::etcdserverpb::AuthRoleGetRequest,
+    rpc::api::etcdserverpb::{AuthRoleGetRequest, AuthRoleListRequest},
 };
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
+    cluster::MemberState,
     diagnostics::{self, Problem, RepairStep, Severity},
     sizes::format_size,
 };
 use serde::Serialize;
 
-use super::{role::described_range, usage::shown_prefix};
+use super::{
+    role::{described_range, empty_key_ranges},
+    usage::shown_prefix,
+};
 use crate::cluster::{
     MetricsClient, Scope,
     activity::{ActivityClient, one_line},
@@ -73,6 +78,9 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         let guest = context.call(AuthRoleGetRequest { role: "guest".to_owned() }).await;
         state.guest_ranges = guest.iter().flat_map(|it| &it.perm).map(described_range).collect();
     }
+    if state.is_auth_enabled == Some(true) && state.members.iter().any(MemberState::is_callboard) {
+        state.empty_key_permissions = empty_key_permissions(context).await;
+    }
     let mut problems = diagnostics::find(&state);
     name_contributors(&ActivityClient::new(context).await?, &mut problems).await;
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
@@ -88,12 +96,30 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     Ok(())
 }
 
+/// Returns the role of each permission with an empty key, and the command that revokes it. Only
+/// root may list the roles.
+async fn empty_key_permissions(context: &Context) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for role in context.call(AuthRoleListRequest {}).await.unwrap_or_default().roles {
+        for end in empty_key_ranges(context, &role).await.unwrap_or_default() {
+            let end = match std::str::from_utf8(&end) {
+                Ok("\0") => "--from-key".to_owned(),
+                Ok(end) => shell_quoted(end),
+                Err(_) => format!("$'{}'", end.escape_ascii()),
+            };
+            let command = format!("role revoke-permission {} '' {end}", shell_quoted(&role));
+            found.push((role.clone(), command));
+        }
+    }
+    found
+}
+
 /// Adds the largest prefix or the busiest client to the problems with the quota and with overload,
 /// if the user may see them.
 async fn name_contributors(client: &ActivityClient, problems: &mut [Problem]) {
     for problem in problems.iter_mut().filter(|problem| problem.severity != Severity::Advice) {
         let sentence = match problem.check {
-            "quota" | "alarm-nospace" => largest_prefix(client).await,
+            "quota" | "memory" | "alarm-nospace" => largest_prefix(client).await,
             "full-mailbox" | "refused-requests" => busiest_client(client, &problem.message).await,
             _ => None,
         };

@@ -177,8 +177,15 @@ async fn revoke(
         ));
     };
     let given_key = to_bytes(&given_key);
-    let (key, range_end) = range.resolve(given_key.clone(), args.next().as_ref().map(to_bytes))?;
+    let given_end = args.next().as_ref().map(to_bytes);
+    let (mut key, mut range_end) = range.resolve(given_key.clone(), given_end.clone())?;
     let role = role_name(role)?;
+    if given_key.is_empty() {
+        let end = given_end.unwrap_or_else(|| range_end.clone());
+        if empty_key_ranges(context, &role).await?.contains(&end) {
+            (key, range_end) = (Bytes::new(), end);
+        }
+    }
     let shown_key = String::from_utf8_lossy(&given_key);
     let message = if range_end.is_empty() {
         format!("Permission of key {shown_key} is revoked from role {role}")
@@ -191,6 +198,20 @@ async fn revoke(
     let request = AuthRoleRevokePermissionRequest { role, key, range_end };
     let response = context.call(request).await?;
     context.print(&Confirmation { message, header: response.header, response })
+}
+
+/// Returns the ends of a role's ranges that start at the empty key. They cannot be granted, but
+/// releases before 0.4.0 converted them from etcd.
+pub(super) async fn empty_key_ranges(
+    context: &Context,
+    role: &str,
+) -> Result<Vec<Bytes>, CommandError> {
+    if role == "root" {
+        return Ok(Vec::new()); // its access to all keys is reported as such a range
+    }
+    let permissions = context.call(AuthRoleGetRequest { role: role.to_owned() }).await?.perm;
+    let ends = permissions.into_iter().filter(|it| it.key.is_empty()).map(|it| it.range_end);
+    Ok(ends.filter(|end| !end.is_empty()).collect())
 }
 
 fn role_name(name: OsString) -> Result<String, CommandError> {

@@ -114,6 +114,10 @@ pub async fn run(context: &Context, args: UserArgs) -> Result<(), CommandError> 
         UserCommand::Passwd { args, interactive } => {
             let [name] = exactly(args, "user passwd command requires user name as its argument")?;
             let password = new_password(context.program, &name, interactive)?;
+            if password.is_empty() {
+                // Some servers would then accept a login without a password.
+                return Err(CommandError::arguments("empty password"));
+            }
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let response = context.call(request).await?;
             let message = "Password updated".to_owned();
@@ -151,6 +155,9 @@ async fn add(context: &Context, args: AddArgs) -> Result<(), CommandError> {
         let password = new_password(context.program, &name, args.interactive)?;
         (name, password)
     };
+    if password.is_empty() && !args.no_password {
+        context.note("the password is empty; set one with `callboard user passwd`");
+    }
     let message = format!("User {name} created");
     let options = Some(UserAddOptions { no_password: args.no_password });
     let request = AuthUserAddRequest { name, password, options, ..Default::default() };
