@@ -10,6 +10,7 @@ use callboard::cli::{self, StdStreams};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    cli::disable_huge_pages(); // before the first allocation
     let (mut out, mut err) = (io::stdout(), io::stderr());
     let streams = StdStreams { out: &mut out, err: &mut err };
     let status = cli::run(std::env::args_os(), std::env::vars_os(), streams);

@@ -30,6 +30,7 @@ tests:
   - name: two of three members are down, and the third has no leader
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'up{job="callboard",instance="n1"}', values: "0x10"}
       - {series: 'up{job="callboard",instance="n2"}', values: "0x10"}
       - {series: 'up{job="callboard",instance="n3"}', values: "1x10"}
@@ -57,6 +58,7 @@ tests:
   - name: members are not connected
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_server_id{job="callboard",instance="n1",server_id="a"}', values: "1x30"}
       - {series: 'etcd_server_id{job="callboard",instance="n2",server_id="b"}', values: "1x30"}
       - {series: 'etcd_server_id{job="callboard",instance="n4",server_id="d"}', values: "1 stale"}
@@ -79,6 +81,7 @@ tests:
   - name: all targets of a cluster are gone, and a member of another is down but still a target
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard-b",instance="n1"}', values: "1x60"}
       - {series: 'up{job="callboard-a",instance="n1"}', values: "1 stale"}
       - {series: 'up{job="callboard-b",instance="n1"}', values: "1x10"}
       - {series: 'up{job="callboard-b",instance="n2"}', values: "1x10"}
@@ -99,6 +102,7 @@ tests:
   - name: a member is behind
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_server_proposals_committed_total{job="callboard",instance="n1"}', values: "60000+6000x20"}
       - {series: 'etcd_server_proposals_applied_total{job="callboard",instance="n1"}', values: "60000+6000x20"}
       - {series: 'etcd_server_proposals_applied_total{job="callboard",instance="n2"}', values: "54100+6000x20"}
@@ -111,6 +115,7 @@ tests:
   - name: the network is slow, and the leader changes
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.1024"}', values: "0+98x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.2048"}', values: "0+100x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="+Inf"}', values: "0+100x70"}
@@ -139,6 +144,7 @@ tests:
   - name: requests fail
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_server_health_failures{job="callboard",instance="n1"}', values: "0+1x15"}
       - {series: 'etcd_server_read_indexes_failed_total{job="callboard",instance="n1"}', values: "0+1x15"}
       - {series: 'etcd_server_proposals_failed_total{job="callboard",instance="n1"}', values: "0+2x15"}
@@ -159,6 +165,7 @@ tests:
   - name: requests are rejected
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'callboard_mailbox_rejected_total{job="callboard",instance="n1",mailbox="store"}', values: "0x7 1x5"}
       - {series: 'callboard_mailbox_depth{job="callboard",instance="n2",mailbox="store"}', values: "81x10"}
       - {series: 'callboard_mailbox_capacity{job="callboard",instance="n2",mailbox="store"}', values: "100x10"}
@@ -195,6 +202,7 @@ tests:
   - name: disks are slow
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="callboard",instance="n1",le="0.008"}', values: "0+90x20"}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="callboard",instance="n1",le="0.016"}', values: "0+99x20"}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="callboard",instance="n1",le="+Inf"}', values: "0+100x20"}
@@ -218,10 +226,28 @@ tests:
           - {labels: '{alertname="CallboardSlowDisk",severity="warning"}', value: 2}
           - {labels: '{alertname="CallboardSlowDisk",severity="critical"}', value: 1}
 
+  # The memory of n3 is unknown.
+  - name: the data nearly fills the memory
+    interval: 1m
+    input_series:
+      - {series: 'callboard_memory_data_bytes{job="callboard",instance="n1"}', values: "96x20"}
+      - {series: 'callboard_memory_capacity_bytes{job="callboard",instance="n1"}', values: "100x20"}
+      - {series: 'callboard_memory_data_bytes{job="callboard",instance="n2"}', values: "96x20"}
+      - {series: 'callboard_memory_capacity_bytes{job="callboard",instance="n2"}', values: "110x20"}
+      - {series: 'callboard_memory_data_bytes{job="callboard",instance="n3"}', values: "96x20"}
+      - {series: 'callboard_memory_capacity_bytes{job="callboard",instance="n3"}', values: "0x20"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="CallboardMemory",severity="warning"}', value: 2}
+          - {labels: '{alertname="CallboardMemory",severity="critical"}', value: 1}
+
   # n4 has no quota.
   - name: the quota is nearly exhausted, and history was never compacted
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="callboard",instance="n1"}', values: "96x20"}
       - {series: 'etcd_server_quota_backend_bytes{job="callboard",instance="n1"}', values: "100x20"}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="callboard",instance="n2"}', values: "81x20"}
@@ -242,6 +268,8 @@ tests:
   - name: backups have stopped
     interval: 1h
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
+      - {series: 'callboard_build_info{job="callboard-2",instance="n1"}', values: "1x60"}
       - {series: 'etcd_disk_backend_snapshot_duration_seconds_count{job="callboard",instance="n1"}', values: "0 1x60"}
       - {series: 'etcd_disk_backend_snapshot_duration_seconds_count{job="callboard",instance="n2"}', values: "0x60"}
       - {series: 'etcd_disk_backend_snapshot_duration_seconds_count{job="callboard-2",instance="n1"}', values: "0+1x60"}
@@ -256,6 +284,7 @@ tests:
   - name: the continuous backup is behind
     interval: 5m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x400"}
       - {series: 'etcd_disk_backend_snapshot_duration_seconds_count{job="callboard",instance="n1"}', values: "0x400"}
       - {series: 'callboard_backup_last_success_seconds{job="callboard",instance="n1"}', values: "1x400"}
       - {series: 'callboard_backup_lag_seconds{job="callboard",instance="n1"}', values: "301x400"}
@@ -314,6 +343,7 @@ tests:
   - name: only the last reload counts, and a brief health failure is ignored
     interval: 1m
     input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_server_health_failures{job="callboard",instance="n1"}', values: "0x19 1 2 3x5"}
       - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n1",of="client"}', values: "0x9 1x20"}
       - {series: 'callboard_tls_reloads_total{job="callboard",instance="n1",of="client"}', values: "0x7 1x22"}
@@ -326,3 +356,15 @@ tests:
         eval_time: 25m
         exp_samples:
           - {labels: '{alertname="CallboardCertificateRefused",instance="n1"}', value: 1}
+
+  - name: other programs with the same metrics are ignored, whatever the jobs are called
+    interval: 1m
+    input_series:
+      - {series: 'callboard_build_info{job="etcd-adopted",instance="n1"}', values: "1x10"}
+      - {series: 'etcd_server_has_leader{job="etcd-adopted",instance="n1"}', values: "0x10"}
+      - {series: 'etcd_server_has_leader{job="etcd",instance="x"}', values: "0x10"}
+      - {series: 'grpc_server_handled_total{job="app",instance="y",grpc_code="Internal"}', values: "0+100x10"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="CallboardNoLeader",severity="critical"}', value: 1}]

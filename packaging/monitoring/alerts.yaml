@@ -1,6 +1,7 @@
 # Alerting rules for Prometheus. `callboard doctor` uses the same thresholds and has more checks.
 #
 # Each cluster needs a dedicated scrape job whose name contains "callboard".
+# Rules on metrics that other programs export too apply only to jobs with callboard_build_info.
 # docs/monitoring.md lists the same alerts, descriptions and commands; a test compares them.
 #
 # severity: critical - clients are affected, or data is at risk
@@ -19,7 +20,7 @@ groups:
           description: "At least half of the members are down. The cluster has lost quorum and cannot accept writes."
           command: "systemctl restart callboard"
       - alert: CallboardNoLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader == 0 and on (job) callboard_build_info
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -43,6 +44,7 @@ groups:
               and on (job, Remote) label_replace(last_over_time(etcd_server_id[1d]), "Remote", "$1", "server_id", "(.*)")
               unless on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
               unless on (job) up == 0
+              and on (job) callboard_build_info
           ) or (
             max by (job) (last_over_time(up{job=~".*callboard.*"}[1d])) unless on (job) up
           )
@@ -71,6 +73,7 @@ groups:
         expr: |
           max by (job, Remote) (etcd_network_active_peers) == 0
             unless on (job, Remote) label_replace(last_over_time(etcd_server_id[1d]), "Remote", "$1", "server_id", "(.*)")
+            and on (job) callboard_build_info
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -82,6 +85,7 @@ groups:
         expr: |
           etcd_network_active_peers == 0
             and on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
+            and on (job) callboard_build_info
         for: 3m
         labels: {severity: warning}
         annotations:
@@ -93,6 +97,7 @@ groups:
         expr: |
           max by (job) (etcd_server_proposals_committed_total offset 1m)
             - on (job) group_right () etcd_server_proposals_applied_total > 5000
+            and on (job) callboard_build_info
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -100,7 +105,9 @@ groups:
           description: "The member lags by more than 5000 log entries and serves stale reads. Its disk, CPU or network is too slow."
           command: "iostat -x 1 3; uptime"
       - alert: CallboardLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total[1h]) > 3
+        expr: |
+          increase(etcd_server_leader_changes_seen_total[1h]) > 3
+            and on (job) callboard_build_info
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has seen {{ $value | printf "%.0f" }} leader changes in an hour'
@@ -109,6 +116,7 @@ groups:
       - alert: CallboardSlowNetwork
         expr: |
           histogram_quantile(0.99, sum by (job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket[5m]))) > 0.1
+            and on (job) callboard_build_info
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -116,7 +124,7 @@ groups:
           description: "The p99 round-trip time between members exceeds 100 ms, the default heartbeat-interval."
           command: "callboard top"
       - alert: CallboardLearner
-        expr: etcd_server_is_learner == 1
+        expr: etcd_server_is_learner == 1 and on (job) callboard_build_info
         for: 1h
         labels: {severity: info}
         annotations:
@@ -135,7 +143,7 @@ groups:
   - name: callboard-requests
     rules:
       - alert: CallboardUnhealthy
-        expr: increase(etcd_server_health_failures[2m]) > 0
+        expr: increase(etcd_server_health_failures[2m]) > 0 and on (job) callboard_build_info
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -143,7 +151,9 @@ groups:
           description: "/health is failing because an alarm is active or there is no quorum. This alert fires only if something polls /health at least once a minute."
           command: "callboard doctor"
       - alert: CallboardReadsFail
-        expr: increase(etcd_server_read_indexes_failed_total[2m]) > 0
+        expr: |
+          increase(etcd_server_read_indexes_failed_total[2m]) > 0
+            and on (job) callboard_build_info
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -154,6 +164,7 @@ groups:
         expr: |
           increase(etcd_server_proposals_failed_total[10m]) >= 10
             and increase(etcd_server_proposals_failed_total[10m]) > 0.01 * delta(etcd_server_proposals_applied_total[10m])
+            and on (job) callboard_build_info
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | printf "%.0f" }} writes have failed on {{ $labels.instance }} in ten minutes'
@@ -165,6 +176,7 @@ groups:
           (
             sum by (job, instance) (increase(grpc_server_handled_total{grpc_code=~"ResourceExhausted|Unavailable|Internal|DataLoss"}[5m])) >= 10
           ) / sum by (job, instance) (increase(grpc_server_handled_total[5m])) > 0.01
+            and on (job) callboard_build_info
           or
           (
             sum by (job, instance) (increase(callboard_http_v2_requests_total{code="5xx"}[5m])) >= 10
@@ -208,7 +220,7 @@ groups:
           description: "Clients or members are exceeding the connection limits."
           command: "callboard doctor"
       - alert: CallboardOpenFiles
-        expr: os_fd_used / os_fd_limit > 0.8
+        expr: os_fd_used / os_fd_limit > 0.8 and on (job) callboard_build_info
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -222,6 +234,7 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.01
             and on (job, instance) increase(etcd_disk_wal_fsync_duration_seconds_count[5m]) >= 100
+            and on (job) callboard_build_info
         for: 10m
         labels: {severity: info}
         annotations:
@@ -232,6 +245,7 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
             and on (job, instance) increase(etcd_disk_wal_fsync_duration_seconds_count[5m]) >= 100
+            and on (job) callboard_build_info
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -242,6 +256,7 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.5
             and on (job, instance) increase(etcd_disk_wal_fsync_duration_seconds_count[5m]) >= 100
+            and on (job) callboard_build_info
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -249,7 +264,9 @@ groups:
           description: "The p99 WAL fsync latency exceeds 10 ms, 100 ms or 500 ms. The highest level indicates a failing or overloaded disk."
           command: "iostat -x 1 3"
       - alert: CallboardQuota
-        expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        expr: |
+          etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+            and on (job) callboard_build_info
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -257,15 +274,35 @@ groups:
           description: "More than 80% or 95% of the storage quota is in use. Writes are rejected once it is exceeded."
           command: "callboard doctor"
       - alert: CallboardQuota
-        expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
+        expr: |
+          etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
+            and on (job) callboard_build_info
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota"
           description: "More than 80% or 95% of the storage quota is in use. Writes are rejected once it is exceeded."
           command: "callboard doctor"
+      - alert: CallboardMemory
+        expr: callboard_memory_data_bytes / (callboard_memory_capacity_bytes > 0) > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory for data"
+          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full."
+          command: "callboard doctor"
+      - alert: CallboardMemory
+        expr: callboard_memory_data_bytes / (callboard_memory_capacity_bytes > 0) > 0.95
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory for data"
+          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full."
+          command: "callboard doctor"
       - alert: CallboardNeverCompacted
-        expr: etcd_debugging_mvcc_compact_revision == 0 and etcd_debugging_mvcc_current_revision > 100000
+        expr: |
+          etcd_debugging_mvcc_compact_revision == 0 and etcd_debugging_mvcc_current_revision > 100000
+            and on (job) callboard_build_info
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -300,6 +337,7 @@ groups:
         expr: |
           sum by (job) (increase(etcd_disk_backend_snapshot_duration_seconds_count[1d])) == 0
             unless on (job) callboard_backup_last_success_seconds > 0
+            and on (job) last_over_time(callboard_build_info[1d])
         for: 1d
         labels: {severity: info}
         annotations:

@@ -54,7 +54,7 @@ pub struct MailboxLimiter {
     capacity: AtomicUsize,
     depth: AtomicUsize,
     peak: PeakDepth,
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     bytes: AtomicUsize,
     rejected: AtomicU64,
     delayed: AtomicU64,
@@ -74,6 +74,11 @@ impl MailboxLimiter {
         MailboxLimiter::of_bytes(name, capacity, usize::MAX)
     }
 
+    /// Changes the limit on bytes. Permits that exceed it remain valid.
+    pub fn set_bytes_max(&self, bytes: usize) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
     /// Creates a limiter that also limits the bytes acquired through [`Self::try_acquire_bytes`].
     pub fn of_bytes(name: &'static str, capacity: usize, bytes_max: usize) -> Arc<MailboxLimiter> {
         assert!(capacity >= 1, "mailbox {name} needs a permit");
@@ -82,7 +87,7 @@ impl MailboxLimiter {
             capacity: AtomicUsize::new(capacity),
             depth: AtomicUsize::new(0),
             peak: PeakDepth::default(),
-            bytes_max,
+            bytes_max: AtomicUsize::new(bytes_max),
             bytes: AtomicUsize::new(0),
             rejected: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
@@ -142,7 +147,7 @@ impl MailboxLimiter {
     fn acquire(self: &Arc<Self>, capacity: usize, bytes: usize) -> Option<MailboxPermit> {
         let reserve = |held: usize| {
             let sum = held.saturating_add(bytes);
-            (held == 0 || sum <= self.bytes_max).then_some(sum)
+            (held == 0 || sum <= self.bytes_max.load(Ordering::Relaxed)).then_some(sum)
         };
         // Most mailboxes do not count bytes.
         if bytes > 0
@@ -185,7 +190,8 @@ impl MailboxMetrics for MailboxLimiter {
     }
 
     fn bytes(&self) -> Option<usize> {
-        (self.bytes_max < usize::MAX).then(|| self.bytes.load(Ordering::Relaxed))
+        (self.bytes_max.load(Ordering::Relaxed) < usize::MAX)
+            .then(|| self.bytes.load(Ordering::Relaxed))
     }
 
     fn rejected(&self) -> u64 {

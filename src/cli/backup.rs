@@ -127,7 +127,8 @@ fn restore(
     scratch: &Scratch,
 ) -> Result<(Restored, Option<Warning>), CommandError> {
     let (_, warning) = point::resolve(&source.catalog()?, point)?;
-    let restored = source.restore(point, scratch.path())?;
+    let restored =
+        super::memory_check::while_loading(None, || source.restore(point, scratch.path()))?;
     let found = restored.state.revision;
     let warning = match point {
         RestorePoint::Revision(wanted) if wanted != found => {

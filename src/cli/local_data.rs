@@ -50,7 +50,8 @@ impl LocalData for StoredData {
         // same state. In that case, changes without a timestamp in the file get none.
         let is_alone = !request.initial_cluster.contains(',');
         let time = if is_alone { clock::wall_clock() } else { UnixNanos(0) };
-        let loaded = member_init::load(&*disk, &request.file, time)
+        let load = || member_init::load(&*disk, &request.file, time);
+        let loaded = super::memory_check::while_loading(Some(&request.file), load)
             .map_err(|error| LocalDataError::read(&request.file, error))?;
         if !request.skip_hash_check {
             let has_checksum = member_init::has_checksum(&*disk, &request.file);
@@ -58,6 +59,7 @@ impl LocalData for StoredData {
                 return Err(LocalDataError::MissingHash);
             }
         }
+        super::memory_check::warn_if_full(&loaded.state);
         let (notices, cluster) = (loaded.notice_lines(), new_cluster(request)?);
         let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
         let RestoredMember { cluster, member, state } =

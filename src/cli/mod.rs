@@ -14,6 +14,7 @@ mod local_data;
 mod log_entry;
 #[cfg(test)]
 mod manual_tests;
+mod memory_check;
 mod proxy;
 mod restore;
 mod revert_adoption;
@@ -27,6 +28,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use callboard_client::settings::Program;
+pub use callboard_client::system::huge_pages::disable as disable_huge_pages;
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 

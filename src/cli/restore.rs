@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clap::value_parser;
 
-use super::{StdStreams, ToolResult, snapshot_input};
+use super::{StdStreams, ToolResult, memory_check, snapshot_input};
 use crate::clock;
 use crate::config::Url;
 use crate::storage::{
@@ -68,7 +68,8 @@ pub(super) struct MemberArgs {
 pub(super) fn run(args: &RestoreArgs, streams: &mut StdStreams<'_>) -> ToolResult {
     let (file, shown) = (&args.file, args.file.display());
     snapshot_input::check(file).map_err(|error| format!("{shown}: {error}"))?;
-    let summary = member_init::load(&RealDisk, file, clock::wall_clock())
+    let load = || member_init::load(&RealDisk, file, clock::wall_clock());
+    let summary = memory_check::while_loading(Some(file), load)
         .and_then(|loaded| args.member.restore_alone(loaded, &args.dir))
         .map_err(|error| format!("{shown}: {error}"))?;
     if let Ok(false) = member_init::has_checksum(&RealDisk, file) {
@@ -113,6 +114,7 @@ impl MemberArgs {
         seed: IdSeed,
         dir: &Path,
     ) -> Result<RestoredMember, MemberInitError> {
+        memory_check::warn_if_full(&state);
         let token = &self.initial_cluster_token;
         let bump_revision = self.bump_revision;
         let cluster = NewCluster { members, own, token, seed, bump_revision };

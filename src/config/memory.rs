@@ -1,21 +1,19 @@
-//! Divides a member's memory among everything that can grow.
-//!
-//! The documented bound is 1.5 times the quota plus a base. The data takes 21/16 of the quota, which
-//! includes the allocator's rounding and an eighth for compacted versions. The rest is divided here.
+//! Divides the memory that a member's data leaves among its queues.
 
-use callboard_common::sizes::{base_memory, memory_for_quota, quota_for_memory};
+use callboard_common::capacity::capacity;
 
-use super::{Config, build::QUOTA_DEFAULT_BYTES};
+use super::build::QUOTA_DEFAULT_BYTES;
 
+const MIB: u64 = 1 << 20;
 /// The parts into which the memory is divided. With the default quota, a part is 4 MiB.
 const PARTS: u64 = 160;
-/// The most that a limit gets from memory beyond the bound.
+/// The most that a limit gets from memory that nothing else needs.
 const SPARE_SHARE_MAX: u64 = 256 << 20;
 
 /// The limits on a member's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryTable {
-    /// The largest store that fits in the member's memory, whatever its quota is.
+    /// The size of the store beyond which the default history shrinks, to leave the queues room.
     pub store: u64,
     /// Compacted versions that snapshots and readers hold, beyond an eighth of the quota.
     pub compacted_versions: usize,
@@ -23,18 +21,15 @@ pub struct MemoryTable {
     pub responses: usize,
     /// The bodies of large requests.
     pub large_requests: usize,
-    /// The large writes that this member has proposed. Those of five members fit in `raft_log`.
-    pub large_writes: usize,
-    /// The smaller ones. With the large ones, those of three members fit in `raft_log`.
-    pub small_writes: usize,
-    /// The bodies of smaller requests. Like connections, they come on top of the bound.
+    /// The writes that this member has proposed. Those of five members fit in `raft_log`.
+    pub proposals: usize,
+    /// The bodies of smaller requests. Like connections, they come on top of the parts.
     pub small_requests: usize,
     /// The large bodies that arrive slowly, which come on top as well.
     pub slow_bodies: usize,
-    /// The writes that wait for a turn. They too come on top, so they get little unless the member
-    /// has memory to spare.
-    pub queued_large_writes: usize,
-    pub queued_small_writes: usize,
+    /// Each queue of writes that wait for a turn. They too come on top, so they get little unless the
+    /// member has memory to spare.
+    pub queued_writes: usize,
     /// The entries of the Raft log that are in memory, and so the uncommitted ones.
     pub raft_log: usize,
     /// The queued messages to peers, and likewise those from peers.
@@ -50,26 +45,25 @@ pub struct MemoryTable {
 }
 
 impl MemoryTable {
-    /// Returns the table of a member that may use `memory`.
-    pub fn new(quota: Option<u64>, memory: u64, has_backup: bool) -> MemoryTable {
-        let store = quota_for_memory(memory, has_backup);
-        let quota = quota.unwrap_or(QUOTA_DEFAULT_BYTES).min(store);
-        let spare = memory.saturating_sub(memory_for_quota(quota, has_backup));
-        let quota = quota.min(QUOTA_DEFAULT_BYTES); // larger queues would gain nothing
-        let part = ((base_memory(memory) + quota / 16 * 3) / PARTS) as usize;
-        let spare_share = (spare / 8).min(SPARE_SHARE_MAX) as usize;
+    /// Returns the table of a member that may use `memory`, of which its data takes `data_bytes`.
+    pub fn new(quota: Option<u64>, memory: u64, data_bytes: u64) -> MemoryTable {
+        let store = (capacity(memory).saturating_sub(32 * MIB) / 3 * 2).max(16 * MIB);
+        // Larger queues than those of the default quota would gain nothing.
+        let wanted = 256 * MIB + quota.unwrap_or(u64::MAX).min(QUOTA_DEFAULT_BYTES) / 16 * 3;
+        let free = memory - data_bytes.min(capacity(memory));
+        let divided = wanted.min(memory / 16 * 9).min(free).max(64 * MIB);
+        let part = (divided / PARTS) as usize;
+        let spare_share = (free.saturating_sub(divided) / 8).min(SPARE_SHARE_MAX) as usize;
         // The remaining parts are for the program, its threads and its file buffers.
         MemoryTable {
             store,
             compacted_versions: 8 * part,
             responses: 32 * part,
             large_requests: 6 * part,
-            large_writes: 3 * part,
-            small_writes: 2 * part,
+            proposals: 3 * part,
             small_requests: 4 * part,
             slow_bodies: 32 * part,
-            queued_large_writes: (48 * part).max(spare_share),
-            queued_small_writes: (32 * part).max(spare_share),
+            queued_writes: (48 * part).max(spare_share),
             raft_log: 16 * part,
             peer_messages: 16 * part,
             backup_log: 16 * part,
@@ -83,40 +77,26 @@ impl MemoryTable {
 impl Default for MemoryTable {
     /// Returns the table for the default quota and ample memory.
     fn default() -> MemoryTable {
-        MemoryTable::new(None, u64::MAX, false)
-    }
-}
-
-impl Config {
-    /// Returns the table of this member if it may use `memory`.
-    pub fn memory_table(&self, memory: Option<u64>) -> MemoryTable {
-        let quota = self.quota_backend_bytes;
-        MemoryTable::new(quota, memory.unwrap_or(u64::MAX), self.backup_to.is_some())
+        MemoryTable::new(None, u64::MAX, 0)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use callboard_common::sizes::memory_for_quota;
-
     use super::*;
 
-    const MIB: u64 = 1 << 20;
-
-    /// Returns the most that a member with a store of `size` takes by this table.
-    fn total(table: MemoryTable, size: u64) -> u64 {
+    /// Returns the most that a member takes besides its data by this table.
+    fn total(table: MemoryTable) -> u64 {
         // The pattern lists every field, so that a new one has to be added to the sum.
         let MemoryTable {
             store: _,
             compacted_versions,
             responses,
             large_requests,
-            large_writes,
-            small_writes: _, // a part of `raft_log`
+            proposals,
             small_requests: _,
             slow_bodies: _,
-            queued_large_writes: _,
-            queued_small_writes: _,
+            queued_writes: _,
             raft_log,
             peer_messages,
             backup_log,
@@ -126,36 +106,30 @@ mod tests {
         } = table;
         // A `Budget` has a reserve of one eighth. Half of the responses are in one, and those of the
         // other half exceed it by a sixteenth.
-        let reserves = (responses / 2 + large_requests + large_writes) / 8 + responses / 32;
-        let limits = [compacted_versions, responses, large_requests, large_writes, raft_log];
+        let reserves = (responses / 2 + large_requests + proposals) / 8 + responses / 32;
+        let limits = [compacted_versions, responses, large_requests, proposals, raft_log];
         let queues = [2 * peer_messages, backup_log, history_index, absent_watchers, audit_log];
-        let program = 24 * MIB;
-        (limits.iter().chain(&queues).sum::<usize>() + reserves) as u64 + program + size / 16 * 21
+        let program = 8 * MIB;
+        (limits.iter().chain(&queues).sum::<usize>() + reserves) as u64 + program
     }
 
     #[test]
     fn the_table_fits_in_the_documented_bound() {
         for quota in [0, 16, 128, 1000, 2048, 8192].map(|quota| quota * MIB) {
             let bound = quota / 2 * 3 + 256 * MIB;
-            assert_eq!(memory_for_quota(quota, false), bound);
-            for memory in [bound, u64::MAX] {
-                let table = MemoryTable::new(Some(quota), memory, false);
-                assert!(table.store >= quota && total(table, quota) <= bound, "{quota} {memory}");
-            }
-            let with_backup = memory_for_quota(quota, true);
-            assert_eq!(with_backup, 3 * quota + 320 * MIB);
-            assert!(MemoryTable::new(Some(quota), with_backup, true).store >= quota);
+            let (table, data) = (MemoryTable::new(Some(quota), u64::MAX, 0), quota / 16 * 21);
+            assert!(total(table) + data <= bound && data <= capacity(bound), "{quota}");
         }
     }
 
     #[test]
-    fn the_table_fits_in_a_small_container() {
+    fn the_queues_give_way_to_the_data() {
         for memory in [256, 384, 512, 1024, 3000].map(|memory| memory * MIB) {
-            let table = MemoryTable::new(Some(QUOTA_DEFAULT_BYTES), memory, false);
-            assert!(total(table, table.store) <= memory, "{memory}");
-            assert!(table.small_requests as u64 <= memory / 64, "{memory}");
-            assert!(3 * (table.small_writes + table.large_writes) < table.raft_log);
-            assert!(table.large_writes > 2 << 20 && 5 * table.large_writes < table.raft_log);
+            for data in [0, memory / 2, capacity(memory)] {
+                let table = MemoryTable::new(Some(QUOTA_DEFAULT_BYTES), memory, data);
+                assert!(total(table) + data <= memory, "{data} in {memory}");
+                assert!(table.proposals > 1 << 20 && 5 * table.proposals < table.raft_log);
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use actix_web::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::service::{
     ApiContext,
@@ -130,13 +130,6 @@ async fn read_rest(
             }
         }
         body.extend_from_slice(&chunk);
-    }
-    if waited > trace::HALF_CLOSE_GRACE {
-        // If the client has left meanwhile, that shows only behind the body.
-        sleep(Duration::from_millis(5)).await;
-        if trace::half_closed_at().is_some() {
-            return Err(RequestError::LimitExceeded.into());
-        }
     }
     Ok(match turn {
         Some(turn) => turn.attach_to(body.freeze()),

@@ -62,11 +62,11 @@ pub(super) fn resident_and_swapped_bytes() -> Option<u64> {
     Some(field_bytes(&status, "RssAnon:")? + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
 
-/// Lets the allocator return the memory that has been free for a second. mimalloc does that whenever
-/// one of its pages fills up or becomes empty, which never happens in an idle process. A block of
-/// this size has its own page, and is not touched.
+/// Makes the allocator return this thread's free memory, which takes a fraction of a millisecond.
+/// mimalloc does that once per 10,000 allocations of more than 1 KiB, and has no safe function that
+/// asks for it. Otherwise, an idle member keeps its memory after a deletion.
 pub fn return_freed_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
+    (0..10_000).for_each(|_| drop(std::hint::black_box(Vec::<u8>::with_capacity(2048))));
 }
 
 /// Returns the lowest number in the files `names` of this process's control groups.

@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use callboard_common::sizes::{format_size, memory_for_quota};
+use callboard_common::{capacity::capacity, sizes::format_size};
 use raft::eraftpb;
 use slog::Drain;
 
-use super::{force_new_cluster, huge_pages::HugePages};
+use super::force_new_cluster;
 
 use crate::{
     actors::{
@@ -33,7 +33,7 @@ use crate::{
     clock::wall_clock,
     command::ProposalId,
     config::{AutoCompaction, Config, MemoryTable},
-    metrics::{Metrics, memory_limit},
+    metrics::{LoadGuard, Metrics, memory_limit},
     published::{MemberIdentity, PublishedState},
     storage::{
         data_dir::{DataDir, DataDirError},
@@ -206,15 +206,24 @@ pub fn open(
         tracing::warn!(%error, "cannot protect the data directory from etcd; will retry at the next startup");
     }
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
-    let (mut progress, mut huge_pages) = (ProgressLog::default(), None);
-    let memory = memory_limit().unwrap_or(0);
+    let (mut progress, guard, mut snapshot_bytes) =
+        (ProgressLog::default(), LoadGuard::default(), 0);
     let on_progress = move |stage| {
-        let (what, done, total) = match stage {
-            Stage::Snapshot(done, total) => ("snapshot", done, total),
-            Stage::Log(done, total) => ("log", done, total),
+        let fits = match stage {
+            Stage::Snapshot(done, total) => {
+                progress.update("snapshot", done, total);
+                snapshot_bytes = total;
+                guard.check(done, total + total / 2) // by default, the log adds up to half
+            }
+            Stage::Log(done, total) => {
+                progress.update("log", done, total);
+                guard.check(snapshot_bytes + done, snapshot_bytes + total)
+            }
         };
-        huge_pages = huge_pages.take().or_else(|| HugePages::for_loading(total, memory));
-        progress.update(what, done, total);
+        if let Err(error) = fits {
+            tracing::error!(%error, "cannot load the data, which is unchanged; exiting");
+            crate::telemetry::exit_with_failure();
+        }
     };
     let (mut recovered, mut wal) =
         recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, on_progress)?;
@@ -298,24 +307,19 @@ fn log_recovery(recovered: &Recovered, wal_dir: &Path) {
     );
 }
 
-/// Returns the limits on this member's memory.
+/// Returns the limits on this member's queues while its store is empty.
 pub(super) fn memory_table(config: &Config) -> MemoryTable {
-    config.memory_table(memory_limit())
+    MemoryTable::new(config.quota_backend_bytes, memory_limit().unwrap_or(u64::MAX), 0)
 }
 
-/// Logs a warning if a full store does not fit in the memory.
-pub(super) fn check_quota_fits(config: &Config) {
-    let (Some(quota), Some(memory)) = (config.quota_backend_bytes, memory_limit()) else {
-        return;
-    };
-    let (needed, fitting) =
-        (memory_for_quota(quota, config.backup_to.is_some()), memory_table(config).store);
-    if memory < needed && quota > fitting {
-        tracing::warn!(
-            "a full store can need {} of memory, but only {} is available; add memory or set \
-             quota-backend-bytes={fitting}",
-            format_size(needed),
+/// Logs the capacity if it stops writes before the quota does.
+pub(super) fn log_capacity(config: &Config) {
+    let quota = config.quota_backend_bytes.unwrap_or(u64::MAX);
+    if let Some(memory) = memory_limit().filter(|&memory| capacity(memory) < quota) {
+        tracing::info!(
+            "{} of memory limit the data to {}, which is less than the quota",
             format_size(memory),
+            format_size(capacity(memory)),
         );
     }
 }
@@ -334,6 +338,7 @@ pub fn store_driver(
         .compacts_automatically
         .set((config.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
+    published.memory.set_limit(member, memory_limit());
     published.set_store_limit(member, history_limit(config).memory);
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =
@@ -447,6 +452,7 @@ pub(super) fn history_limit(config: &Config) -> HistoryLimit {
         bytes_max: config.history_bytes_max,
         quota: config.history_quota(),
         memory: config.is_history_default.then(|| memory_table(config).store),
+        capacity: None,
     }
 }
 

@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use actix::Arbiter;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use super::{
     RunError, adoption,
@@ -80,6 +84,7 @@ pub(super) async fn open_storage(
     metrics: &Metrics,
     ports: &mut Ports,
     found: FoundData,
+    store_thread: &Arbiter,
 ) -> Result<Box<OpenedStorage>, NoMember> {
     let options = StartupOptions {
         own: bootstrap::configured_member(config),
@@ -90,8 +95,18 @@ pub(super) async fn open_storage(
     };
     let (rounds, started) = (Rounds::new(Arc::clone(dialer)), Instant::now());
     let (initial, logged) = (Vec::new(), None);
-    let mut machine =
-        Machine { config, dialer, metrics, ports, found, rounds, initial, started, logged };
+    let mut machine = Machine {
+        config,
+        dialer,
+        metrics,
+        ports,
+        found,
+        store_thread,
+        rounds,
+        initial,
+        started,
+        logged,
+    };
     startup::run(&mut machine, options).await
 }
 
@@ -101,6 +116,7 @@ struct Machine<'a> {
     metrics: &'a Metrics,
     ports: &'a mut Ports,
     found: FoundData,
+    store_thread: &'a Arbiter,
     rounds: Rounds,
     /// The members that were last discovered.
     initial: Vec<Member>,
@@ -191,9 +207,11 @@ impl Host for Machine<'_> {
         if initial.is_none() {
             self.ports.status.borrow_mut().report = None;
         }
-        // On another thread, so that the ports keep responding.
+        // On another thread, so that the ports keep responding. It must be Store's, because the allocator
+        // reuses the gaps in another thread's page only once they exceed an eighth of it.
         let config = self.config.clone();
-        let loading = tokio::task::spawn_blocking(move || boot::open(&config, initial));
+        let (loaded, loading) = oneshot::channel();
+        self.store_thread.spawn_fn(move || _ = loaded.send(boot::open(&config, initial)));
         match loading.await.expect("a panic ends the process") {
             Ok(opened) => Ok(match opened.known_peers.history().stage.clone() {
                 HistoryStage::Superseded(caller) => {

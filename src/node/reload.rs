@@ -6,7 +6,6 @@ use actix::Addr;
 use tokio::signal::unix::Signal;
 use tracing::{error, info, warn};
 
-use super::boot;
 use crate::{
     config::{Change, ConfigFile, Reloaded},
     http::server::{HttpServer, SetConnectionLimits},
@@ -45,7 +44,7 @@ async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>)
             mailbox.resize(capacity);
         }
     }
-    api.limits.reconfigure(config, boot::memory_table(config));
+    api.limits.reconfigure(config);
     if has_changed(["max-connections", "max-connections-per-address"]) {
         let (max, per_address) = (config.max_connections, config.max_connections_per_address);
         _ = server.send(SetConnectionLimits { max, per_address }).await; // fails during shutdown

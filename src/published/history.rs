@@ -119,6 +119,7 @@ impl PublishedState {
             protocol: PROTOCOL,
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            memory_bytes: self.memory.limit(from),
             store_bytes_max: self.store_limits.load().get(&from).copied(),
             introduction: Some(self.introduce()),
         }

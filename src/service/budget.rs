@@ -147,6 +147,14 @@ impl Budget {
         });
     }
 
+    pub fn set_running_max(self: &Arc<Self>, count: usize) {
+        self.update(|schedule| schedule.running_max = count);
+    }
+
+    pub fn set_bytes_max(self: &Arc<Self>, bytes: usize) {
+        self.update(|schedule| schedule.bytes_max = bytes);
+    }
+
     /// Waits for the turn of a request that needs about `bytes` of memory, unless its client leaves.
     pub async fn enter(
         self: &Arc<Self>,

@@ -18,8 +18,6 @@ pub struct Jobs {
     pub reports: Arc<Budget>,
     /// The work for those reports.
     pub report_scans: Arc<Budget>,
-    /// Rendering the metrics for other members.
-    pub peer_metrics: Arc<Budget>,
     pub password_hashes: Arc<Budget>,
 }
 
@@ -36,7 +34,6 @@ pub static JOBS: LazyLock<Jobs> = LazyLock::new(|| {
         snapshots: budget(8, usize::MAX),
         reports: budget(4, usize::MAX),
         report_scans: budget(1, usize::MAX),
-        peer_metrics: budget(1, usize::MAX),
         password_hashes: budget(2, 128),
     }
 });

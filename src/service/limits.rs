@@ -8,7 +8,7 @@
 //! rejected.
 
 use std::sync::{
-    Arc,
+    Arc, Mutex, PoisonError,
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
@@ -174,41 +174,22 @@ impl Drop for ScopedPermit<'_> {
     }
 }
 
-/// The budgets for the writes of one size class.
-#[derive(Debug)]
-pub struct WriteBudgets {
-    /// A write gets a turn here before it is received.
-    pub bodies: Arc<Budget>,
-    /// It then gets one here before it is proposed.
-    pub proposals: Arc<Budget>,
-}
-
-impl WriteBudgets {
-    fn new(body_bytes: usize, proposal_bytes: usize, queued_bytes: usize) -> WriteBudgets {
-        // With one queue for both, new writes would crowd out those that have been received.
-        let budget = |bytes_max| {
-            let queue = MailboxLimiter::of_bytes("writes", usize::MAX, queued_bytes);
-            let budget = Budget::new(queue, None);
-            budget.set_limits(usize::MAX, bytes_max);
-            budget
-        };
-        WriteBudgets { bodies: budget(body_bytes), proposals: budget(proposal_bytes) }
-    }
-}
-
 /// The limiters of a member.
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
     pub large_reads: Arc<Budget>,
-    pub large_writes: WriteBudgets,
-    pub small_writes: WriteBudgets,
+    /// A request gets a turn in one of these two before its body is received.
+    pub large_bodies: Arc<Budget>,
+    pub small_bodies: Arc<Budget>,
+    /// A write then gets one here before it is proposed.
+    pub proposals: Arc<Budget>,
+    /// The current table, and `max-response-bytes`, which overrides it.
+    sizes: Mutex<(MemoryTable, Option<usize>)>,
     /// The bodies that arrive slowly, and have passed their turns on.
     pub slow_bodies: Arc<MailboxLimiter>,
     /// The writes that did not get one of their turns.
     pub large_writes_rejected: AtomicU64,
-    /// The size of the largest store that fits both the quota and the memory. `None` without a quota.
-    pub store_bytes_max: Option<u64>,
     /// The memory of compacted versions that are still in use, beyond an eighth of the store.
     pub compacted_bytes_max: u64,
     /// The responses to other than large reads.
@@ -234,21 +215,15 @@ impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(config: &Config, memory: MemoryTable) -> Limits {
         let queued_reads = MailboxLimiter::new("large-reads", config.mailbox_large_reads);
+        let writes = || Budget::new(MailboxLimiter::new("writes", usize::MAX), None);
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
             large_reads: Budget::new(queued_reads, Some(Counter::QueuedReads)),
-            large_writes: WriteBudgets::new(
-                memory.large_requests,
-                memory.large_writes,
-                memory.queued_large_writes,
-            ),
-            small_writes: WriteBudgets::new(
-                memory.small_requests,
-                memory.small_writes,
-                memory.queued_small_writes,
-            ),
+            large_bodies: writes(),
+            small_bodies: writes(),
+            proposals: writes(),
+            sizes: Mutex::new((memory, None)),
             slow_bodies: MailboxLimiter::of_bytes("slow-bodies", usize::MAX, memory.slow_bodies),
-            store_bytes_max: config.quota_backend_bytes.map(|quota| quota.min(memory.store)),
             compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),
             read_responses: Arc::default(),
@@ -259,27 +234,49 @@ impl Limits {
             watch_mailbox: WatchMailbox::new(config.mailbox_watch),
             connections: Arc::default(),
         };
-        limits.reconfigure(config, memory);
+        limits.reconfigure(config);
         limits
     }
 
     /// Sets the reloadable limits. Requests in flight keep their permits, and open connections
     /// keep the watch limit that they started with.
-    pub fn reconfigure(&self, config: &Config, memory: MemoryTable) {
+    pub fn reconfigure(&self, config: &Config) {
         for (limiter, max) in self.classes.iter().zip(class_limits(config)) {
             limiter.max.store(max, Ordering::Relaxed);
         }
-        // Large reads get one half, so that they never delay others.
-        let response_bytes = config.max_response_bytes.unwrap_or(memory.responses) / 2;
         // More threads would only take the cores from other requests.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        self.large_reads.set_limits(config.max_requests_large.min(cores), response_bytes);
+        self.large_reads.set_running_max(config.max_requests_large.min(cores));
+        self.change_sizes(|sizes| sizes.1 = config.max_response_bytes);
+        self.is_v2_poll_first_event_only.store(config.v2_poll_first_event_only, Ordering::Relaxed);
+        self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
+    }
+
+    /// Adapts the budgets to the memory that the data leaves.
+    pub fn resize(&self, memory: MemoryTable) {
+        self.change_sizes(|sizes| sizes.0 = memory);
+    }
+
+    fn change_sizes(&self, change: impl FnOnce(&mut (MemoryTable, Option<usize>))) {
+        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut sizes);
+        let (memory, configured) = *sizes;
+        for (budget, bytes) in [
+            (&self.large_bodies, memory.large_requests),
+            (&self.small_bodies, memory.small_requests),
+            (&self.proposals, memory.proposals),
+        ] {
+            budget.mailbox.set_bytes_max(memory.queued_writes);
+            budget.set_limits(usize::MAX, bytes);
+        }
+        self.slow_bodies.set_bytes_max(memory.slow_bodies);
+        // Large reads get one half, so that they never delay others.
+        let response_bytes = configured.unwrap_or(memory.responses) / 2;
+        self.large_reads.set_bytes_max(response_bytes);
         // With their reserves, these take less than a sixteenth more than the other half.
         self.read_responses.set_limit(response_bytes / 8 * 3);
         self.write_responses.set_limit((response_bytes / 8).max(WRITE_RESPONSE_BYTES_MIN));
         self.events.set_limit(response_bytes / 16 * 7);
-        self.is_v2_poll_first_event_only.store(config.v2_poll_first_event_only, Ordering::Relaxed);
-        self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
     }
 
     /// Returns the maximum number of v3 watches on a new connection.

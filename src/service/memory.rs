@@ -116,8 +116,8 @@ pub async fn guard(api: Arc<ApiContext>) {
         freed: 0,
         defragmented_at: None,
     };
+    actix::spawn(return_freed_pages(Arc::clone(&guard.api)));
     loop {
-        return_freed_memory();
         let resident = resident_bytes().unwrap_or(0);
         let interval = if resident > memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         guard.check(resident, SHORT_BYTES_PER_MILLI * interval.as_millis() as u64);
@@ -133,6 +133,27 @@ pub async fn count_catalog(api: Arc<ApiContext>) {
         if api.catalog.memory_bytes().is_some() {
             _ = api.catalog.current(api.published.state.load_full()).await; // it logs a failure
             api.published.memory.set_derived_bytes(api.catalog.memory_bytes().unwrap_or(0));
+        }
+    }
+}
+
+/// Returns memory to the system after versions have been freed, and near the limit.
+async fn return_freed_pages(api: Arc<ApiContext>) {
+    const FREED_MIN: u64 = 8 << 20;
+    /// Each round covers a part of the memory.
+    const ROUNDS: u32 = 20;
+    let (mut highest, mut defragmented, mut rounds) = (0, 0, 0_u32);
+    loop {
+        sleep(5 * CHECK_INTERVAL).await;
+        let allocated = KeyRecord::allocated_bytes();
+        highest = allocated.max(highest);
+        let count = api.monitoring.metrics.memory.defragment_seconds.get_sample_count();
+        if highest - allocated > FREED_MIN || count > defragmented {
+            (highest, defragmented, rounds) = (allocated, count, ROUNDS);
+        }
+        if rounds > 0 || api.published.memory.is_near_limit.load(Ordering::Relaxed) {
+            rounds = rounds.saturating_sub(1);
+            return_freed_memory();
         }
     }
 }

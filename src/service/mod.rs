@@ -33,6 +33,7 @@ pub mod activity;
 pub mod auth;
 pub(crate) mod budget;
 pub mod caller;
+mod capacity;
 mod consensus;
 pub(crate) mod error;
 pub(crate) mod feed;

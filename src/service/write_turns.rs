@@ -1,6 +1,5 @@
 //! Limits the memory of writes. Each waits for a turn before its body is received, and for another
-//! before it is proposed. Small and large ones have separate queues, which are bounded by the memory
-//! that the writes in them take.
+//! before it is proposed. The queues are bounded by the memory that the writes in them take.
 
 use std::{
     sync::{
@@ -21,7 +20,6 @@ use super::{
     activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, Turn, attach},
     error::RequestError,
-    limits::WriteBudgets,
     memory::throttle,
 };
 use crate::actors::mailbox::MailboxPermit;
@@ -71,7 +69,8 @@ impl ApiContext {
     /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections take turns.
     pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
-        let budget = &self.write_budgets(bytes).bodies;
+        let is_small = bytes <= SMALL_WRITE_BYTES;
+        let budget = if is_small { &self.limits.small_bodies } else { &self.limits.large_bodies };
         let turn = if let Some(turn) = budget.try_enter(BudgetClient::connection(), bytes) {
             turn
         } else {
@@ -98,7 +97,8 @@ impl ApiContext {
     ) -> Result<Option<Turn>, RequestError> {
         let (bytes, mut turn) = (own_bytes as usize + copied_bytes, None);
         if bytes > UNCOUNTED_BYTES {
-            let budget = &self.write_budgets(bytes).proposals;
+            let budget = &self.limits.proposals;
+            // A small write does not queue behind its client's large ones.
             let client =
                 if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
             turn = budget.try_enter(client.clone(), bytes);
@@ -112,16 +112,7 @@ impl ApiContext {
                 };
             }
         }
-        throttle(self, bytes as u64).await;
-        Ok(turn)
-    }
-
-    fn write_budgets(&self, bytes: usize) -> &WriteBudgets {
-        if bytes <= SMALL_WRITE_BYTES {
-            &self.limits.small_writes
-        } else {
-            &self.limits.large_writes
-        }
+        if throttle(self, bytes as u64).await { Ok(turn) } else { Err(self.reject_write()) }
     }
 
     /// Waits for a turn, unless the leader is lost. Clients must then be able to try another member.

@@ -5,8 +5,8 @@
 //! already in use.
 //!
 //! The directory has one file for each peer, named by its ID in hexadecimal. The file's existence
-//! is the record; its content is the version that the peer last advertised. Next to them is the
-//! member's [`RosterRecord`], which earlier releases skip without a warning.
+//! is the record; its content is the version that the peer last advertised. Next to them are the
+//! peers' memory limits and the member's [`RosterRecord`], which earlier releases skip.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,7 @@ use crate::types::{DirectoryId, MemberId, Version};
 
 /// The maximum length of a version string that is read.
 const VERSION_BYTES_MAX: usize = 32;
+const MEMORY_SUFFIX: &str = ".memory";
 const ROSTER_FILE: &str = "roster";
 
 /// The peers that have connected to this member. All methods that change it block.
@@ -28,6 +29,7 @@ pub struct KnownPeers {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     versions: BTreeMap<MemberId, Version>,
+    memory_limits: BTreeMap<MemberId, u64>,
     history: RosterRecord,
     /// Why the stored roster was ignored.
     warning: Option<RecordError>,
@@ -56,15 +58,21 @@ impl KnownPeers {
     /// of the first peer.
     pub fn open(disk: &Arc<dyn Disk>, data_dir: &DataDir) -> Result<KnownPeers, DiskError> {
         let (dir, mut versions) = (data_dir.peers(), BTreeMap::new());
+        let mut memory_limits = BTreeMap::new();
         if disk.exists(&dir)? {
             // An earlier process may have been killed before it synced a name that is listed here.
             disk.sync_dir(&dir)?;
             for name in disk.list(&dir)? {
-                let Ok(id) = u64::from_str_radix(&name, 16) else { continue };
+                let stem = name.strip_suffix(MEMORY_SUFFIX);
+                let Ok(id) = u64::from_str_radix(stem.unwrap_or(&name), 16) else { continue };
                 let mut text = [0; VERSION_BYTES_MAX];
-                let len = disk.open_read_only(&dir.join(name))?.read_at(&mut text, 0)?;
-                let version = str::from_utf8(&text[..len]).ok().and_then(Version::parse);
-                versions.insert(MemberId(id), version.unwrap_or_default());
+                let len = disk.open_read_only(&dir.join(&name))?.read_at(&mut text, 0)?;
+                let text = str::from_utf8(&text[..len]).unwrap_or_default();
+                if stem.is_none() {
+                    versions.insert(MemberId(id), Version::parse(text).unwrap_or_default());
+                } else if let Some(Ok(bytes)) = text.strip_suffix('\n').map(str::parse::<u64>) {
+                    memory_limits.insert(MemberId(id), bytes);
+                }
             }
         }
         let (history, warning) = match RosterRecord::read(&**disk, &dir.join(ROSTER_FILE)) {
@@ -72,7 +80,7 @@ impl KnownPeers {
             Err(RecordError::Disk(error)) => return Err(error),
             Err(invalid) => (RosterRecord::default(), Some(invalid)),
         };
-        Ok(KnownPeers { disk: Arc::clone(disk), dir, versions, history, warning })
+        Ok(KnownPeers { disk: Arc::clone(disk), dir, versions, memory_limits, history, warning })
     }
 
     /// Gives a new directory, which belongs to the member `own`, the ID `random`. Must precede any
@@ -151,18 +159,38 @@ impl KnownPeers {
         if self.versions.is_empty() {
             create_dir(&*self.disk, &self.dir)?;
         }
-        let path = self.dir.join(format!("{id:x}"));
+        self.write_line(&format!("{id:x}"), &version.to_string())?;
+        self.versions.insert(id, version);
+        Ok(())
+    }
+
+    /// Returns the memory limit that each peer last announced.
+    pub fn memory_limits(&self) -> &BTreeMap<MemberId, u64> {
+        &self.memory_limits
+    }
+
+    /// Stores the memory limit of a recorded peer durably, if it has changed.
+    pub fn record_memory(&mut self, id: MemberId, bytes: Option<u64>) -> Result<(), DiskError> {
+        if self.memory_limits.get(&id).copied() != bytes {
+            let line = bytes.map(|bytes| bytes.to_string()).unwrap_or_default();
+            self.write_line(&format!("{id:x}{MEMORY_SUFFIX}"), &line)?;
+            self.memory_limits.remove(&id);
+            self.memory_limits.extend(bytes.map(|bytes| (id, bytes)));
+        }
+        Ok(())
+    }
+
+    fn write_line(&self, name: &str, line: &str) -> Result<(), DiskError> {
+        let path = self.dir.join(name);
         let mut file = if self.disk.exists(&path)? {
             self.disk.open(&path)?
         } else {
             self.disk.create(&path)?
         };
         file.set_len(0)?;
-        file.write_at(format!("{version}\n").as_bytes(), 0)?;
+        file.write_at(format!("{line}\n").as_bytes(), 0)?;
         file.sync_data()?;
-        self.disk.sync_dir(&self.dir)?;
-        self.versions.insert(id, version);
-        Ok(())
+        self.disk.sync_dir(&self.dir)
     }
 }
 
@@ -181,6 +209,18 @@ mod tests {
         let sim = SimDisk::new();
         open(&sim).record(MemberId(0x0a5f), Version(0, 2, 10)).unwrap();
         assert_eq!(sim.contents(Path::new("/data/member/peers/a5f")).unwrap(), b"0.2.10\n");
+    }
+
+    #[test]
+    fn a_memory_limit_is_kept_until_the_peer_announces_another_or_none() {
+        let (sim, id) = (SimDisk::new(), MemberId(7));
+        open(&sim).record(id, Version(0, 5, 0)).unwrap();
+        for bytes in [Some(1 << 30), Some(5), None] {
+            open(&sim).record_memory(id, bytes).unwrap();
+            sim.crash(Crash::LoseAll);
+            assert_eq!(open(&sim).memory_limits().get(&id).copied(), bytes);
+            assert_eq!(open(&sim).versions()[&id], Version(0, 5, 0));
+        }
     }
 
     #[test]

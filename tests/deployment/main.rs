@@ -5,8 +5,11 @@
 //! `history`, `watchers`, `locks`, `services` and `kubernetes`. Each of these modules also has the
 //! checks of its clients. `faults` carries out the `schedule`, and `timeline` reports.
 //! Long runs add a second fault (`overlap`) and a `flood` of writes.
-//! `memory` is a separate run, with heavy load and tight limits.
+//! `memory` is a separate run, with heavy load and tight limits. `capacity` fills members, each in
+//! a `container`.
 
+mod capacity;
+mod container;
 mod deployment;
 mod faults;
 mod flood;

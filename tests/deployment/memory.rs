@@ -37,7 +37,7 @@ impl Limits {
         Limits { memory: 3 * store + 320 * MIB, store, flags }
     }
 
-    /// A small container, and the quota that `doctor` would suggest for it.
+    /// A small container, and a store that takes a third of it.
     pub fn by_default() -> Limits {
         Limits { memory: 256 * MIB, store: 85 * MIB, flags: String::new() }
     }

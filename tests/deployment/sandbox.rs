@@ -54,7 +54,7 @@ pub fn missing_requirement() -> Option<&'static str> {
 }
 
 /// Returns the directory in which to create a memory cgroup, and the name of the limit's file.
-fn memory_controller() -> (PathBuf, &'static str) {
+pub fn memory_controller() -> (PathBuf, &'static str) {
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match own.lines().find_map(|line| line.split_once(":memory:")) {
         Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}").into(), "memory.limit_in_bytes"),

@@ -2,6 +2,7 @@
 //! cluster model and diagnostics behind `/cluster` and `callboard doctor`.
 
 pub mod activity;
+pub mod capacity;
 pub mod client_options;
 pub mod cluster;
 pub mod diagnostics;

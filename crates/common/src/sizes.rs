@@ -19,30 +19,6 @@ pub fn format_size(bytes: u64) -> String {
     format!("{rounded:.decimals$} {unit}")
 }
 
-/// The memory that a member needs besides its data, in bytes.
-const BASE_MEMORY_BYTES: u64 = 256 << 20;
-/// The memory that the process which verifies a backup needs besides its copy of the data, in bytes.
-const VERIFIER_MEMORY_BYTES: u64 = 64 << 20;
-
-/// Returns the part of the bound that does not depend on the quota, for a member with `memory`.
-pub fn base_memory(memory: u64) -> u64 {
-    (memory / 2).clamp(BASE_MEMORY_BYTES / 2, BASE_MEMORY_BYTES)
-}
-
-/// Returns the memory that a member with this quota can need, without connections.
-pub fn memory_for_quota(quota: u64, has_backup: bool) -> u64 {
-    let copy = quota.saturating_add(quota / 2);
-    let verifier = if has_backup { copy.saturating_add(VERIFIER_MEMORY_BYTES) } else { 0 };
-    copy.saturating_add(BASE_MEMORY_BYTES).saturating_add(verifier)
-}
-
-/// Returns the largest quota that fits in `memory`, in whole MiB and at least 16 MiB.
-pub fn quota_for_memory(memory: u64, has_backup: bool) -> u64 {
-    let data = memory.saturating_sub(base_memory(memory));
-    let copy = if has_backup { data.saturating_sub(VERIFIER_MEMORY_BYTES) / 2 } else { data };
-    ((copy / 3 * 2) >> 20).max(16) << 20
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

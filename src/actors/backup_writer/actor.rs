@@ -17,14 +17,16 @@ use super::{
     jobs::JobRunner,
 };
 use crate::{
-    actors::background, clock::wall_clock, published::PublishedState, storage::wal::Entry,
-    types::Index,
+    actors::background, clock::wall_clock, metrics::LoadGuard, published::PublishedState,
+    storage::wal::Entry, types::Index,
 };
 
 /// How often new log entries are collected, so that RaftNode does not have to keep them.
 const TICK: Duration = Duration::from_millis(100);
 /// How often the configuration is checked.
 const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A copy of this many bytes of entries fits even in a full member.
+const UNCHECKED_BYTES: u64 = 2 << 20;
 /// How long to wait for RaftNode to return a batch of log entries.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,6 +60,8 @@ impl BackupWriter {
             self;
         let (finished, outcomes) = bounded(2);
         let mut output = Output {
+            memory: LoadGuard::default(),
+            read_bytes: 0,
             raft_node,
             log_lane: spawn_lane("backup-log", log_lane, finished.clone())?,
             full_lane: spawn_lane("backup-full", full_lane, finished)?,
@@ -93,6 +97,9 @@ impl BackupWriter {
 }
 
 struct Output {
+    memory: LoadGuard,
+    /// The size of the parts that have been read of the current range of entries.
+    read_bytes: u64,
     raft_node: Recipient<ReadLog>,
     log_lane: Sender<Job>,
     full_lane: Sender<Job>,
@@ -102,7 +109,17 @@ impl BackupOutput for Output {
     fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
         let (response, entries) = bounded(1);
         self.raft_node.do_send(ReadLog { from, to, response });
-        entries.recv_timeout(LOG_TIMEOUT).ok()?
+        let before = std::mem::take(&mut self.read_bytes);
+        let entries: Vec<Entry> = entries.recv_timeout(LOG_TIMEOUT).ok()??;
+        let bytes = before + entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        // The engine copies a backlog in one step. If that cannot fit, a full backup replaces it.
+        if bytes > UNCHECKED_BYTES && !self.memory.has_room(bytes) {
+            return None;
+        }
+        if entries.last().is_some_and(|last| last.index < to) {
+            self.read_bytes = bytes;
+        }
+        Some(entries)
     }
 
     fn start(&mut self, job: Job) {

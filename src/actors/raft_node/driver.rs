@@ -447,6 +447,9 @@ impl RaftDriver {
         let state = published.state.load();
         let scaled = WAL_RETENTION_PER_STATE * (state.live_bytes() + state.history_bytes());
         self.engine.retention_mut().wal_bytes = scaled.max(RetentionLimits::default().wal_bytes);
+        if let bytes @ 1.. = published.memory.raft_log_bytes.load(Ordering::Relaxed) {
+            self.engine.retention_mut().reduced_memory_bytes = bytes;
+        }
         for (&id, peer) in published.peers.load().iter() {
             peer.set_receiving_snapshot(self.engine.is_sending_snapshot_to(id));
         }

@@ -29,9 +29,10 @@ pub struct HistoryLimit {
     pub bytes_max: u64,
     /// Set if the history must also leave room under this quota.
     pub quota: Option<u64>,
-    /// Set if the history must also fit in this member's memory: the size of the largest store that
-    /// does.
+    /// Set for the default history: the size of the store beyond which it shrinks to save memory.
     pub memory: Option<u64>,
+    /// The size at which the store fills the smallest voter. The default history gives way to keys.
+    pub capacity: Option<u64>,
 }
 
 impl HistoryLimit {
@@ -49,10 +50,19 @@ impl HistoryLimit {
     fn bytes(self, live_bytes: u64) -> u64 {
         let fixed = if self.bytes_max == 0 { u64::MAX } else { self.bytes_max };
         let under_quota = self.quota.map_or(u64::MAX, |quota| room(quota, live_bytes));
-        fixed.min(under_quota).min(self.memory_bytes(live_bytes))
+        fixed
+            .min(under_quota)
+            .min(self.memory_bytes(live_bytes))
+            .min(self.capacity_bytes(live_bytes))
     }
 
-    /// Keys can exceed the store that is known to fit, so some history remains in any case. Paged
+    /// The history takes half of the remaining capacity, which leaves the other half for bursts.
+    fn capacity_bytes(self, live_bytes: u64) -> u64 {
+        let room = |size: u64| (size.saturating_sub(live_bytes) / 2).max(size / 1024);
+        self.memory.and(self.capacity).map_or(u64::MAX, room)
+    }
+
+    /// Keys can exceed that size, so some history remains while the capacity allows it. Paged
     /// lists and watches could not continue without it.
     fn memory_bytes(self, live_bytes: u64) -> u64 {
         self.memory.map_or(u64::MAX, |size| room(size, live_bytes).clamp(size / 8, size / 2))
@@ -112,8 +122,9 @@ impl Compactor {
         Compactor { retention, limit, now: 0, shortened_at, samples, proposed }
     }
 
-    /// Sets the largest store that fits in the memory of all members. A configured history ignores it.
-    pub fn set_store_limit(&mut self, bytes: u64) {
+    /// Sets [`HistoryLimit::memory`] and [`HistoryLimit::capacity`]. A configured history ignores them.
+    pub fn set_store_limit(&mut self, bytes: u64, capacity: Option<u64>) {
+        self.limit.capacity = capacity;
         self.limit.memory = self.limit.memory.and(Some(bytes));
     }
 
@@ -138,7 +149,10 @@ impl Compactor {
         let target = if is_leader {
             by_mode.max(by_bytes)
         } else {
-            by_bytes.filter(|_| self.limit.outgrows_memory(size.bytes, size.live_bytes))
+            let fills_capacity = size.bytes / 3 * 2 > self.limit.capacity_bytes(size.live_bytes);
+            by_bytes.filter(|_| {
+                fills_capacity || self.limit.outgrows_memory(size.bytes, size.live_bytes)
+            })
         };
         let target = target.filter(|&to| to > size.compacted)?;
         let is_proposed =
@@ -279,15 +293,29 @@ mod tests {
 
     #[test]
     fn history_leaves_room_under_the_quota() {
-        let limit = HistoryLimit { bytes_max: 500, quota: Some(1000), memory: None };
+        let limit =
+            HistoryLimit { bytes_max: 500, quota: Some(1000), memory: None, capacity: None };
         let limits = [0, 250, 500, 800, 1000, 2000].map(|live| limit.bytes(live));
         assert_eq!(limits, [500, 500, 250, 50, 0, 0]);
     }
 
     #[test]
     fn history_fits_in_memory_but_does_not_vanish() {
-        let limit = HistoryLimit { bytes_max: 5000, quota: Some(10_000), memory: Some(1000) };
+        let limit = HistoryLimit {
+            bytes_max: 5000,
+            quota: Some(10_000),
+            memory: Some(1000),
+            capacity: None,
+        };
         assert_eq!([0, 500, 1000, 2000].map(|live| limit.bytes(live)), [500, 250, 125, 125]);
+    }
+
+    #[test]
+    fn only_the_default_history_gives_way_near_the_capacity() {
+        let configured = HistoryLimit { capacity: Some(2048), ..HistoryLimit::default() };
+        let default = HistoryLimit { memory: Some(1000), ..configured };
+        assert_eq!([1000, 2000, 3000].map(|live| default.bytes(live)), [125, 24, 2]);
+        assert_eq!(configured.bytes(2000), u64::MAX);
     }
 
     #[test]
@@ -295,7 +323,7 @@ mod tests {
         for (memory, bytes, expected) in
             [(None, 9000, None), (Some(2000), 1200, None), (Some(2000), 1750, Some(51))]
         {
-            let limit = HistoryLimit { bytes_max: 1000, quota: None, memory };
+            let limit = HistoryLimit { bytes_max: 1000, quota: None, memory, capacity: None };
             let mut compactor = Compactor::with_limit(Retention::Revisions(10), limit);
             let found = compactor.tick(size(101, 1, bytes), empty(), false);
             assert_eq!(found, expected.map(Revision), "{bytes}");

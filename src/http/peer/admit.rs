@@ -32,5 +32,6 @@ pub(super) async fn accepted(
         published.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
     }
     published.set_store_limit(hello.from, hello.store_bytes_max);
+    api.registry.record_memory(&hello, published).await;
     Ok(hello)
 }

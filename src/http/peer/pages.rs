@@ -102,7 +102,7 @@ fn push_strings(out: &mut Vec<u8>, strings: &[String]) {
 /// Serves the same metrics as the client port. Other members fetch them for `/cluster`.
 async fn metrics(page: MetricsPage) -> PeerResponse {
     // This thread carries Raft's messages, and must not wait for the locks of the HTTP workers.
-    match JOBS.peer_metrics.run(move || page()).await {
+    match JOBS.encodings.run(move || page()).await {
         Ok(page) => whole(StatusCode::OK, scrape::CONTENT_TYPE, page),
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }

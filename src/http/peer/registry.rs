@@ -114,6 +114,14 @@ impl PeerRegistry {
         check_recorded(recorded, id, published)
     }
 
+    /// Publishes and stores a peer's memory limit.
+    pub(super) async fn record_memory(&self, hello: &Hello, published: &PublishedState) {
+        let (id, bytes) = (hello.from, hello.memory_bytes);
+        published.memory.set_limit(id, bytes);
+        // On a full disk, the limit still applies until this member restarts.
+        _ = self.with_known(move |known| known.record_memory(id, bytes)).await;
+    }
+
     /// Merges and stores a peer's roster. If this fails, its messages must not be processed.
     pub(super) async fn record_roster(
         &self,

@@ -192,7 +192,10 @@ impl PeerStreamReader<'_> {
                             format!("cannot decode {left_out} proposals from member {peer:x}");
                         self.api.rejections.peer(self.address, &reason);
                     }
-                    self.send_when_possible(InboundMessage::Forward(checked)).await;
+                    let message = InboundMessage::Forward(checked);
+                    if self.api.published.memory.admits(message.bytes()) {
+                        self.send_when_possible(message).await;
+                    }
                 }
                 PeerFrame::Rejection(rejection) => {
                     self.send_raft_messages();
@@ -237,9 +240,11 @@ impl PeerStreamReader<'_> {
         Ok(())
     }
 
-    /// Sends the batched messages to RaftNode. They are dropped if its mailbox is full; Raft
-    /// retransmits them.
+    /// Sends the batched messages to RaftNode. They are dropped if its mailbox is full, and so are
+    /// entries that arrive too fast while memory is short; Raft retransmits them.
     fn send_raft_messages(&mut self) {
+        let memory = &self.api.published.memory;
+        self.raft.retain(|it| memory.admits(it.entries.iter().map(|entry| entry.data.len()).sum()));
         if self.raft.is_empty() {
             return;
         }

@@ -1,5 +1,7 @@
 //! Metrics for the keyspace and v2 operations.
 
+use callboard_common::capacity::capacity;
+
 use super::load;
 use crate::{
     metrics::{
@@ -35,6 +37,17 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "callboard_mvcc_history_bytes",
         "Approximate bytes that only history uses. Compaction frees them.",
         state.history_bytes(),
+    );
+    let memory = &api.published.memory;
+    page.gauge(
+        "callboard_memory_data_bytes",
+        "Estimated memory of the keys, leases, history and service catalog.",
+        memory.data_bytes(&state),
+    );
+    page.gauge(
+        "callboard_memory_capacity_bytes",
+        "Memory that the data may take on this member; 0 if unknown.",
+        memory.limit(api.published.identity.member_id).map_or(0, capacity),
     );
     // Short reads finish before they could be counted.
     page.gauge(

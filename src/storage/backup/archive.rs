@@ -7,7 +7,7 @@
 
 use std::io::{self, Read, Write as _};
 
-use lz4_flex::frame::{Error as Lz4Error, FrameDecoder, FrameEncoder};
+use lz4_flex::frame::{BlockSize, Error as Lz4Error, FrameDecoder, FrameEncoder, FrameInfo};
 use sha2::{Digest as _, Sha256};
 
 use crate::storage::wal::Entry;
@@ -88,11 +88,19 @@ pub struct LogEncoder {
 
 impl Default for LogEncoder {
     fn default() -> LogEncoder {
-        LogEncoder { frame: FrameEncoder::new(LOG.to_vec()), buffer: Vec::new() }
+        // By default, a large first entry would select buffers of 8 MiB.
+        let info = FrameInfo::new().block_size(BlockSize::Max64KB);
+        LogEncoder { frame: FrameEncoder::with_frame_info(info, LOG.to_vec()), buffer: Vec::new() }
     }
 }
 
 impl LogEncoder {
+    /// Makes room for `entries`. Growing in steps would leave copies of the file in memory for a while.
+    pub fn reserve(&mut self, entries: &[Entry]) {
+        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+        self.frame.get_mut().reserve(bytes + bytes / 8);
+    }
+
     pub fn add(&mut self, entry: &Entry) {
         self.buffer.clear();
         self.buffer.extend_from_slice(&[0; 4]);

@@ -144,7 +144,7 @@ pub fn read_member(
     }
 
     let too_large = EtcdDirError::TooLarge(options.state_bytes_max);
-    let fits = |state: &State| state.size_bytes() <= options.state_bytes_max;
+    let fits = |state: &State| state.memory_bytes() <= options.state_bytes_max;
     let loaded = database.load(options.ttl_min, &mut |state, bytes| {
         on_progress(bytes, database.size());
         if fits(state) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

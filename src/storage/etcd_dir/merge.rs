@@ -220,7 +220,7 @@ fn add_empty_directories(v2: &State, mut v3: State, notices: &mut Vec<String>) -
         }
         let create_revision = dir.create_revision.min(v3.revision);
         let mod_revision = create_revision;
-        v3.dirs.insert(Arc::new(DirRecord { create_revision, mod_revision, ..(**dir).clone() }));
+        v3.put_dir(Arc::new(DirRecord { create_revision, mod_revision, ..(**dir).clone() }));
     }
     v3
 }
@@ -248,10 +248,13 @@ fn merge(v2: State, v3: State) -> State {
         compacted_record: Some(Arc::new(RevisionRecord::placeholder(revision))),
         history: Tree::new(),
         history_bytes: 0,
-        dirs: v2.dirs,
+        history_footprint: <_>::default(),
         auth,
         ..v3
     };
+    for dir in &v2.dirs {
+        state.put_dir(Arc::clone(dir));
+    }
     for lease in &v2.leases {
         state.leases.insert(lease.clone());
     }

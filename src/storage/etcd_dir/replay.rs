@@ -251,7 +251,7 @@ fn load_node(state: &mut State, path: &[u8], node: &StoredNode, time: UnixNanos)
     if node.is_dir {
         let mod_revision = create_revision;
         let dir = DirRecord { path, create_revision, mod_revision, lease, expires };
-        state.dirs.insert(Arc::new(dir));
+        state.put_dir(Arc::new(dir));
     } else {
         // etcd's v2 store does not count versions.
         let version = if create_revision == mod_revision { 1 } else { 2 };

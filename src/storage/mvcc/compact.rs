@@ -95,6 +95,7 @@ impl State {
         self.no_deletions_after = None;
         self.history = Tree::new();
         self.history_bytes = 0;
+        self.history_footprint = <_>::default();
         Ok(())
     }
 }

@@ -8,6 +8,7 @@
 pub mod auth;
 pub mod codec;
 mod compact;
+mod footprint;
 mod membership;
 pub mod reconfig;
 pub mod record;

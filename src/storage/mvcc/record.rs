@@ -35,6 +35,20 @@ const VERSION_BYTES: usize = 72;
 /// See [`KeyRecord::allocated_bytes`]. The state machine never reads it.
 static ALLOCATED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// Returns the memory that an allocation of `len` bytes takes. mimalloc has four block sizes per
+/// power of two, and fills each of its pages with blocks of one size.
+pub(super) fn block_bytes(len: usize) -> u64 {
+    const KIB: usize = 1 << 10;
+    let block = len.max(1).next_multiple_of((len.next_power_of_two() / 8).max(16));
+    let page = match block.div_ceil(KIB) {
+        ..=10 => 64 * KIB,
+        11..=80 => 512 * KIB,
+        81..=512 => 4096 * KIB,
+        _ => return len.next_multiple_of(64 * KIB) as u64,
+    };
+    (page / (page / block)) as u64
+}
+
 /// The part of a version's allocation that precedes its key and value.
 #[derive(PartialEq)]
 struct Header {
@@ -83,7 +97,7 @@ impl KeyRecord {
     }
 
     fn allocate(data: &[u8], key_len: usize, head: KeyHead, sub: u32) -> Self {
-        let allocated_bytes = (VERSION_BYTES + data.len()) as u64;
+        let allocated_bytes = block_bytes(VERSION_BYTES + data.len());
         ALLOCATED_BYTES.fetch_add(allocated_bytes, Ordering::Relaxed);
         let header = Header { head, key_len: key_len as u32, sub, allocated_bytes };
         KeyRecord(ThinArc::from_header_and_slice(header, data))
@@ -93,6 +107,11 @@ impl KeyRecord {
     /// includes the compacted versions that snapshots and slow readers still hold.
     pub fn allocated_bytes() -> u64 {
         ALLOCATED_BYTES.load(Ordering::Relaxed)
+    }
+
+    /// Returns the memory of this version, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.0.header.header.allocated_bytes
     }
 
     /// Returns a copy in new memory.

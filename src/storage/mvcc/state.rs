@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{
     auth::{AuthState, KeySpan},
+    footprint::{self, Footprint},
     membership::{Member, Membership},
     record::{Attached, DirRecord, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord},
     watch::{bounds_below, is_tree_key},
@@ -50,6 +51,10 @@ pub struct State {
     pub(crate) history_bytes: u64,
     /// Total size in bytes of the current keys and values.
     pub(crate) live_bytes: u64,
+    /// The memory of `keys` and `dirs`. Applying an entry never depends on it.
+    pub(crate) live_footprint: Footprint,
+    /// The memory that only `history` holds.
+    pub(crate) history_footprint: Footprint,
 }
 
 impl State {
@@ -72,6 +77,8 @@ impl State {
             auth: Arc::default(),
             history_bytes: 0,
             live_bytes: 0,
+            live_footprint: Footprint::default(),
+            history_footprint: Footprint::default(),
         }
     }
 
@@ -205,6 +212,22 @@ impl State {
         self.live_bytes + self.history_bytes + records + size_of::<State>() as u64
     }
 
+    /// Returns the estimated memory of the state in bytes, which is compared with the capacity.
+    pub fn memory_bytes(&self) -> u64 {
+        let leases = footprint::LEASE_BYTES * self.leases.len() as u64;
+        self.live_footprint.total() + self.history_memory_bytes() + leases
+    }
+
+    /// Returns the part of [`Self::memory_bytes`] that a compaction of all history would free.
+    pub fn history_memory_bytes(&self) -> u64 {
+        self.history_footprint.total()
+    }
+
+    /// Returns the part of [`KeyRecord::allocated_bytes`] that the keys and the history hold.
+    pub fn version_bytes(&self) -> u64 {
+        self.live_footprint.versions + self.history_footprint.versions
+    }
+
     /// Returns the oldest revision that can be replayed.
     pub fn oldest_revision(&self) -> Revision {
         self.compacted.next()
@@ -242,6 +265,7 @@ impl State {
         let oldest = self.oldest_revision();
         for record in self.history.prune_below(&oldest, max) {
             self.history_bytes -= record.superseded_bytes() as u64;
+            self.history_footprint -= Footprint::of_revision(&record);
         }
     }
 
@@ -263,14 +287,30 @@ impl State {
 
     pub(crate) fn put_key(&mut self, record: KeyRecord) {
         self.live_bytes += record.len() as u64;
+        self.live_footprint += Footprint::of_key(&record);
         if let Some(before) = self.keys.insert(record) {
             self.live_bytes -= before.len() as u64;
+            self.live_footprint -= Footprint::of_key(&before);
         }
     }
 
     pub(crate) fn remove_key(&mut self, key: &[u8]) {
         if let Some(before) = self.keys.remove(key) {
             self.live_bytes -= before.len() as u64;
+            self.live_footprint -= Footprint::of_key(&before);
+        }
+    }
+
+    pub(crate) fn put_dir(&mut self, dir: Arc<DirRecord>) {
+        self.live_footprint += Footprint::of_dir(&dir);
+        if let Some(before) = self.dirs.insert(dir) {
+            self.live_footprint -= Footprint::of_dir(&before);
+        }
+    }
+
+    pub(crate) fn remove_dir(&mut self, path: &[u8]) {
+        if let Some(before) = self.dirs.remove(path) {
+            self.live_footprint -= Footprint::of_dir(&before);
         }
     }
 
@@ -283,6 +323,7 @@ impl State {
         self.no_deletions_after.get_or_insert(self.revision);
         self.revision = record.revision;
         self.history_bytes += record.superseded_bytes() as u64;
+        self.history_footprint += Footprint::of_revision(&record);
         self.history.insert(record);
     }
 }

@@ -139,7 +139,7 @@ impl<'a> V2WriteTxn<'a> {
         };
         (dir.lease, dir.expires) = self.grant(write.ttl, || LeaseHolder::Dir(dir.path.clone()));
         let dir = Arc::new(dir);
-        self.state.dirs.insert(Arc::clone(&dir));
+        self.state.put_dir(Arc::clone(&dir));
         let change = DirChange {
             path: dir.path.clone(),
             after: Some(dir),
@@ -165,7 +165,7 @@ impl<'a> V2WriteTxn<'a> {
                 // As in etcd, the directory keeps its `modifiedIndex`, but the event has the new
                 // one.
                 let after = Arc::new(DirRecord { lease, expires, ..DirRecord::clone(&before) });
-                self.state.dirs.insert(Arc::clone(&after));
+                self.state.put_dir(Arc::clone(&after));
                 let change = DirChange {
                     path: before.path.clone(),
                     after: Some(after),
@@ -293,7 +293,7 @@ impl<'a> V2WriteTxn<'a> {
 
     fn add_dirs(&mut self, dirs: Vec<Arc<DirRecord>>) {
         for dir in dirs {
-            self.state.dirs.insert(dir);
+            self.state.put_dir(dir);
         }
     }
 
@@ -367,7 +367,7 @@ impl<'a> V2WriteTxn<'a> {
         let mut removed_dirs = Vec::with_capacity(dirs.len());
         for dir in dirs.into_iter().chain([Arc::clone(&before)]) {
             self.revoke(dir.lease);
-            self.state.dirs.remove(&dir.path);
+            self.state.remove_dir(&dir.path);
             removed_dirs.push(dir.path.clone());
         }
         removed_dirs.sort();

@@ -238,7 +238,7 @@ impl Program {
             children.unrelated = existing.into_iter().flatten().flatten().collect();
             children.terminated.clear();
         }
-        let mut child = command.spawn()?;
+        let mut child = super::huge_pages::with_original_setting(|| command.spawn())?;
         let pid = Pid::from_child(&child);
         children.programs.insert(pid.as_raw_pid(), None);
         Ok(Program { pid, stdin: child.stdin.take(), is_signaled: Cell::new(false) })

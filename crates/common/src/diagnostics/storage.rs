@@ -2,8 +2,9 @@
 
 use super::{Problem, Severity, count, names, service};
 use crate::{
-    cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics},
-    sizes::{format_size, memory_for_quota, quota_for_memory},
+    capacity::capacity,
+    cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics, Role},
+    sizes::format_size,
 };
 
 /// The fraction of the quota at which action is needed.
@@ -65,13 +66,26 @@ fn no_space(state: &ClusterState) -> Problem {
     let quota = state.members.iter().filter_map(|member| member.quota).min();
     let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
     let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
+    let voters = state.members.iter().filter(|member| member.role != Role::Learner);
+    if let Some((member, memory, fraction)) = fullest_memory(voters)
+        && fraction >= QUOTA_USED_MAX.max(used.unwrap_or(0.0))
+    {
+        let cause =
+            format!("the data fills the {} of memory of {}", format_size(memory), member.label());
+        let problem = problem(cause).because(
+            "Delete keys and then compact, or restart that member with more memory. After a restart, \
+             the alarm may stay until it is disarmed",
+        );
+        return free_space(problem, state);
+    }
     if let Some(percent) = used.filter(|used| *used < QUOTA_USED_MAX).map(|used| used * 100.0) {
         let cause =
             format!("a NOSPACE alarm is active at {percent:.0}% of the storage quota{quota}");
         return problem(cause).because(
             "If a client raised it, or its member has stopped or restarted since, only `alarm \
              disarm` clears it. Do that unless writes are blocked on purpose. If it returns, a \
-             write needs more than the remaining space: free some, or raise the quota",
+             write needs more than the remaining space: free some, or raise the quota. If a member \
+             lacks memory instead, even one that is down, the log says `memory is full`",
         );
     }
     let remedy = if has_history(state) {
@@ -106,27 +120,36 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
 }
 
-/// A full store should fit in a member's memory.
+/// Returns the member that is closest to its capacity, its memory, and the fraction in use.
+fn fullest_memory<'a>(
+    members: impl Iterator<Item = &'a MemberState>,
+) -> Option<(&'a MemberState, u64, f64)> {
+    let used = members.filter_map(|it| Some((it, it.memory()?, it.capacity_used()?)));
+    used.max_by(|a, b| a.2.total_cmp(&b.2).then(b.1.cmp(&a.1)))
+}
+
+/// The data should not be close to a member's capacity.
 pub fn memory(state: &ClusterState) -> Vec<Problem> {
-    let too_small = state.members.iter().filter_map(|member| {
-        let memory = member.metrics.value("callboard_memory_limit_bytes")? as u64;
-        let has_backup = member.metrics.value("callboard_backup_enabled") == Some(1.0);
-        let (quota, fitting) = (member.quota?, quota_for_memory(memory, has_backup));
-        let needed = memory_for_quota(quota, has_backup);
-        ((1..needed).contains(&memory) && quota > fitting)
-            .then_some((member, memory, needed, fitting))
-    });
-    let Some((member, memory, needed, quota)) = too_small.min_by_key(|it| it.3) else {
+    let Some((member, memory, used)) = fullest_memory(state.members.iter()) else {
         return Vec::new();
     };
-    let used = member.metrics.value("etcd_mvcc_db_total_size_in_bytes").unwrap_or(0.0) as u64;
-    let severity = if used > quota / 2 { Severity::Warning } else { Severity::Advice };
-    let (name, memory, needed) = (member.label(), format_size(memory), format_size(needed));
-    let message = format!("{name} has {memory} of memory, but a full store can need {needed}");
-    let problem = Problem::new(severity, "memory", message).because(
-        "It could be killed before it reaches the quota. Add memory, or lower the quota on all members",
+    let severity = match member.quota {
+        _ if used >= QUOTA_USED_MAX => Severity::Warning,
+        Some(quota) if quota > capacity(memory) => Severity::Advice,
+        _ => return Vec::new(),
+    };
+    let message = format!(
+        "{} has {} of memory, which holds {} of data; {:.0}% of that is in use",
+        member.label(),
+        format_size(memory),
+        format_size(capacity(memory)),
+        used * 100.0
     );
-    vec![problem.setting(&state.members, "quota-backend-bytes", quota)]
+    let problem = Problem::new(severity, "memory", message).because(
+        "Whatever the quota is, a full voter stops writes and a full learner exits. Before that, \
+         delete keys or restart the member with more memory",
+    );
+    vec![problem.client("usage --sort size")]
 }
 
 /// A size limit should not cut the history shorter than its retention.

@@ -122,7 +122,7 @@ impl Overview<'_> {
                 .unwrap_or_default()
                 .to_owned(),
             member.db_size.map(format_size).unwrap_or_default(),
-            member.quota_used().map(|used| format!("{:.0} %", used * 100.0)).unwrap_or_default(),
+            member.space_used().map(|used| format!("{:.0} %", used * 100.0)).unwrap_or_default(),
             // The scheme is optional in endpoints, and omitting it makes lines fit most terminals.
             member.endpoint().trim_start_matches("http://").to_owned(),
         ]

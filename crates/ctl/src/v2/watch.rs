@@ -130,14 +130,15 @@ pub async fn exec_watch(context: &V2Context, args: &Parsed) -> Result<(), V2Comm
             eprintln!("Ignored dir {} change", node.key);
             continue;
         }
-        let child = Command::new(&command[0])
+        let mut program = Command::new(&command[0]);
+        program
             .args(&command[1..])
             .env("ETCD_WATCH_ACTION", &response.action)
             .env("ETCD_WATCH_MODIFIED_INDEX", node.modified_index.to_string())
             .env("ETCD_WATCH_KEY", &node.key)
             .env("ETCD_WATCH_VALUE", &node.value)
-            .stdin(Stdio::null())
-            .spawn();
+            .stdin(Stdio::null());
+        let child = callboard_client::system::huge_pages::with_original_setting(|| program.spawn());
         running.push(child.map_err(|error| V2CommandError::new(not_started(&command[0], &error)))?);
     }
 }

@@ -117,6 +117,7 @@ impl Session {
             Some((name, encoder)) => (name.first, encoder),
             None => (Some(self.collected.next()), LogEncoder::default()),
         };
+        encoder.reserve(entries);
         for entry in entries {
             encoder.add(entry);
         }

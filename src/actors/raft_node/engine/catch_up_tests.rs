@@ -46,7 +46,10 @@ fn log_after_a_snapshot_is_retained_until_the_follower_has_it() {
 #[test]
 fn follower_beyond_the_retention_limit_gets_a_newer_snapshot() {
     let mut cluster = Cluster::of(3, false, 5);
-    catch_up_under_load(&mut cluster, RetentionLimits { memory_bytes: 1000, wal_bytes: 1000 });
+    catch_up_under_load(
+        &mut cluster,
+        RetentionLimits { memory_bytes: 1000, wal_bytes: 1000, ..<_>::default() },
+    );
     let before = cluster.committed();
     cluster.run(5);
     cluster.check_whole(before, "after the second snapshot");

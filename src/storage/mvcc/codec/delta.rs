@@ -125,12 +125,15 @@ pub fn apply_delta(state: &mut State, page: &[u8]) -> Result<bool, CodecError> {
     let State { applied_index, applied_term, membership, alarms, auth, .. } = state_of(&head);
     (state.applied_index, state.applied_term) = (applied_index, applied_term);
     (state.membership, state.alarms, state.auth) = (membership, alarms, auth);
-    (state.leases, state.dirs) = (Tree::new(), Tree::new());
+    state.leases = Tree::new();
+    for dir in &state.dirs.clone() {
+        state.remove_dir(&dir.path);
+    }
     for lease in leases {
         state.leases.insert(Arc::new(lease));
     }
     for dir in dirs {
-        state.dirs.insert(Arc::new(dir));
+        state.put_dir(Arc::new(dir));
     }
     state.attach_keys();
     Ok(true)

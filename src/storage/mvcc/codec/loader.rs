@@ -14,6 +14,7 @@ use crate::{
     storage::{
         mvcc::{
             State,
+            footprint::Footprint,
             record::{
                 Action, Attached, Change, DirBefore, DirChange, DirRecord, KeyRecord, LeaseRecord,
                 RevisionRecord,
@@ -37,6 +38,8 @@ pub struct Loader {
     history_bytes: u64,
     keys: Builder<KeyRecord>,
     live_bytes: u64,
+    live_footprint: Footprint,
+    history_footprint: Footprint,
     /// Keys with a lease.
     leased: Vec<KeyRecord>,
     pub(super) partial: Option<PartialRecord>,
@@ -92,6 +95,7 @@ impl Loader {
                 let (_, dir): (u8, DirRecord) = self.decode(bytes)?;
                 let dir = Arc::new(dir);
                 self.check_order(self.dirs.last(), &dir)?;
+                self.live_footprint += Footprint::of_dir(&dir);
                 self.dirs.push(dir);
             }
             (COMPACTED, Some(head), _) => {
@@ -106,6 +110,7 @@ impl Loader {
                 let last = last.unwrap_or(head.compacted.max(Revision(1)));
                 let record = self.revision(bytes, last.next(), changes)?;
                 self.history_bytes += record.superseded_bytes() as u64;
+                self.history_footprint += Footprint::of_revision(&record);
                 self.history.push(record);
             }
             (KEY, ..) => {
@@ -113,6 +118,7 @@ impl Loader {
                 self.check_order(self.keys.last(), &key)?;
                 // Counted here, while the record is in the CPU cache.
                 self.live_bytes += key.len() as u64;
+                self.live_footprint += Footprint::of_key(&key);
                 if key.lease.0 != 0 {
                     self.leased.push(key.clone());
                 }
@@ -149,6 +155,8 @@ impl Loader {
         Ok(State {
             attached: Tree::from_sorted(attached),
             live_bytes: self.live_bytes,
+            live_footprint: self.live_footprint,
+            history_footprint: self.history_footprint,
             history_bytes: self.history_bytes,
             leases,
             dirs: Tree::from_sorted(self.dirs),

@@ -1,0 +1,100 @@
+//! Decides from measurements how close a member is to its memory limit. Does no I/O.
+//!
+//! The capacity limits only the data. Connections, fragmentation and compacted versions that are
+//! still in use share the rest of the memory, which is called the reserve.
+
+use callboard_common::capacity::capacity;
+
+/// A measurement, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemorySample {
+    pub resident: u64,
+    pub data: u64,
+    /// The compacted versions that snapshots and readers hold.
+    pub pinned: u64,
+}
+
+/// How close the process is to its limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pressure {
+    #[default]
+    Low,
+    /// Near the limit, but steady, because new versions reuse freed memory.
+    Steady,
+    /// Near the limit and growing, so writes slow down.
+    Growing,
+    /// Writes stop.
+    Exhausted,
+}
+
+#[derive(Debug)]
+pub(super) struct PressureGauge {
+    memory: u64,
+    reserve: u64,
+    /// The resident memory that needs no slowing. It follows the measurements at a limited rate.
+    accepted: u64,
+    pressure: Pressure,
+}
+
+impl PressureGauge {
+    pub fn new(memory: u64) -> PressureGauge {
+        let reserve = memory - capacity(memory);
+        PressureGauge { memory, reserve, accepted: 0, pressure: Pressure::Low }
+    }
+
+    /// Handles a measurement. Near the limit, the process may grow by `growth` since the last one.
+    pub fn update(&mut self, resident: u64, growth: u64) -> Pressure {
+        let near = self.memory - self.reserve / 5 * 2;
+        let divisor = if self.pressure == Pressure::Exhausted { 4 } else { 5 }; // hysteresis
+        self.accepted = resident.min(self.accepted + growth).max(near);
+        self.pressure = match resident {
+            _ if resident > self.memory - self.reserve / divisor => Pressure::Exhausted,
+            _ if resident > self.accepted => Pressure::Growing,
+            _ if resident > near => Pressure::Steady,
+            _ => Pressure::Low,
+        };
+        self.pressure
+    }
+
+    /// Returns whether compacted versions take more than the free capacity and their part of the
+    /// reserve.
+    pub fn has_too_much_pinned(&self, sample: MemorySample) -> bool {
+        let capacity = capacity(self.memory);
+        sample.resident > capacity
+            && sample.pinned > capacity.saturating_sub(sample.data) + self.reserve / 8
+    }
+
+    /// Returns how many bytes of compacted versions are harmless in any case.
+    pub fn tolerance(&self) -> u64 {
+        self.reserve / 16
+    }
+
+    /// Returns whether the process has entered the reserve with more than its versions and queues
+    /// explain.
+    pub fn needs_defragmentation(&self, sample: MemorySample) -> bool {
+        let explained = sample.data + sample.pinned + self.reserve / 2;
+        sample.resident > explained.max(capacity(self.memory))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Pressure::*, *};
+
+    #[test]
+    fn only_growth_is_slowed_near_the_limit() {
+        let mut gauge = PressureGauge::new(512 << 20);
+        let found = [470, 484, 484, 497, 494, 480].map(|mib| gauge.update(mib << 20, 2 << 20));
+        assert_eq!(found, [Low, Growing, Steady, Exhausted, Exhausted, Low]);
+    }
+
+    #[test]
+    fn compacted_versions_may_use_the_free_capacity() {
+        let gauge = PressureGauge::new(512 << 20);
+        for (data, pinned, expected) in [(300, 140, false), (420, 30, true), (460, 5, false)] {
+            let sample =
+                MemorySample { resident: 470 << 20, data: data << 20, pinned: pinned << 20 };
+            assert_eq!(gauge.has_too_much_pinned(sample), expected, "{sample:?}");
+        }
+    }
+}

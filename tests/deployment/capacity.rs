@@ -1,0 +1,290 @@
+//! Fills members in cgroups until they reject writes. The kernel must never kill one.
+//!
+//! `CALLBOARD_CAPACITY` selects rows of the table: `all`, or the beginnings of their names, separated
+//! by commas. `CALLBOARD_BINARY` names another server binary.
+
+use std::{
+    env,
+    ops::Range,
+    panic::catch_unwind,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    thread,
+};
+
+use bytes::Bytes;
+use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op::Request};
+use test_support::{clock::poll, grpc::Grpc, programs::previous_release, random::Random};
+
+use crate::{
+    container::{Container, WAIT, binary},
+    timeline::note,
+};
+
+const MIB: u64 = 1 << 20;
+const LARGE: u64 = 1_000_000;
+const WRITERS: usize = 4;
+const DEFAULT_ROWS: &str = "fill-1-256-large,smallest";
+
+type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
+
+fn rows() -> Vec<Row> {
+    let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
+    rows.push(("fragmented".into(), Box::new(fragmented)));
+    for count in [1, 3] {
+        rows.push((format!("upgrade-{count}"), Box::new(move || upgrade(count))));
+        // The last number is the least percentage of the memory that medium values must fill.
+        for (mib, percent) in [(256, 55), (512, 65), (2048, 75)] {
+            for (size, len, percent) in
+                [("small", 100, 25), ("medium", 3000, percent), ("large", LARGE, percent)]
+            {
+                let run = move || fill(count, mib, len, percent);
+                rows.push((format!("fill-{count}-{mib}-{size}"), Box::new(run)));
+            }
+        }
+    }
+    rows
+}
+
+#[test]
+fn members_accept_only_what_they_can_hold() {
+    let selection = env::var("CALLBOARD_CAPACITY").unwrap_or(DEFAULT_ROWS.into());
+    let mut rows = rows();
+    rows.retain(|(name, _)| selection.split(',').any(|it| it == "all" || name.starts_with(it)));
+    assert!(!rows.is_empty(), "no row matches {selection}");
+    let mut failed = Vec::new();
+    for (name, run) in rows {
+        note(&name);
+        let has_passed = catch_unwind(run).is_ok();
+        note(format!("{name}: {}", if has_passed { "passed" } else { "FAILED" }));
+        failed.extend((!has_passed).then_some(name));
+    }
+    assert!(failed.is_empty(), "failed: {failed:?}");
+}
+
+/// Fills a cluster with a backup. In one of three, a member is down for the second half.
+fn fill(count: usize, mib: u64, len: u64, percent_min: u64) {
+    let backup = tempfile::tempdir().unwrap();
+    let mut members = Container::cluster(&vec![mib; count]);
+    for member in &mut members {
+        member.flags.push(format!("--backup-to={}", backup.path().display()));
+    }
+    restart(&mut members);
+    let grant = pb::LeaseGrantRequest { id: 7, ttl: 100_000 };
+    call::<_, pb::LeaseGrantResponse>(&members[0], "Lease/LeaseGrant", &grant);
+    let half = mib * MIB / 3 / (len + 150);
+    assert!(write(&members, 0..half, len, key));
+    members.iter_mut().skip(2).for_each(Container::kill);
+    assert!(!write(&members[..count.min(2)], half..mib * MIB / len, len, key));
+    members.iter_mut().skip(2).for_each(|member| member.start(&binary()));
+    members.iter_mut().for_each(Container::wait_ready);
+
+    let keys = count_keys(&members[0]);
+    let percent = (keys * len * 100) as f64 / (mib * MIB) as f64;
+    note(format!("  {keys} values fill {percent:.1}% of the memory"));
+    assert!(percent >= percent_min as f64);
+    expect_output(&members[0], &["alarm", "list"], "NOSPACE");
+    expect_output(&members[0], &["doctor"], "the data fills the");
+    expect_output(&members[0], &["lease", "keep-alive", "--once", "7"], "keepalived");
+    let (is_backed_up, output) = members[0].ctl(&["backup", "now"]);
+    assert!(is_backed_up, "{output}");
+
+    note("  restarting");
+    restart(&mut members);
+    assert!(members.iter().all(|member| count_keys(member) >= keys));
+    note("  deleting and rewriting");
+    delete(&members[0], key(0)..key(keys / 10));
+    wait_for_no_alarm(&members[0]);
+    assert!(write(&members, keys / 4..keys, len, key));
+    delete(&members[0], key(0)..key(2 * keys));
+    restart(&mut members);
+    assert!(members.iter().all(|member| count_keys(member) == 0));
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// Upgrades one member at a time, with 330 MiB of values in 512 MiB. No write may be rejected.
+fn upgrade(count: usize) {
+    const KEYS: u64 = 330 * MIB / 3000;
+    let mut members = Container::cluster(&vec![512; count]);
+    for member in &mut members {
+        member.start(&previous_release());
+    }
+    for member in &mut members {
+        member.wait_ready();
+        // The previous release has read its limit. Whether it keeps to it is not under test.
+        member.set_limit(1024);
+    }
+    assert!(write(&members, 0..KEYS, 3000, key));
+    let scattered = |number| key(number * 7919 % KEYS);
+    for at in 0..count {
+        assert!(write(&members, 0..KEYS / 4, 3000, scattered));
+        note(format!("  upgrading {}", members[at].name));
+        members[at].kill();
+        members[at].set_limit(512);
+        restart(&mut members[at..=at]);
+    }
+    assert!(write(&members, 0..2 * KEYS, 3000, scattered));
+    restart(&mut members);
+    assert!(members.iter().all(|member| count_keys(member) == KEYS));
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// The smallest voter limits the data even while it is down, but the smallest learner does not.
+fn smallest_member() {
+    let mut members = Container::cluster(&[512, 512, 128]);
+    restart(&mut members);
+    for member in &members[..2] {
+        let peers = member.directory.path().join("data/member/peers");
+        let is_limit = |file: std::fs::DirEntry| {
+            std::fs::read_to_string(file.path()).is_ok_and(|text| text == "134217728\n")
+        };
+        poll(WAIT, || peers.read_dir().ok()?.flatten().any(is_limit).then_some(())).unwrap();
+    }
+    members[2].kill();
+    restart(&mut members[..2]);
+    assert!(!write(&members[..1], 0..128, LARGE, key));
+    let is_logged =
+        || members[0].process().log().contains("memory is full: member n3").then_some(());
+    poll(WAIT, is_logged).unwrap();
+    restart(&mut members[2..]);
+
+    note("  starting with too little memory");
+    members[2].kill();
+    members[2].set_limit(64);
+    members[2].start(&binary());
+    let needed = expect_memory_error(&mut members[2]);
+    members[2].set_limit(needed);
+    restart(&mut members[2..]);
+
+    note("  rejoining as a learner");
+    let status = pb::StatusRequest {};
+    let status: pb::StatusResponse = call(&members[2], "Maintenance/Status", &status);
+    members[2].kill();
+    let id = format!("{:x}", status.header.unwrap().member_id);
+    expect_output(&members[0], &["member", "remove", &id], "removed");
+    wait_for_no_alarm(&members[0]);
+    let urls = format!("--peer-urls={}", members[2].peer_url);
+    expect_output(&members[0], &["member", "add", "n3", "--learner", &urls], "added");
+    std::fs::remove_dir_all(members[2].directory.path().join("data")).unwrap();
+    members[2].flags.push("--initial-cluster-state=existing".into());
+    members[2].set_limit(128);
+    members[2].start(&binary());
+    expect_output(&members[2], &["get", &key(0), "--keys-only", "--consistency=s"], &key(0));
+    assert!(write(&members[..1], 70..130, LARGE, key));
+    expect_memory_error(&mut members[2]);
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// Deletes every other key, and fills the member with values that do not fit in the gaps.
+fn fragmented() {
+    let mut members = Container::cluster(&[256]);
+    restart(&mut members);
+    assert!(!write(&members, 0..100_000, 9000, |number| key(number % 2 * LARGE + number)));
+    delete(&members[0], key(0)..key(LARGE));
+    wait_for_no_alarm(&members[0]);
+    assert!(!write(&members, 0..256, LARGE, key));
+    note(format!("  {} MiB of data", members[0].metric("callboard_memory_data_bytes") / MIB));
+    restart(&mut members);
+    members[0].kill();
+}
+
+fn restart(members: &mut [Container]) {
+    members.iter_mut().for_each(Container::kill);
+    for member in &mut *members {
+        member.start(&binary());
+    }
+    members.iter_mut().for_each(Container::wait_ready);
+}
+
+/// Waits until a member exits by itself, and returns the MiB that it asks for.
+fn expect_memory_error(member: &mut Container) -> u64 {
+    assert_eq!(poll(WAIT, || member.process().exited()).unwrap().code(), Some(1));
+    let log = member.process().log();
+    member.kill();
+    let (_, needs) = log.rsplit_once("it needs ").expect("the log names the memory");
+    needs.split(' ').find_map(|word| word.parse().ok()).unwrap()
+}
+
+fn expect_output(member: &Container, args: &[&str], expected: &str) {
+    let found = poll(WAIT / 5, || member.ctl(args).1.contains(expected).then_some(()));
+    assert!(found.is_some(), "{args:?}: {}", member.ctl(args).1);
+}
+
+fn wait_for_no_alarm(member: &Container) {
+    let request = pb::AlarmRequest::default();
+    let list = || call::<_, pb::AlarmResponse>(member, "Maintenance/Alarm", &request);
+    poll(WAIT / 5, || list().alarms.is_empty().then_some(())).expect("the alarm is cleared");
+}
+
+fn key(number: u64) -> String {
+    format!("/k/{number:09}")
+}
+
+/// Repeats a request until it succeeds.
+fn call<Q: prost::Message, R: prost::Message + Default>(
+    member: &Container,
+    rpc: &str,
+    request: &Q,
+) -> R {
+    let path = format!("/etcdserverpb.{rpc}");
+    poll(WAIT, || Grpc::connect(member.client).unary(&path, request).ok()).expect(rpc)
+}
+
+fn count_keys(member: &Container) -> u64 {
+    let (key, range_end) = ("/k/".into(), "/k0".into());
+    let range = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    call::<_, pb::RangeResponse>(member, "KV/Range", &range).count as u64
+}
+
+/// Deletes keys and compacts the history, unless the member has done that by itself.
+fn delete(member: &Container, keys: Range<String>) {
+    let (key, range_end) = (keys.start.into(), keys.end.into());
+    let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+    let deleted: pb::DeleteRangeResponse = call(member, "KV/DeleteRange", &request);
+    expect_output(
+        member,
+        &["compaction", &deleted.header.unwrap().revision.to_string()],
+        "compacted",
+    );
+}
+
+/// Writes random values through all of `members`. Returns false if one is rejected for lack of space.
+fn write(
+    members: &[Container],
+    numbers: Range<u64>,
+    len: u64,
+    key: impl Fn(u64) -> String + Sync,
+) -> bool {
+    let mut random = Random(len);
+    let noise: Bytes = (0..MIB / 4).flat_map(|_| random.next().to_le_bytes()).collect();
+    let put = |number| {
+        let at = Random(number).index(MIB as usize);
+        let (key, value) = (key(number).into(), noise.slice(at..at + len as usize));
+        let put = pb::PutRequest { key, value, ..Default::default() };
+        pb::RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    let batch = (100_000 / len).clamp(1, 128);
+    let (next, has_room) = (AtomicU64::new(numbers.start), AtomicBool::new(true));
+    let run = &|grpc: Grpc| {
+        while let first = next.fetch_add(batch, Relaxed)
+            && first < numbers.end
+            && has_room.load(Relaxed)
+        {
+            let success = (first..numbers.end.min(first + batch)).map(put).collect();
+            let txn = pb::TxnRequest { success, ..Default::default() };
+            let send = || match grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &txn) {
+                Ok(_) => Some(true),
+                Err(status) => {
+                    assert!(status.code.is_some(), "the member has ended: {status:?}");
+                    status.message.contains("space exceeded").then_some(false)
+                }
+            };
+            has_room.fetch_and(poll(WAIT, send).expect("a write completes"), Relaxed);
+        }
+    };
+    thread::scope(|scope| {
+        for address in members.iter().map(|member| member.client).cycle().take(WRITERS) {
+            scope.spawn(move || run(Grpc::connect(address)));
+        }
+    });
+    has_room.into_inner()
+}
