@@ -164,6 +164,7 @@ fn execute(
 }
 
 /// What a command line says apart from the values of its arguments.
+#[derive(Debug)]
 struct Invocation {
     given: GivenOptions,
     changes_data: bool,
