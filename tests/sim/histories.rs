@@ -115,6 +115,7 @@ fn had_effect(applied: &Applied) -> bool {
             V3Outcome::Put(_)
             | V3Outcome::RaisedFrom(_)
             | V3Outcome::Done
+            | V3Outcome::TxnWithoutResults { .. }
             | V3Outcome::V2Auth(_) => true,
             V3Outcome::DeleteRange(many, _) => *many > 0,
             V3Outcome::Txn(txn) => txn.responses.iter().any(|response| match response {
