@@ -54,6 +54,7 @@ fn outcome(outcome: V3Outcome) -> Outcome {
             Outcome::Delete(0, count, prev.iter().map(version).collect())
         }
         V3Outcome::Txn(outcome) => txn_outcome(outcome),
+        V3Outcome::TxnWithoutResults { .. } => panic!("small results are never dropped"),
         V3Outcome::Done | V3Outcome::RaisedFrom(_) | V3Outcome::V2Auth(_) => Outcome::Done,
     }
 }
