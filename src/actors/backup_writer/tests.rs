@@ -262,3 +262,10 @@ fn forward_clock_jump_neither_expires_recent_files_nor_stops_backups() {
     assert!(backup.commit(1, 13));
     assert_eq!(backup.ranges().last(), Some(&(5, 5)));
 }
+
+#[test]
+fn clock_that_stays_ahead_expires_no_recent_files() {
+    let mut backup = Fixture::new();
+    assert!([1, 11, 1_000_000, 1_000_010].into_iter().all(|second| backup.commit(1, second)));
+    assert_eq!(backup.restore_points(), 4);
+}

@@ -1,9 +1,12 @@
 //! Decides which backup files are still needed.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use super::{BackupCatalog, FileName};
 use crate::types::UnixNanos;
+
+/// How late a full backup may be before the delay counts as an outage or a clock jump.
+const DELAY_MAX: Duration = Duration::from_hours(1);
 
 /// The retention policy, as set by `--backup-keep`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,20 +18,55 @@ pub struct Retention {
     pub full_backups: Vec<(Duration, Duration)>,
 }
 
+/// The current time, and the facts that limit how far the wall clock is trusted.
+#[derive(Clone, Copy, Debug)]
+pub struct RetentionClock {
+    pub now: UnixNanos,
+    /// The interval between full backups. A running cluster writes a file at least this often.
+    pub full_interval: Duration,
+    /// How long uploads have been failing, by the monotonic clock.
+    pub failing_for: Duration,
+}
+
+impl RetentionClock {
+    /// Returns the age of each file, for a rule that keeps one full backup per `spacing`.
+    ///
+    /// An age is the sum of the steps from file to file, in the order of the log. A step that the
+    /// schedule does not explain is an outage or a clock jump, and counts only as `spacing`.
+    fn ages(&self, catalog: &BackupCatalog, spacing: Duration) -> BTreeMap<FileName, Duration> {
+        let step_max = spacing.saturating_add(self.full_interval).saturating_add(DELAY_MAX);
+        let mut files = catalog.files.clone();
+        files.sort_by_key(|file| (file.position(), file.time));
+        let (mut next, mut age, mut measured) = (self.now, Duration::ZERO, self.failing_for);
+        let mut ages = BTreeMap::new();
+        for file in files.into_iter().rev() {
+            let until = |time: UnixNanos| Duration::from_nanos(time.0.saturating_sub(file.time.0));
+            let (step, known) = (until(next), spacing.max(mem::take(&mut measured)));
+            age += if step <= step_max { step } else { known };
+            // Leaders whose clocks differ add the difference with every other change.
+            ages.insert(file, age.min(until(self.now)));
+            next = file.time;
+        }
+        ages
+    }
+}
+
 impl Retention {
-    /// Returns the files that are no longer needed at `now`. The latest full backup and all later
-    /// files are always kept.
-    pub fn expired(&self, catalog: &BackupCatalog, now: UnixNanos) -> Vec<FileName> {
-        let age = |name: &FileName| Duration::from_nanos(now.0.saturating_sub(name.time.0));
+    /// Returns the files that are no longer needed. The latest full backup and all later files are
+    /// always kept.
+    pub fn expired(&self, catalog: &BackupCatalog, clock: RetentionClock) -> Vec<FileName> {
+        let ages = clock.ages(catalog, Duration::ZERO);
         let fulls = || catalog.chains.iter().map(|chain| &chain.full);
         // The full backup that precedes the start of the recovery window.
-        let start = fulls().rev().find(|full| age(full) >= self.recovery_window).or(fulls().next());
+        let start =
+            fulls().rev().find(|full| ages[*full] >= self.recovery_window).or(fulls().next());
         let Some(start) = start else { return Vec::new() };
         let newest = fulls().next_back();
         let mut kept: Vec<&FileName> = Vec::new();
         for (interval, age_max) in &self.full_backups {
+            let ages = clock.ages(catalog, *interval);
             let mut last_interval = None;
-            for full in fulls().filter(|full| age(full) <= *age_max) {
+            for full in fulls().filter(|full| ages[*full] <= *age_max) {
                 let number = full.time.0 / interval.as_nanos().max(1) as u64;
                 if last_interval.replace(number) != Some(number) {
                     kept.push(full);
@@ -64,6 +102,11 @@ mod tests {
         }
     }
 
+    fn clock(hour: u64) -> RetentionClock {
+        let full_interval = Duration::from_hours(4);
+        RetentionClock { now: UnixNanos(hour * HOUR), full_interval, failing_for: Duration::ZERO }
+    }
+
     #[test]
     fn recovery_window_and_periodic_full_backups_are_kept() {
         let hours = Duration::from_hours;
@@ -75,7 +118,7 @@ mod tests {
             .flatten()
             .collect();
         let catalog = BackupCatalog::new(files.clone());
-        let expired = retention.expired(&catalog, UnixNanos(60 * HOUR));
+        let expired = retention.expired(&catalog, clock(60));
         let kept: Vec<&FileName> = files.iter().filter(|name| !expired.contains(name)).collect();
         let fulls = kept.iter().filter(|name| name.is_full()).map(|name| name.revision.0);
         assert_eq!(fulls.collect::<Vec<_>>(), [12, 24, 36, 48, 52, 56, 60]);
@@ -88,8 +131,50 @@ mod tests {
         let retention =
             Retention { recovery_window: Duration::from_hours(1), full_backups: Vec::new() };
         let catalog = BackupCatalog::new(vec![file(1, true), file(2, true), file(3, false)]);
-        let expired = retention.expired(&catalog, UnixNanos(1000 * HOUR));
+        let expired = retention.expired(&catalog, clock(1000));
         assert_eq!(expired, [file(1, true)]);
-        assert_eq!(retention.expired(&BackupCatalog::default(), UnixNanos(5)), []);
+        assert_eq!(retention.expired(&BackupCatalog::default(), clock(5)), []);
+    }
+
+    /// Takes a full backup at each of these hours and deletes the expired ones. Returns the
+    /// positions in `times` of those that remain.
+    fn kept_after(times: impl Iterator<Item = u64>) -> Vec<u64> {
+        let hours = Duration::from_hours;
+        let retention =
+            Retention { recovery_window: hours(12), full_backups: vec![(hours(24), hours(96))] };
+        let mut files = Vec::new();
+        for (number, hour) in (0..).zip(times) {
+            files.push(FileName { time: UnixNanos(hour * HOUR), ..file(number, true) });
+            let expired = retention.expired(&BackupCatalog::new(files.clone()), clock(hour));
+            files.retain(|file| !expired.contains(file));
+        }
+        files.iter().map(|file| file.revision.0).collect()
+    }
+
+    #[test]
+    fn wrong_clock_expires_nothing_early() {
+        let before = || (2400..=2448).step_by(4);
+        let expected = kept_after(before().chain([2452, 2456, 2460]));
+        assert_eq!(expected, [0, 6, 12, 13, 14, 15]);
+        for times in [[9000, 9004, 9008], [9000, 2456, 9008], [0, 4, 8], [2452, 0, 2460]] {
+            let kept = kept_after(before().chain(times));
+            assert!(expected.iter().all(|number| kept.contains(number)), "{times:?}: {kept:?}");
+        }
+    }
+
+    #[test]
+    fn files_still_expire_after_a_clock_jump() {
+        let kept = kept_after([0, 4].into_iter().chain((2400..=2520).step_by(4)));
+        assert_eq!(kept, [8, 14, 20, 26, 29, 30, 31, 32]);
+    }
+
+    #[test]
+    fn time_without_files_counts_only_if_it_was_measured() {
+        let window = Duration::from_hours(10);
+        let retention = Retention { recovery_window: window, full_backups: Vec::new() };
+        let catalog = BackupCatalog::new(vec![file(1, true), file(2, true)]);
+        assert_eq!(retention.expired(&catalog, clock(1000)), []);
+        let measured = RetentionClock { failing_for: window, ..clock(1000) };
+        assert_eq!(retention.expired(&catalog, measured), [file(1, true)]);
     }
 }
