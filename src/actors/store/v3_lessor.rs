@@ -171,6 +171,14 @@ impl V3Lessor {
         }
     }
 
+    /// Restores the full TTL of the leases that are too short for periodic checkpoints.
+    pub fn renew_short_leases(&mut self) {
+        let ttl_max = self.checkpoint_ticks / TICKS_PER_SECOND;
+        for lease in self.leases.values_mut().filter(|lease| lease.ttl <= ttl_max) {
+            (lease.end, lease.left_max) = (end_after(self.now, lease.ttl), lease.ttl);
+        }
+    }
+
     /// Steps down as the leader.
     pub fn follow(&mut self) {
         self.is_leader = false;

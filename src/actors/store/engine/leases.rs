@@ -106,7 +106,13 @@ impl StoreEngine {
     /// previous leader's checkpoints are known, and any later one has no effect.
     fn lead_leases(&mut self, term: Term) {
         if self.state.applied_term == term {
+            let is_new_term = self.v3_lessor.term() != term;
             self.v3_lessor.lead(term, v3_leases(&self.state));
+            // Older checkpoints were not handed over to this process. The whole cluster may have
+            // restarted since, and its clients need time to reconnect.
+            if is_new_term && !self.has_new_checkpoint {
+                self.v3_lessor.renew_short_leases();
+            }
         }
     }
 
@@ -152,6 +158,7 @@ impl StoreEngine {
                 op: V3Op::LeaseCheckpoint { leases, term: leader_term },
                 ..
             }) if *leader_term == term => {
+                self.has_new_checkpoint |= proposal.time >= self.started;
                 for &(id, left) in leases {
                     self.v3_lessor.checkpointed(id, left);
                 }

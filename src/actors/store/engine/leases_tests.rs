@@ -229,3 +229,20 @@ fn a_backlog_of_expired_leases_is_revoked_batch_by_batch_within_a_tick() {
         }
     }
 }
+
+#[test]
+fn a_short_lease_gets_its_full_ttl_if_it_was_handed_over_before_a_restart() {
+    // The entries are proposed at second 1.
+    for (ttl, started, expected) in [(20, 0, 12), (20, 2, 19), (1000, 2, 12)] {
+        let mut member = Member::new();
+        member.0.started = UnixNanos(started * 1_000_000_000);
+        member.apply(1, Some(grant(ttl)));
+        let checkpoint = V3Op::LeaseCheckpoint { leases: vec![(ID, 13)], term: Term(1) };
+        member.apply(1, Some(propose(checkpoint)));
+        member.apply(2, None);
+        assert_eq!(member.left(2), expected);
+        assert_eq!(member.next_proposal(2, TICKS_PER_SECOND), None);
+        assert_eq!(member.left(2), expected - 1);
+        assert!(member.renew(2).unwrap().needs_checkpoint, "the log still has the shorter time");
+    }
+}
