@@ -10,6 +10,26 @@ use std::{
 
 use object_store::{Certificate, CredentialProvider, aws::AwsCredential};
 
+/// The settings by which a profile obtains credentials in a way that is not supported.
+const UNSUPPORTED: [&str; 6] = [
+    "role_arn",
+    "credential_process",
+    "sso_role_name",
+    "sso_session",
+    "sso_start_url",
+    "login_session",
+];
+
+/// The sets of variables for which the S3 client does not use the instance role.
+const OTHER_SOURCES: [&[&str]; 3] = [
+    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+];
+
+/// The settings of a profile in one file, by lowercase name.
+type Profile = BTreeMap<String, String>;
+
 /// Provides the credentials in the credentials file. It reads the file for every request, so that
 /// renewed credentials take effect even in the middle of a multipart upload.
 #[derive(Debug)]
@@ -42,7 +62,7 @@ impl CredentialProvider for FileCredentials {
 }
 
 fn read_credentials() -> Option<AwsCredential> {
-    let mut values = read_profile("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")?;
+    let mut values = credentials_profile().ok()?;
     Some(AwsCredential {
         key_id: values.remove("aws_access_key_id")?,
         secret_key: values.remove("aws_secret_access_key")?,
@@ -50,28 +70,66 @@ fn read_credentials() -> Option<AwsCredential> {
     })
 }
 
-/// Warns if requests may use another identity than the profile describes. This is not an error: the
-/// credentials file may appear later, and a profile may only be meant to set the region.
+/// Warns if the profile describes an identity that requests do not use.
 pub(super) fn warn_about_unused_identity() {
-    const UNSUPPORTED: [&str; 3] = ["role_arn", "credential_process", "sso_role_name"];
-    if variable("AWS_ACCESS_KEY_ID").is_some() {
-        return;
-    }
-    if let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some()) {
-        tracing::warn!("{name} in the AWS profile is not supported; using other credentials");
-    } else if let Some(profile) = variable("AWS_PROFILE")
-        && read_credentials().is_none()
+    if variable("AWS_ACCESS_KEY_ID").is_none()
+        && let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some())
     {
-        tracing::warn!(
-            profile,
-            "AWS_PROFILE has no keys in the credentials file; using the machine's role"
-        );
+        tracing::warn!("{name} in the AWS profile is not supported");
+    }
+}
+
+/// Checks that a request may be sent although the credentials file has no keys. Unless variables
+/// provide them, the S3 client then uses the web identity, the container role or the instance role.
+pub(super) fn check_fallback() -> io::Result<()> {
+    let is_set = |name: &&str| variable(name).is_some();
+    let is_one_of = |name, values: &[&str]| {
+        variable(name).is_some_and(|value| values.contains(&value.to_ascii_lowercase().as_str()))
+    };
+    if is_set(&"AWS_ACCESS_KEY_ID")
+        || is_one_of("AWS_SKIP_SIGNATURE", &["1", "true", "on", "yes", "y"])
+    {
+        return Ok(());
+    }
+    if let Some(profile) = variable("AWS_PROFILE") {
+        check_profile_without_keys(&profile).map_err(|cause| {
+            io::Error::other(format!(
+                "cannot use the AWS profile {profile:?}: {cause}; put its keys in the credentials \
+                 file, or unset AWS_PROFILE to use the machine's role"
+            ))
+        })?;
+    }
+    if is_one_of("AWS_EC2_METADATA_DISABLED", &["true"])
+        && !OTHER_SOURCES.iter().any(|names| names.iter().all(is_set))
+    {
+        return Err(io::Error::other(
+            "no AWS credentials found; provide keys, or unset AWS_EC2_METADATA_DISABLED to use the \
+             instance role",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that a profile exists and describes no identity. Like other AWS clients, this accepts one
+/// that only has settings such as the region.
+fn check_profile_without_keys(profile: &str) -> io::Result<()> {
+    let mut values = config_profile()?;
+    values.extend(credentials_profile()?);
+    let has = |name: &&str| values.contains_key(*name);
+    if let Some(name) = UNSUPPORTED.into_iter().find(has) {
+        Err(io::Error::other(format!("{name} is not supported")))
+    } else if ["aws_access_key_id", "aws_secret_access_key"].iter().any(has) {
+        Err(io::Error::other("its keys are incomplete or in the config file"))
+    } else if values.is_empty() && profile != "default" {
+        Err(io::Error::other("it is missing or empty"))
+    } else {
+        Ok(())
     }
 }
 
 /// Returns a setting from the config file.
 pub(super) fn setting(name: &str) -> Option<String> {
-    read_profile("AWS_CONFIG_FILE", ".aws/config")?.remove(name)
+    config_profile().ok()?.remove(name)
 }
 
 /// Returns whether uploads carry a checksum. As with other S3 clients, they do unless
@@ -110,18 +168,31 @@ pub(super) fn variable(name: &str) -> Option<String> {
     Some(env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
+fn credentials_profile() -> io::Result<Profile> {
+    read_profile("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")
+}
+
+fn config_profile() -> io::Result<Profile> {
+    read_profile("AWS_CONFIG_FILE", ".aws/config")
+}
+
 /// Reads the selected profile from the file named by `path_variable`, or else from `default_path`
-/// in the home directory.
-fn read_profile(path_variable: &str, default_path: &str) -> Option<BTreeMap<String, String>> {
+/// in the home directory. A missing file counts as empty.
+fn read_profile(path_variable: &str, default_path: &str) -> io::Result<Profile> {
     let path = variable(path_variable).map(PathBuf::from);
-    let path = path.or_else(|| Some(env::home_dir()?.join(default_path)))?;
+    let path = path.or_else(|| Some(env::home_dir()?.join(default_path)));
+    let Some(path) = path else { return Ok(Profile::new()) };
     let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-    Some(parse_profile(&String::from_utf8_lossy(&fs::read(path).ok()?), &profile))
+    match fs::read(&path) {
+        Ok(bytes) => Ok(parse_profile(&String::from_utf8_lossy(&bytes), &profile)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Profile::new()),
+        Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
+    }
 }
 
 /// Returns the non-empty values in the sections `[PROFILE]` and `[profile PROFILE]`, by lowercase
 /// name. Settings that are nested under a service other than `s3` are skipped.
-fn parse_profile(text: &str, profile: &str) -> BTreeMap<String, String> {
+fn parse_profile(text: &str, profile: &str) -> Profile {
     let (mut values, mut is_selected) = (BTreeMap::new(), false);
     let mut skipped_indent = None;
     for line in text.trim_start_matches('\u{feff}').lines() {

@@ -67,11 +67,13 @@ impl Bucket {
         })
     }
 
-    /// Switches to the credentials file if it has appeared since the bucket was opened.
+    /// Switches to the credentials file if it has appeared since the bucket was opened. A lack of
+    /// credentials fails each request rather than [`Bucket::open`], so that a member still starts.
     fn find_credentials(&mut self) -> io::Result<()> {
-        if !self.has_file_credentials
-            && let Some(credentials) = FileCredentials::find()
-        {
+        if !self.has_file_credentials {
+            let Some(credentials) = FileCredentials::find() else {
+                return aws_profile::check_fallback();
+            };
             self.store = client(&self.name, Some(credentials))?;
             self.has_file_credentials = true;
         }
