@@ -1,7 +1,9 @@
 //! Tests continuous backup on a real member, and the `callboard backup` commands.
 
 mod buckets;
+mod credentials;
 mod destinations;
+mod freshness;
 mod prefixes;
 mod restore_points;
 
@@ -256,7 +258,6 @@ fn time_after_the_end_of_the_backup_is_checked_against_the_cluster() {
     assert!(Command::new("cp").arg("-r").args([&target, &copy]).status().unwrap().success());
     let (from, live) = (format!("--from={}", copy.display()), endpoint(&server));
     let idle = format!("--time={}", jiff::Timestamp::now());
-    assert!(succeed(&["verify", &from, &idle]).contains("is after the end of the backup"));
     assert!(succeed(&["verify", &from, &idle, &live]).contains("no key changed in between"));
 
     put(&server, "app/a", "2");
@@ -439,5 +440,4 @@ fn verifying_a_time_after_the_end_fails_if_the_login_is_rejected() {
         assert!(!output.status.success() && text(&output).contains("--user"), "{output:?}");
     }
     succeed(&["verify", &from, &live]);
-    assert!(succeed(&[&verify[..], &["--user=root:pw"]].concat()).contains("not compared"));
 }

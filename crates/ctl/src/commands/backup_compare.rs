@@ -7,7 +7,10 @@ use callboard_client::{
     error::CommandError,
     rpc::{
         RpcError,
-        api::etcdserverpb::{ResponseHeader, StatusRequest},
+        api::{
+            callboardpb::RevisionTimesRequest,
+            etcdserverpb::{ResponseHeader, StatusRequest},
+        },
         server_error::ServerErrorKind,
     },
 };
@@ -18,6 +21,8 @@ use crate::{
     cluster::{members, metrics_client::MetricsClient},
     keys::revision_times::{RevisionOrTime, times},
 };
+
+const DOCTOR_HINT: &str = "`callboard doctor` shows whether the cluster is being backed up";
 
 /// Report how far a backup is behind the cluster
 #[derive(clap::Args, Debug)]
@@ -42,34 +47,50 @@ enum StatusError {
     Other(CommandError),
 }
 
-/// Runs the command. An unreachable cluster is not an error, because backups are often verified
-/// after their cluster is gone. With `--until`, a rejected login is one.
+/// Runs the command. With `--until`, a cluster that the user has specified must confirm that the
+/// backup is complete. Otherwise, an unreachable cluster is not an error, because backups are often
+/// verified after their cluster is gone.
 pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
-    match latest_header(context).await {
-        Ok(header) if header.cluster_id == args.cluster && has_diverged(context, &args).await => {
-            let message = "the backup is not of the running cluster, which has the same ID but another history";
-            Err(CommandError::failure(message)
-                .with_hint("`callboard doctor` shows whether it is being backed up"))
-        }
-        Ok(header) => match args.until {
-            Some(time) => match covers(context, &header, args.cluster, args.revision, time).await {
-                Some(false) => {
-                    Err(CommandError::failure("the backup lacks changes up to that time"))
-                }
-                _ => Ok(()),
-            },
-            None => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
-        },
-        Err(StatusError::Login(error)) if args.until.is_some() => {
-            Err(error.with_hint("only the cluster can tell whether the backup lacks changes"))
+    let unconfirmed = |error: CommandError| {
+        error.with_hint(
+            "the cluster has not confirmed that the backup reaches that time; to check only the \
+             backup's files, omit the time",
+        )
+    };
+    let is_specified = is_cluster_specified(context);
+    let header = match latest_header(context).await {
+        Ok(header) => header,
+        Err(StatusError::Login(error)) if args.until.is_some() => return Err(unconfirmed(error)),
+        Err(StatusError::Other(error)) if args.until.is_some() && is_specified => {
+            return Err(unconfirmed(error));
         }
         Err(StatusError::Login(error) | StatusError::Other(error)) => {
             let cause = error.explanation.as_ref().unwrap_or(&error.message);
             let cause = cause.lines().next().unwrap_or_default();
             context.note(format_args!("not compared with the cluster: {cause}"));
-            Ok(())
+            return Ok(());
         }
+    };
+    let has_same_id = header.cluster_id == args.cluster;
+    if has_same_id && has_diverged(context, &args).await {
+        let message =
+            "the backup is not of the running cluster, which has the same ID but another history";
+        return Err(CommandError::failure(message).with_hint(DOCTOR_HINT));
     }
+    let Some(time) = args.until.filter(|_| has_same_id || is_specified) else {
+        return context.output.write(format!("{}\n", describe(&args, &header)).as_bytes());
+    };
+    if covers(context, &args, time).await.map_err(unconfirmed)? {
+        return Ok(());
+    }
+    Err(CommandError::failure("the backup lacks changes up to that time").with_hint(DOCTOR_HINT))
+}
+
+/// Whether a flag, a variable or a context says how to connect to a cluster.
+fn is_cluster_specified(context: &Context) -> bool {
+    let options = ["endpoints", "discovery-srv", "cacert", "cert", "user"];
+    context.global.context.is_some()
+        || options.into_iter().any(|option| context.global.given.contains(option))
 }
 
 /// Whether a member reports that its destination holds another cluster's backup.
@@ -106,29 +127,43 @@ pub async fn is_complete(
     revision: i64,
     time: Timestamp,
 ) -> Option<bool> {
-    covers(context, &latest_header(context).await.ok()?, cluster, revision, time).await
+    let backup = BackupCompareArgs { cluster, revision, made: None, until: None };
+    covers(context, &backup, time).await.ok()
 }
 
-/// Implements [`is_complete`] for a cluster that has responded with `header`.
+/// Like [`is_complete`], but returns the reason if the cluster cannot tell.
 async fn covers(
     context: &Context,
-    header: &ResponseHeader,
-    cluster: u64,
-    revision: i64,
+    backup: &BackupCompareArgs,
     time: Timestamp,
-) -> Option<bool> {
-    if header.cluster_id != cluster {
-        return None;
+) -> Result<bool, CommandError> {
+    // This is linearizable. The status of an isolated member could be as stale as the backup.
+    let revisions = vec![backup.revision.saturating_add(1)];
+    let request = RevisionTimesRequest { revisions, last_until: 0 };
+    let response = context.client().await?.call(request, context.global.command_timeout()).await?;
+    let header = response.header.unwrap_or_default();
+    if header.cluster_id != backup.cluster || header.revision < backup.revision {
+        return Err(CommandError::failure(describe(backup, &header)));
     }
-    let reached = match header.revision.cmp(&revision) {
-        Ordering::Less => return None,
-        Ordering::Equal => revision,
-        Ordering::Greater => RevisionOrTime::Time(time).revision(context).await.ok()?,
+    let is_next_later =
+        response.revisions.first().is_some_and(|next| i128::from(next.time) > time.as_nanosecond());
+    let reached = if header.revision == backup.revision {
+        backup.revision
+    } else {
+        match RevisionOrTime::Time(time).revision(context).await {
+            Ok(reached) => reached,
+            // The history may begin exactly where the backup ends.
+            Err(_) if is_next_later => backup.revision,
+            Err(error) => {
+                let message = format!("{}; {error}", describe(backup, &header));
+                return Err(CommandError::failure(message).with_hint(DOCTOR_HINT));
+            }
+        }
     };
-    if reached <= revision {
+    if reached <= backup.revision {
         context.note("the running cluster confirms that no key changed in between");
     }
-    Some(reached <= revision)
+    Ok(reached <= backup.revision)
 }
 
 /// Queries each endpoint once, and returns the header with the highest revision.
