@@ -105,6 +105,25 @@ fn edit_detects_concurrent_change() {
     assert_eq!(dashboard.get("motd").unwrap(), "theirs\ntwo\nmine\n");
 }
 
+#[test]
+fn draft_of_a_deleted_key_can_still_be_saved() {
+    let dashboard = Dashboard::start();
+    dashboard.put("motd", "old");
+    let page = Browser::shared().open(&dashboard.url("#/keys?key=motd"));
+    page.allow_problem("status of 404");
+    page.click(button("Edit"));
+    page.fill(field("Value"), "mine");
+    page.click(link("History"));
+    page.wait_gone(button("Save…"));
+    dashboard.delete("motd");
+    page.click(link("Value"));
+    page.wait_text("Another client deleted this key while you were editing");
+    page.click(button("Compare"));
+    page.click(button("Keep mine"));
+    page.wait_text("Saved as revision");
+    assert_eq!(dashboard.get("motd").unwrap(), "mine");
+}
+
 /// Creates, searches for, edits, restores and deletes a key whose name and value would become
 /// elements if any part of the dashboard parsed them as HTML.
 #[test]

@@ -46,13 +46,13 @@ export function restoreLineEndings(original, edited) {
 }
 
 /**
- * Edits one value. `value` is the result of `readKey` merged with that of `inspect`. `close()` is
- * called when editing ends.
+ * Edits one value. `value` is the result of `readKey` merged with that of `inspect`, or `null` if
+ * the key has a draft but was deleted. `close()` is called when editing ends.
  */
 export class Editor {
-  constructor(value, close) {
-    const draft = drafts.get(value.key);
-    this.key = value.key;
+  constructor(key, value, close) {
+    const draft = drafts.get(key);
+    this.key = key;
     this.base = draft?.base ?? value; // the value that the edit is based on
     this.lineEndingSource = this.base.text; // the text whose line endings are preserved
     this.latest = value;

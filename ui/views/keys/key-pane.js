@@ -114,7 +114,7 @@ export class KeyPane {
     else fill(this.facts);
     if (isChange) this.history?.showChangedNotice();
     if (this.editor) this.editor.update(value);
-    else if (value && hasDraft(this.key) && !this.history) this.startEditing();
+    else if (hasDraft(this.key) && !this.history) this.startEditing();
     else if (value) this.showValue(isChange);
     else this.showMissing(isChange);
   }
@@ -139,7 +139,7 @@ export class KeyPane {
   }
 
   startEditing() {
-    this.editor = new Editor(this.current, () => {
+    this.editor = new Editor(this.key, this.current, () => {
       this.editor = null;
       this.showButtons();
       if (this.current) this.showValue();
