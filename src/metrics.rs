@@ -39,7 +39,10 @@ pub use self::{
     http_requests::V2RequestKind,
     load_guard::{InsufficientMemory, LoadGuard},
     mailbox::{MailboxMetrics, PeakDepth},
-    memory::{memory_limit, resident_bytes, resident_bytes_of, return_freed_memory},
+    memory::{
+        fatal_limit, memory_limit, resident_and_swapped_bytes, resident_bytes, resident_bytes_of,
+        return_freed_memory,
+    },
     page::{Kind, Page},
     process::ProcessCollector,
 };

@@ -6,7 +6,7 @@ use callboard_common::capacity::{capacity, memory_for};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use crate::{
-    metrics::{LoadGuard, memory_limit},
+    metrics::{LoadGuard, fatal_limit},
     storage::mvcc::{State, record::KeyRecord},
     telemetry,
 };
@@ -36,7 +36,7 @@ pub(super) fn while_loading<T>(file: Option<&Path>, load: impl FnOnce() -> T) ->
 /// member may run under another limit, so this is no error.
 pub(super) fn warn_if_full(state: &State) {
     let bytes = state.memory_bytes();
-    if let Some(memory) = memory_limit().filter(|&memory| bytes > capacity(memory)) {
+    if let Some(memory) = fatal_limit().filter(|&memory| bytes > capacity(memory)) {
         eprintln!(
             "callboard: warning: a member needs more than {} MiB of memory to accept writes to this \
              data, but {} MiB are available here",

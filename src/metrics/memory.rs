@@ -20,7 +20,7 @@ define_metrics! {
             "1 if history is compacted automatically."),
         pub history_shortened: IntGauge = add.gauge("callboard_mvcc_history_shortened",
             "1 if a size limit has cut history shorter than its retention in the last 10 minutes."),
-        pub(super) limit: IntGauge = add.gauge("callboard_memory_limit_bytes",
+        pub limit: IntGauge = add.gauge("callboard_memory_limit_bytes",
             "Memory of the machine or the container, whichever is less; 0 if unknown."),
     }
 }
@@ -35,7 +35,8 @@ pub fn resident_bytes_of(pid: u32) -> Option<u64> {
     field_bytes(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
 }
 
-/// Returns the memory of the machine, or the lowest limit of this process's control groups.
+/// Returns the memory of the machine, or the lowest limit of this process's control groups. Beyond
+/// it, the process may only become slow, so it sizes what is optional, such as queues and history.
 pub fn memory_limit() -> Option<u64> {
     memory_limit_from(|path| fs::read_to_string(path).ok())
 }
@@ -45,19 +46,29 @@ fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     Some(machine.min(group_limit(&read, &["memory.max", "memory.high", "memory.limit_in_bytes"])))
 }
 
-/// Returns the memory and swap space beyond which the kernel kills this process.
-pub(super) fn fatal_limit() -> Option<u64> {
-    let read = |path: &Path| fs::read_to_string(path).ok();
+/// Returns the memory and swap space beyond which the kernel kills this process. It determines the
+/// capacity.
+pub fn fatal_limit() -> Option<u64> {
+    fatal_limit_from(|path| fs::read_to_string(path).ok())
+}
+
+fn fatal_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let machine = read(Path::new("/proc/meminfo"))?;
     let memory = group_limit(&read, &["memory.max", "memory.limit_in_bytes"]);
-    let memory = memory.min(field_bytes(&machine, "MemTotal:")?);
+    let total = field_bytes(&machine, "MemTotal:")?;
+    // With a swappiness of 0, a group that reaches its limit does not swap.
+    let avoids_swap = group_limit(&read, &["memory.swappiness"]) == 0
+        || read(Path::new("/proc/sys/vm/swappiness")).is_some_and(|text| text.trim() == "0");
+    if avoids_swap && memory < total {
+        return Some(memory);
+    }
     let swap = group_limit(&read, &["memory.swap.max"]);
     let swap = swap.min(field_bytes(&machine, "SwapTotal:").unwrap_or(0));
-    Some((memory + swap).min(group_limit(&read, &["memory.memsw.limit_in_bytes"])))
+    Some((memory.min(total) + swap).min(group_limit(&read, &["memory.memsw.limit_in_bytes"])))
 }
 
 /// Returns the bytes of this process that count toward [`fatal_limit`].
-pub(super) fn resident_and_swapped_bytes() -> Option<u64> {
+pub fn resident_and_swapped_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     Some(field_bytes(&status, "RssAnon:")? + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
@@ -96,6 +107,28 @@ fn field_bytes(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_fatal_limit_includes_usable_swap_space() {
+        for (file, value, expected) in [
+            ("/sys/fs/cgroup/memory.high", "100", 6144),
+            ("/sys/fs/cgroup/memory.swap.max", "0", 4096),
+            ("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes", "5000", 5000),
+            ("/sys/fs/cgroup/memory/memory.swappiness", "0", 4096),
+            ("/proc/sys/vm/swappiness", "0\n", 4096),
+        ] {
+            let files = [
+                ("/proc/meminfo", "MemTotal: 8 kB\nSwapTotal: 2 kB\n"),
+                ("/proc/self/cgroup", "4:memory:/\n0::/"),
+                ("/sys/fs/cgroup/memory.max", "4096"),
+                (file, value),
+            ];
+            let read = |path: &Path| {
+                files.iter().find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned())
+            };
+            assert_eq!(fatal_limit_from(read), Some(expected), "{file}");
+        }
+    }
 
     #[test]
     fn the_lowest_limit_applies() {

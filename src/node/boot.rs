@@ -33,7 +33,7 @@ use crate::{
     clock::wall_clock,
     command::ProposalId,
     config::{AutoCompaction, Config, MemoryTable},
-    metrics::{LoadGuard, Metrics, memory_limit},
+    metrics::{LoadGuard, Metrics, fatal_limit, memory_limit},
     published::{MemberIdentity, PublishedState},
     storage::{
         data_dir::{DataDir, DataDirError},
@@ -315,7 +315,7 @@ pub(super) fn memory_table(config: &Config) -> MemoryTable {
 /// Logs the capacity if it stops writes before the quota does.
 pub(super) fn log_capacity(config: &Config) {
     let quota = config.quota_backend_bytes.unwrap_or(u64::MAX);
-    if let Some(memory) = memory_limit().filter(|&memory| capacity(memory) < quota) {
+    if let Some(memory) = fatal_limit().filter(|&memory| capacity(memory) < quota) {
         tracing::info!(
             "{} of memory limit the data to {}, which is less than the quota",
             format_size(memory),
@@ -338,7 +338,7 @@ pub fn store_driver(
         .compacts_automatically
         .set((config.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
-    published.memory.set_limit(member, memory_limit());
+    published.memory.set_limit(member, fatal_limit());
     published.set_store_limit(member, history_limit(config).memory);
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =

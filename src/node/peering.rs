@@ -46,7 +46,7 @@ use crate::{
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
-    metrics::{Metrics, memory_limit, resident_bytes},
+    metrics::{Metrics, resident_and_swapped_bytes},
     published::PublishedState,
     service::{ApiContext, shutdown::ShutdownSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
@@ -306,11 +306,15 @@ impl PeerRuntime {
     ) -> io::Result<(SnapshotReceiverHandle, JoinHandle<()>)> {
         let published = Arc::clone(&self.published);
         let cluster = published.identity.cluster_id;
-        let bytes_max = memory_limit().map_or(u64::MAX, capacity);
+        let own = Arc::clone(&published);
+        let has_memory = move || {
+            let bytes_max = own.memory.limit(own.identity.member_id).map_or(u64::MAX, capacity);
+            resident_and_swapped_bytes().is_none_or(|bytes| bytes <= bytes_max)
+        };
         receiver::spawn(receiver::SnapshotReceiverDeps {
             uploads: SnapshotUpload::new(self.snapshots.clone(), cluster)
                 .sharing(Arc::clone(&published))
-                .limited(move || resident_bytes().is_none_or(|bytes| bytes <= bytes_max)),
+                .limited(has_memory),
             restart: Box::new(move || stop.trigger(StopReason::LoadSnapshot)),
             published,
             raft_node: raft_node.recipient(),

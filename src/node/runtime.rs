@@ -29,7 +29,7 @@ use crate::{
     audit_log::AuditLog,
     config::{Config, MetricsDetail},
     http::grpc::methods::Method,
-    metrics::{Metrics, memory_limit},
+    metrics::{Metrics, fatal_limit},
     published::{PublishedState, SharedCatalog},
     service::{self, ApiContext, Monitoring, rpc_metrics::GrpcMetrics},
     storage::v2_tree::stats::V2Stats,
@@ -163,7 +163,7 @@ impl MemberRuntime {
             published: Arc::clone(&self.published),
             catalog: SharedCatalog::new(
                 &config.services_prefix,
-                memory_limit().map_or(u64::MAX, capacity),
+                fatal_limit().map_or(u64::MAX, capacity),
             ),
             monitoring: Monitoring {
                 metrics: Arc::clone(&self.metrics),

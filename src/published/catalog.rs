@@ -3,7 +3,13 @@
 //! Readers bring the catalog up to date when they need it, so no write waits for it, and it takes
 //! no memory until the first reader.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
@@ -38,7 +44,7 @@ pub struct SharedCatalog {
     /// Held during an update on the blocking pool, so that concurrent readers share its result.
     updating: Arc<Mutex<()>>,
     /// The memory for the state and the catalog together.
-    capacity: u64,
+    capacity: AtomicU64,
     /// Set if the last update did not fit: its time, and the size that it had reached.
     overflow: ArcSwapOption<(Instant, u64)>,
 }
@@ -50,9 +56,14 @@ impl SharedCatalog {
         Arc::new(SharedCatalog {
             latest,
             updating: Arc::default(),
-            capacity,
+            capacity: AtomicU64::new(capacity),
             overflow: ArcSwapOption::empty(),
         })
+    }
+
+    /// Follows a change of the member's memory limit.
+    pub fn set_capacity(&self, capacity: u64) {
+        self.capacity.store(capacity, Ordering::Relaxed);
     }
 
     /// Returns the catalog without updating it.
@@ -74,7 +85,7 @@ impl SharedCatalog {
             if overflow.as_ref().is_some_and(|it| it.0.elapsed() < RETRY_DELAY) {
                 return Err(CatalogError::TooLarge);
             }
-            let room = self.capacity.saturating_sub(state.memory_bytes());
+            let room = self.capacity.load(Ordering::Relaxed).saturating_sub(state.memory_bytes());
             let bytes_max = room.max(catalog.memory_bytes() + GROWTH_BYTES_ALLOWED);
             if !Arc::make_mut(&mut catalog).try_update(state, bytes_max) {
                 if overflow.is_none() {

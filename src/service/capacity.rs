@@ -53,6 +53,6 @@ impl fmt::Display for MemoryUsage<'_> {
         } else {
             write!(f, "and the data takes {data} of the {capacity} that fit")?;
         }
-        write!(f, "; delete keys and compact, or restart that member with more memory")
+        write!(f, "; delete keys and compact, or give that member more memory")
     }
 }

@@ -24,7 +24,10 @@ use crate::{
     actors::store::RelocateKeys,
     command::Command,
     config::MemoryTable,
-    metrics::{InsufficientMemory, LoadGuard, resident_bytes, return_freed_memory},
+    metrics::{
+        InsufficientMemory, LoadGuard, fatal_limit, memory_limit, resident_and_swapped_bytes,
+        return_freed_memory,
+    },
     storage::mvcc::{State, record::KeyRecord},
     types::Revision,
 };
@@ -32,6 +35,8 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Replaces that interval while the process takes more than half of its memory.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the limits are read, because a container can be resized while it runs.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How fast peers may send entries, and the process may grow, while memory is short.
 const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
 /// The time between two defragmentations that the memory limit causes, unless the process grows.
@@ -107,6 +112,7 @@ pub async fn guard(api: Arc<ApiContext>) {
     let mut guard = MemoryGuard {
         api,
         memory,
+        soft_limit: memory_limit().unwrap_or(memory),
         gauge: PressureGauge::new(memory),
         table: None,
         kept: (Revision(0), 0),
@@ -117,9 +123,15 @@ pub async fn guard(api: Arc<ApiContext>) {
         defragmented_at: None,
     };
     actix::spawn(return_freed_pages(Arc::clone(&guard.api)));
+    let mut limits_read_at = Instant::now();
     loop {
-        let resident = resident_bytes().unwrap_or(0);
-        let interval = if resident > memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        if limits_read_at.elapsed() >= LIMIT_INTERVAL {
+            limits_read_at = Instant::now();
+            guard.read_limits();
+        }
+        let resident = resident_and_swapped_bytes().unwrap_or(0);
+        let interval =
+            if resident > guard.memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         guard.check(resident, SHORT_BYTES_PER_MILLI * interval.as_millis() as u64);
         sleep(interval).await;
     }
@@ -160,8 +172,10 @@ async fn return_freed_pages(api: Arc<ApiContext>) {
 
 struct MemoryGuard {
     api: Arc<ApiContext>,
-    /// This member's limit.
+    /// See [`fatal_limit`].
     memory: u64,
+    /// See [`memory_limit`].
+    soft_limit: u64,
     gauge: PressureGauge,
     table: Option<MemoryTable>,
     /// The compacted revision, and the memory of the versions that its record keeps.
@@ -177,6 +191,22 @@ struct MemoryGuard {
 }
 
 impl MemoryGuard {
+    fn read_limits(&mut self) {
+        let (Some(memory), Some(soft_limit)) = (fatal_limit(), memory_limit()) else { return };
+        self.soft_limit = soft_limit;
+        self.api.monitoring.metrics.memory.limit.set(soft_limit as i64);
+        // Announcing a limit takes new peer streams, and a virtual machine's memory can fluctuate.
+        if memory.abs_diff(self.memory) > self.memory / 128 {
+            info!(memory_bytes = memory, "the memory limit has changed");
+            (self.memory, self.gauge) = (memory, PressureGauge::new(memory));
+            self.api.catalog.set_capacity(capacity(memory));
+            self.api
+                .published
+                .memory
+                .set_limit(self.api.published.identity.member_id, Some(memory));
+        }
+    }
+
     /// Acts on a measurement. If memory is short, it may grow by `growth` until the next one.
     fn check(&mut self, resident: u64, growth: u64) {
         let api = Arc::clone(&self.api);
@@ -189,7 +219,9 @@ impl MemoryGuard {
             pinned: self.pinned_bytes(&state),
         };
         let pressure = self.gauge.update(resident, growth);
-        let is_pinned = self.gauge.has_too_much_pinned(sample);
+        let is_pinned = self.gauge.has_too_much_pinned(sample)
+            || (sample.pinned > sample.data / 8
+                && PressureGauge::new(self.soft_limit).has_too_much_pinned(sample));
         let is_exhausted = pressure == Pressure::Exhausted;
         self.exhausted_since =
             is_exhausted.then(|| self.exhausted_since.unwrap_or_else(Instant::now));
@@ -234,7 +266,7 @@ impl MemoryGuard {
     }
 
     fn resize_queues(&mut self, used: u64) {
-        let table = MemoryTable::new(self.api.settings.quota_backend_bytes, self.memory, used);
+        let table = MemoryTable::new(self.api.settings.quota_backend_bytes, self.soft_limit, used);
         if self.table.replace(table) != Some(table) {
             self.api.limits.resize(table);
             self.api.published.memory.raft_log_bytes.store(table.raft_log, Ordering::Relaxed);

@@ -23,13 +23,14 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,smallest";
+const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
+    rows.push(("raised".into(), Box::new(raised_limit)));
     for count in [1, 3] {
         rows.push((format!("upgrade-{count}"), Box::new(move || upgrade(count))));
         // The last number is the least percentage of the memory that medium values must fill.
@@ -133,11 +134,7 @@ fn smallest_member() {
     let mut members = Container::cluster(&[512, 512, 128]);
     restart(&mut members);
     for member in &members[..2] {
-        let peers = member.directory.path().join("data/member/peers");
-        let is_limit = |file: std::fs::DirEntry| {
-            std::fs::read_to_string(file.path()).is_ok_and(|text| text == "134217728\n")
-        };
-        poll(WAIT, || peers.read_dir().ok()?.flatten().any(is_limit).then_some(())).unwrap();
+        wait_for_peer_limit(member, 128);
     }
     members[2].kill();
     restart(&mut members[..2]);
@@ -172,6 +169,26 @@ fn smallest_member() {
     assert!(write(&members[..1], 70..130, LARGE, key));
     expect_memory_error(&mut members[2]);
     members.iter_mut().for_each(Container::kill);
+}
+
+/// A limit that is raised while a member runs applies on all members.
+fn raised_limit() {
+    let mut members = Container::cluster(&[512, 96]);
+    restart(&mut members);
+    wait_for_peer_limit(&members[0], 96);
+    members[1].set_limit(512);
+    wait_for_peer_limit(&members[0], 512);
+    assert!(write(&members, 0..70, LARGE, key));
+    members.iter_mut().for_each(Container::kill);
+}
+
+fn wait_for_peer_limit(member: &Container, mib: u64) {
+    let peers = member.directory.path().join("data/member/peers");
+    let line = format!("{}\n", mib * MIB);
+    let is_limit = |file: std::fs::DirEntry| {
+        std::fs::read_to_string(file.path()).is_ok_and(|text| text == line)
+    };
+    poll(WAIT / 5, || peers.read_dir().ok()?.flatten().any(is_limit).then_some(())).unwrap();
 }
 
 /// Deletes every other key, and fills the member with values that do not fit in the gaps.

@@ -60,7 +60,6 @@ impl BackupWriter {
             self;
         let (finished, outcomes) = bounded(2);
         let mut output = Output {
-            memory: LoadGuard::default(),
             read_bytes: 0,
             raft_node,
             log_lane: spawn_lane("backup-log", log_lane, finished.clone())?,
@@ -97,7 +96,6 @@ impl BackupWriter {
 }
 
 struct Output {
-    memory: LoadGuard,
     /// The size of the parts that have been read of the current range of entries.
     read_bytes: u64,
     raft_node: Recipient<ReadLog>,
@@ -113,7 +111,7 @@ impl BackupOutput for Output {
         let entries: Vec<Entry> = entries.recv_timeout(LOG_TIMEOUT).ok()??;
         let bytes = before + entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         // The engine copies a backlog in one step. If that cannot fit, a full backup replaces it.
-        if bytes > UNCHECKED_BYTES && !self.memory.has_room(bytes) {
+        if bytes > UNCHECKED_BYTES && !LoadGuard::default().has_room(bytes) {
             return None;
         }
         if entries.last().is_some_and(|last| last.index < to) {

@@ -78,7 +78,7 @@ pub(super) struct PeerTask {
 enum DisconnectReason {
     /// The command sender was dropped.
     Closed,
-    /// The peer has become reachable, so this connection replaces its reverse stream.
+    /// This connection replaces a reverse stream, or one that announced an outdated memory limit.
     Replaced(Connected),
     Failed(String),
 }
@@ -244,6 +244,8 @@ impl PeerTask {
         start: Instant,
     ) -> DisconnectReason {
         let mut redial = Box::pin(self.redial());
+        let own = self.published.identity.member_id;
+        let (announced, mut needs_redial) = (self.published.memory.limit(own), is_reversed);
         let Connected { io, read_already, mut roster_size } = connected;
         let mut out = SendBuffer { needs_flush: io.is_secure(), ..SendBuffer::default() };
         let (mut from_peer, mut to_peer) = split(io);
@@ -316,8 +318,9 @@ impl PeerTask {
                     }
                     read.reserve(RESPONSE_BYTES_MAX);
                 }
-                connected = &mut redial, if is_reversed => return DisconnectReason::Replaced(connected),
+                connected = &mut redial, if needs_redial => return DisconnectReason::Replaced(connected),
                 _ = ticks.tick() => {
+                    needs_redial |= self.published.memory.limit(own) != announced;
                     let effects = session.handle(start.elapsed(), PeerInput::Tick);
                     if self.perform(effects, &mut out.bytes) {
                         return DisconnectReason::Failed("the peer is not responding".to_owned());

@@ -17,7 +17,7 @@ use crate::{
     clock::wall_clock,
     command::PasswordHash,
     config::Config,
-    metrics::{InsufficientMemory, memory_limit},
+    metrics::{InsufficientMemory, fatal_limit},
     storage::{
         adoption::EtcdFilesError,
         disk::{Disk as _, DiskError, RealDisk},
@@ -117,7 +117,7 @@ pub(super) fn read(
     on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<EtcdMember, AdoptionError> {
     let target = EtcdPaths::new(&config.data_dir, config.wal_dir.as_deref());
-    let memory = memory_limit().unwrap_or(u64::MAX);
+    let memory = fatal_limit().unwrap_or(u64::MAX);
     let hash_password = |password: &[u8]| {
         let hash = bcrypt::hash(password, config.bcrypt_cost);
         PasswordHash(hash.expect("the configuration has a valid cost"))

@@ -405,8 +405,16 @@ impl MemberState {
         Some(self.metrics.value("callboard_memory_limit_bytes")? as u64).filter(|&bytes| bytes > 0)
     }
 
-    /// Returns the fraction of the capacity in use. Releases before 0.5.0 report only the store's size.
+    /// Returns the fraction of the capacity in use.
     pub fn capacity_used(&self) -> Option<f64> {
+        let capacity = self.metrics.value("callboard_memory_capacity_bytes").filter(|&it| it > 0.0);
+        let reported = self.metrics.value("callboard_memory_data_bytes").zip(capacity);
+        reported.map(|(data, capacity)| data / capacity).or_else(|| self.memory_used())
+    }
+
+    /// Returns the fraction in use of what fits without swapping or throttling. Releases before 0.5.0
+    /// report only the store's size.
+    pub fn memory_used(&self) -> Option<f64> {
         let size = self.db_size.map(|bytes| bytes as f64);
         let data = self.metrics.value("callboard_memory_data_bytes").or(size)?;
         Some(data / crate::capacity::capacity(self.memory()?) as f64)

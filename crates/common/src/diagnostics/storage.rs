@@ -67,7 +67,7 @@ fn no_space(state: &ClusterState) -> Problem {
     let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
     let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
     let voters = state.members.iter().filter(|member| member.role != Role::Learner);
-    if let Some((member, memory, fraction)) = fullest_memory(voters)
+    if let Some((member, memory, fraction)) = fullest_memory(voters, MemberState::capacity_used)
         && fraction >= QUOTA_USED_MAX.max(used.unwrap_or(0.0))
     {
         let cause =
@@ -123,14 +123,17 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
 /// Returns the member that is closest to its capacity, its memory, and the fraction in use.
 fn fullest_memory<'a>(
     members: impl Iterator<Item = &'a MemberState>,
+    fraction: fn(&MemberState) -> Option<f64>,
 ) -> Option<(&'a MemberState, u64, f64)> {
-    let used = members.filter_map(|it| Some((it, it.memory()?, it.capacity_used()?)));
+    let used = members.filter_map(|it| Some((it, it.memory()?, fraction(it)?)));
     used.max_by(|a, b| a.2.total_cmp(&b.2).then(b.1.cmp(&a.1)))
 }
 
 /// The data should not be close to a member's capacity.
 pub fn memory(state: &ClusterState) -> Vec<Problem> {
-    let Some((member, memory, used)) = fullest_memory(state.members.iter()) else {
+    let Some((member, memory, used)) =
+        fullest_memory(state.members.iter(), MemberState::memory_used)
+    else {
         return Vec::new();
     };
     let severity = match member.quota {
