@@ -70,13 +70,37 @@ fn read_credentials() -> Option<AwsCredential> {
     })
 }
 
-/// Warns if the profile describes an identity that requests do not use.
+/// Warns if requests may use another identity than the profile describes. This is not an error,
+/// because a backup that works with the machine's role must not stop.
 pub(super) fn warn_about_unused_identity() {
-    if variable("AWS_ACCESS_KEY_ID").is_none()
-        && let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some())
-    {
-        tracing::warn!("{name} in the AWS profile is not supported");
+    if variable("AWS_ACCESS_KEY_ID").is_some() {
+        return;
     }
+    if let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some()) {
+        tracing::warn!("{name} in the AWS profile is not supported; using other credentials");
+    } else if let Some(profile) = variable("AWS_PROFILE")
+        && read_credentials().is_none()
+    {
+        tracing::warn!(
+            profile,
+            "AWS_PROFILE has no keys in the credentials file; using the machine's role"
+        );
+    }
+}
+
+/// Adds to the error of a request why it could not use the profile in `AWS_PROFILE`, if so.
+pub(super) fn explain(error: io::Error) -> io::Error {
+    if variable("AWS_ACCESS_KEY_ID").is_none()
+        && let Some(profile) = variable("AWS_PROFILE")
+        && read_credentials().is_none()
+        && let Err(cause) = check_profile_without_keys(&profile)
+    {
+        return io::Error::other(format!(
+            "{error}; cannot use the AWS profile {profile:?}: {cause}; put its keys in the \
+             credentials file"
+        ));
+    }
+    error
 }
 
 /// Checks that a request may be sent although the credentials file has no keys. Unless variables
@@ -90,14 +114,6 @@ pub(super) fn check_fallback() -> io::Result<()> {
         || is_one_of("AWS_SKIP_SIGNATURE", &["1", "true", "on", "yes", "y"])
     {
         return Ok(());
-    }
-    if let Some(profile) = variable("AWS_PROFILE") {
-        check_profile_without_keys(&profile).map_err(|cause| {
-            io::Error::other(format!(
-                "cannot use the AWS profile {profile:?}: {cause}; put its keys in the credentials \
-                 file, or unset AWS_PROFILE to use the machine's role"
-            ))
-        })?;
     }
     if is_one_of("AWS_EC2_METADATA_DISABLED", &["true"])
         && !OTHER_SOURCES.iter().any(|names| names.iter().all(is_set))
