@@ -27,12 +27,19 @@ def report(line):
     os.write(sys.stdout.fileno(), f"{line}\n".encode())
 
 
-def repeat(step):
+def retry(step):
+    """Returns the result of the first call that does not fail."""
     while True:
         try:
-            step()
+            return step()
         except Exception as error:
             logging.error("%r", error)
+        time.sleep(INTERVAL)
+
+
+def repeat(step):
+    while True:
+        retry(step)
         time.sleep(INTERVAL)
 
 

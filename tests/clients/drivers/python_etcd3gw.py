@@ -3,7 +3,7 @@
 import time
 
 import etcd3gw
-from common import CA, CERTIFICATE, PASSWORD, PORTS, PREFIX, TTL, repeat, report, run
+from common import CA, CERTIFICATE, PASSWORD, PORTS, PREFIX, TTL, repeat, report, retry, run
 
 
 def log_in(client):
@@ -20,7 +20,7 @@ def log_in(client):
 def connect():
     tls = {"protocol": "https", "ca_cert": CA, "cert_cert": CERTIFICATE, "cert_key": CERTIFICATE}
     client = etcd3gw.client("127.0.0.1", PORTS[0], timeout=10, **tls)
-    log_in(client)
+    retry(lambda: log_in(client))
     return client
 
 
@@ -54,7 +54,7 @@ def write():
 
 def lease():
     held = new_lock("held/leader")
-    held.acquire()
+    retry(held.acquire)
     repeat_logged_in(held.client, held.refresh)
 
 

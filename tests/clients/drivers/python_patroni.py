@@ -3,7 +3,8 @@
 import sys
 import time
 
-from common import CA, CERTIFICATE, INTERVAL, PASSWORD, PORTS, PREFIX, TTL, repeat, report, run
+from common import CA, CERTIFICATE, INTERVAL, PASSWORD, PORTS, PREFIX, TTL
+from common import repeat, report, retry, run
 from patroni.dcs.etcd import Etcd
 from patroni.dcs.etcd3 import Etcd3
 from patroni.postgresql.mpp import Null
@@ -29,7 +30,7 @@ def connect(name, path):
         "username": PASSWORD and "app",
         "password": PASSWORD,
     }
-    return LAYER(config, Null())
+    return retry(lambda: LAYER(config, Null()))
 
 
 def primary():
