@@ -5,7 +5,7 @@ use std::{net::SocketAddr, thread};
 use serde_json::json;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::{Request, Response},
     server::Server,
 };
@@ -166,7 +166,7 @@ fn a_poll_for_a_state_ends_when_the_user_loses_access() {
 
 #[test]
 fn timed_polls_end_on_a_member_without_a_leader() {
-    let cluster = Cluster::start(3, &FAST);
+    let cluster = Cluster::start(3, &[]);
     let member = (cluster.leader() + 1) % 3;
     let addr = cluster.client(member).addr();
     let events = Request::new("GET", "/kv/a?wait&timeout=10m");

@@ -10,7 +10,7 @@ use callboard_common::activity::{WatcherState, WatchersReport};
 use serde_json::json;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     grpc::{Call, ClientOptions, Grpc},
     http::{Request, StreamingResponse, TIMEOUT},
     server::Server,
@@ -247,7 +247,7 @@ fn long_polls_are_remembered_between_polls() {
 
 #[test]
 fn pages_cover_all_members_once() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let addrs = [0, 1, 2].map(|n| cluster.client(n).addr());
     let clients = addrs.map(Grpc::connect);
     let _calls = clients.each_ref().map(|grpc| watch(grpc, "app", vec![of_prefix("/app/"); 5]));

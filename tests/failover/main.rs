@@ -1,12 +1,14 @@
 //! A cluster of real processes loses no acknowledged write when its members are killed.
+//!
+//! The members have the default timeouts. With shorter ones, a busy machine may elect no leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use test_support::{
-    clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    clock::{pause, poll},
+    cluster::{Cluster, SETTLE},
     http::Client,
 };
 
@@ -35,7 +37,11 @@ impl Writers {
                             acknowledged = sent;
                             written.fetch_add(1, Ordering::AcqRel);
                         }
-                        _ => member += 1, // the outcome is unknown; try the next member
+                        // The outcome is unknown. The pause leaves the CPU to restarting members.
+                        _ => {
+                            member += 1;
+                            pause();
+                        }
                     }
                 }
                 (acknowledged, sent)
@@ -78,7 +84,7 @@ fn no_write_is_lost_with_several_http_workers() {
 }
 
 fn kill_leaders_under_load(workers: &str) {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &[workers]].concat());
+    let mut cluster = Cluster::start(3, &[workers]);
     let writers = Writers::start(&cluster);
     for _ in 0..4 {
         writers.wait_for(50);
@@ -94,7 +100,7 @@ fn kill_leaders_under_load(workers: &str) {
 
 #[test]
 fn a_cluster_of_five_works_without_two_members() {
-    let mut cluster = Cluster::start(5, &FAST);
+    let mut cluster = Cluster::start(5, &[]);
     let writers = Writers::start(&cluster);
     writers.wait_for(50);
     let leader = cluster.leader();
@@ -109,7 +115,7 @@ fn a_cluster_of_five_works_without_two_members() {
 
 #[test]
 fn no_write_is_lost_when_all_members_are_killed() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let writers = Writers::start(&cluster);
     for _ in 0..2 {
         writers.wait_for(50);
