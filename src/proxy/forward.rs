@@ -126,7 +126,7 @@ async fn check_readiness(proxy: Arc<Proxy>, endpoint: Arc<Endpoint>) {
         match (endpoint.is_unready.swap(!is_ready, Ordering::Relaxed), is_ready) {
             (true, true) => info!(endpoint = %endpoint.url, "endpoint is ready again"),
             (false, false) => {
-                warn!(endpoint = %endpoint.url, "endpoint is not ready; preferring the others")
+                warn!(endpoint = %endpoint.url, "endpoint is not ready; preferring the others");
             }
             _ => {}
         }

@@ -147,7 +147,8 @@ pub struct StoreEngine {
     v3_lessor: V3Lessor,
     /// When this member started.
     started: UnixNanos,
-    /// Whether it has applied a lease checkpoint that was proposed since then.
+    /// Whether it has applied a lease checkpoint that was proposed since then, or received a
+    /// snapshot, which can contain one.
     has_new_checkpoint: bool,
     compactor: Compactor,
 }
@@ -344,6 +345,7 @@ impl StoreEngine {
         });
         let empty = V3Lessor::with_checkpoints(self.v3_lessor.checkpoint_ticks());
         self.v3_lessor = v3_lessor_of(&self.state, empty);
+        self.has_new_checkpoint = true;
         let mut effects =
             vec![StoreEffect::Publish, StoreEffect::Applied(self.state.applied_index)];
         if self.state.compacted > before.revision || self.is_corrupt() {
