@@ -1,6 +1,7 @@
 //! `migrate-v2`, from a second Callboard cluster and from etcd.
 
 mod both_stores;
+mod conflicts;
 
 use std::{
     process::{Command, Stdio},

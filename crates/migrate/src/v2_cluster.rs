@@ -78,6 +78,11 @@ pub enum V2Error {
     /// The endpoints lead to another cluster than before, or to one that has lost changes.
     #[error("{0}; check which cluster has the right data before you run the command again")]
     Replaced(String),
+    /// The key at this path was not written, because its copy would be public.
+    #[error(
+        "{0} requires a login, but anyone could read it in etcd's v2 store, so it is not copied"
+    )]
+    Protected(String),
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -101,6 +106,10 @@ impl From<V2Error> for CommandError {
         match error {
             V2Error::Rejected { message, .. } => CommandError::failure(message),
             V2Error::Replaced(_) => CommandError::failure(error.to_string()),
+            V2Error::Protected(_) => CommandError::failure(error.to_string())
+    .with_hint("enable etcd's v2 authentication, and revoke its role guest's access to the key")
+    .with_hint("or, if the key is public, let the role guest read it in the new cluster")
+    .with_hint("with a client certificate, log in as root, who can read these permissions"),
             V2Error::NoResponse(message) => CommandError::new(ExitStatus::BadConnection, message),
         }
     }

@@ -17,7 +17,7 @@ enum Guest<'a> {
     ReadsAll,
     /// The read permissions of the role `guest`.
     Patterns(Vec<String>),
-    /// Only root can read that role, so other users try each path once without a login.
+    /// Only root can read that role, so other users try each path without a login.
     Probed(&'a V2Cluster, RefCell<BTreeMap<String, Option<bool>>>),
 }
 
@@ -72,7 +72,10 @@ impl<'a> Guest<'a> {
                     return Ok(is_public);
                 }
                 let is_public = cluster.is_public(path).await?;
-                known.borrow_mut().insert(path.to_owned(), is_public);
+                // The number of paths below the top level is unbounded.
+                if path.rfind('/') == Some(0) {
+                    known.borrow_mut().insert(path.to_owned(), is_public);
+                }
                 Ok(is_public)
             }
         }

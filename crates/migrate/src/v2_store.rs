@@ -118,7 +118,7 @@ impl<'a> V2Store<'a> {
                 Ok(found) => Ok(found.is_some_and(|it| it.node.key == path && !it.node.dir)),
                 Err(V2Error::Rejected { .. }) => Ok(false),
                 Err(V2Error::NoResponse(_)) => Err(Error::Unavailable),
-                Err(error @ V2Error::Replaced(_)) => Err(error.into()),
+                Err(error) => Err(error.into()),
             },
             Err(error) if has_marker(self.new).await? && !has_marker(self.old).await? => {
                 Err(Error::Failed(format!(

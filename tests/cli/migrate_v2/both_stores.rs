@@ -134,3 +134,17 @@ fn reverse_without_root_skips_only_directories_that_would_become_public() {
     v3(&new, &["--user=app:pw put /exposed-later/a 1", "--user=app:pw put /later/a 1"]);
     expect(&old, "-u app:pw ls --sort", "/later\n/private\n/public\n");
 }
+
+#[test]
+fn reverse_stops_at_a_new_protected_key_in_a_shared_directory() {
+    let (old, new) = switch_both_stores();
+    v3(&new, &["del /v2/v3", "put /v2/key 2"]);
+    v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
+    let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
+    let mut migration = reverse();
+    expect(&old, "get /v2/key", "2\n");
+    v3(&new, &["--user=root:pw put /v2/secret 1"]);
+    assert_eq!(migration.wait_exit().code(), Some(1));
+    assert_eq!(reverse().wait_exit().code(), Some(1));
+    assert_eq!(v2(&old, "ls /v2").stdout, "/v2/key\n");
+}

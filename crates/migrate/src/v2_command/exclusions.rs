@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use callboard_client::error::CommandError;
-
 use crate::{
     v2_cluster::{V2Cluster, V2Error},
     v2_guests::GuestAccess,
@@ -17,34 +15,36 @@ use crate::{
 pub struct Exclusions<'a> {
     /// The top-level names that etcd's v2 store had at the start. They are never excluded.
     v2_names: BTreeSet<String>,
+    /// The keys that etcd's v2 store had at the start. They are always kept up to date.
+    v2_keys: BTreeSet<String>,
     guests: GuestAccess<'a>,
 }
 
 impl<'a> Exclusions<'a> {
-    /// Fails if a protected v3 key is in a directory that must be copied.
+    /// Fails if a protected key is in a directory that must be copied.
     pub async fn read(
         (source, source_tree): (&'a V2Cluster, &Tree),
         (target, target_tree): (&'a V2Cluster, &Tree),
-        cutover: u64,
-    ) -> Result<Self, CommandError> {
-        let (nodes, copies) = (&source_tree.nodes, &target_tree.nodes);
-        // etcd lacks a v2 node with a TTL once its clients refresh it in the new cluster.
-        let has_ttl = |path: &str| nodes.get(path).is_some_and(|node| node.ttl.is_some());
-        let keys = nodes.iter().filter(|(_, node)| node.value.is_some() && node.created <= cutover);
+    ) -> Result<Self, V2Error> {
         let exclusions = Exclusions {
             v2_names: top_names(target_tree),
+            v2_keys: keys(target_tree).cloned().collect(),
             guests: GuestAccess::read(target, source).await?,
         };
-        for (path, _) in keys {
-            if !copies.contains_key(path)
-                && !super::lineage(path).any(has_ttl)
-                && !exclusions.contains(top_name(path)).await?
-                && exclusions.guests.exposes(path).await?
-            {
-                return Err(exposure(path));
+        for path in keys(source_tree) {
+            if !exclusions.contains(top_name(path)).await? {
+                exclusions.check_key(path).await?;
             }
         }
         Ok(exclusions)
+    }
+
+    /// Fails if copying a key would publish it.
+    pub async fn check_key(&self, path: &str) -> Result<(), V2Error> {
+        if self.v2_keys.contains(path) || !self.guests.exposes(path).await? {
+            return Ok(());
+        }
+        Err(V2Error::Protected(path.to_owned()))
     }
 
     /// Whether a top-level name is excluded.
@@ -53,11 +53,6 @@ impl<'a> Exclusions<'a> {
     }
 }
 
-fn exposure(path: &str) -> CommandError {
-    CommandError::failure(format!(
-        "{path} requires a login, but anyone could read it in etcd's v2 store, so no keys were copied"
-    ))
-    .with_hint("enable etcd's v2 authentication, and revoke its role guest's access to the key")
-    .with_hint("or, if the key is public, let the role guest read it in the new cluster")
-    .with_hint("with a client certificate, log in as root, who can read these permissions")
+fn keys(tree: &Tree) -> impl Iterator<Item = &String> {
+    tree.nodes.iter().filter(|(_, node)| node.value.is_some()).map(|(path, _)| path)
 }

@@ -13,7 +13,9 @@ use std::{
 use callboard_client::v2::node::{Node, Response};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{Migration, STOP_TIMEOUT, directories::SourcePaths, is_deletion, is_hidden};
+use super::{
+    Migration, STOP_TIMEOUT, directories::SourcePaths, is_deletion, is_hidden, is_in_order,
+};
 use crate::{
     v2_cluster::{
         INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error, seconds_left,
@@ -42,10 +44,11 @@ const PARALLEL_REQUESTS: usize = 64;
 
 impl Migration<'_> {
     /// Copies all changes after `position`, an index of the source, until it is stopped.
-    pub async fn follow(&self, mut position: u64) -> Result<(), V2Error> {
+    /// `backlog` has the first changes, if they were already read.
+    pub async fn follow(&self, mut position: u64, backlog: Vec<Response>) -> Result<(), V2Error> {
         let Migration { source, target, context, .. } = self;
         let (mut is_current, mut is_responding, mut stored) = (false, true, position);
-        let mut compared_at = Instant::now();
+        let (mut compared_at, mut backlog) = (Instant::now(), backlog.into_iter());
         let (mut comparison_time, backlog_end) = (Duration::ZERO, source.index.get());
         loop {
             // If the watch stays silent, there are no reportable changes up to this index.
@@ -54,10 +57,18 @@ impl Migration<'_> {
             let has_caught_up = is_current || position > backlog_end;
             let is_watching = !(is_due && (has_caught_up || target.index.get() != position));
             let step = if is_watching {
+                let read = backlog.find(|change| change.node.modified_index > position);
+                let next_change = async move {
+                    if read.is_some() {
+                        Ok(read)
+                    } else {
+                        source.next_change(position + 1, IDLE_TIME).await
+                    }
+                };
                 tokio::select! {
                     biased;
                     () = self.stop.notified() => return self.prepare_exit(position, stored).await,
-                    change = source.next_change(position + 1, IDLE_TIME) => change,
+                    change = next_change => change,
                 }
             } else {
                 Ok(None)
@@ -99,6 +110,7 @@ impl Migration<'_> {
             match step {
                 Ok(()) => is_responding = true,
                 Err(V2Error::NoResponse(message)) => {
+                    backlog = Vec::new().into_iter(); // the watch repeats the change that has failed
                     if std::mem::take(&mut is_responding) {
                         context.note(format_args!("{message}; retrying"));
                     }
@@ -183,6 +195,13 @@ impl Migration<'_> {
         // Otherwise, this process and one with `--reverse` would copy each other's copies.
         self.check_phase().await?;
         let node = &change.node;
+        if let Some(previous) = change.prev_node.as_ref().filter(|it| !it.dir) {
+            self.check_history(
+                &node.key,
+                &previous.value,
+                previous.modified_index..node.modified_index,
+            )?;
+        }
         self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
         self.reported.borrow_mut().insert(node.modified_index);
         if !self.applies_to_target(change).await? {
@@ -451,6 +470,9 @@ impl Migration<'_> {
 
     /// Writes a node. `is_update` preserves its creation index.
     async fn write(&self, path: &str, node: &TreeNode, is_update: bool) -> Result<(), V2Error> {
+        if node.value.is_some() {
+            self.exclusions.check_key(path).await?;
+        }
         let (target, ttl) = (self.target, node.ttl.map(|ttl| ttl.to_string()));
         let form = |is_update: bool| {
             let mut form: Vec<(&str, &[u8])> = Vec::new();
@@ -538,11 +560,6 @@ fn has_keys(node: &Node) -> bool {
 
 fn expires_before(copy: &TreeNode, node: &TreeNode) -> bool {
     copy.expires.is_some() && copy.expires < node.expires
-}
-
-/// Whether a node is named after the index at which it was created.
-fn is_in_order(node: &Node) -> bool {
-    node.key.rsplit_once('/').is_some_and(|(_, name)| name.parse() == Ok(node.created_index))
 }
 
 fn parent(path: &str) -> &str {

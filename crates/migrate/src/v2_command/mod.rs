@@ -1,6 +1,7 @@
 //! `callboard migrate-v2`: copies a running cluster's keys through the etcd v2 API, then replicates
 //! each change.
 
+mod conflicts;
 mod directories;
 mod exclusions;
 mod following;
@@ -8,6 +9,7 @@ mod following;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
+    ops::Range,
     time::Duration,
 };
 
@@ -17,7 +19,7 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     rpc::api::etcdserverpb::RangeRequest,
     system::signals::StopSignals,
-    v2::node::Response,
+    v2::node::{Node, Response},
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -171,7 +173,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     let mut exclusions = Exclusions::default();
     if args.reverse && !old_v3.is_callboard {
         let trees = (read_tree(&new, &hidden).await?, read_tree(&old, &hidden).await?);
-        exclusions = Exclusions::read((&new, &trees.0), (&old, &trees.1), cutover as u64).await?;
+        exclusions = Exclusions::read((&new, &trees.0), (&old, &trees.1)).await?;
     }
     let migration = Migration {
         context,
@@ -263,7 +265,10 @@ impl Migration<'_> {
             }
             _ if target.nodes.is_empty() || self.may_overwrite.get() => None,
             // Versions before 0.4.0 store only the ID.
-            _ if !id.is_empty() && marker.value == id => None,
+            _ if !id.is_empty() && marker.value == id => {
+                self.check_full_copy(&source, &target).await?;
+                None
+            }
             _ if self.is_reverse => {
                 return Err(CommandError::failure(
                     "the clusters differ, and both have changed, so no keys were copied",
@@ -277,6 +282,13 @@ impl Migration<'_> {
             }
             _ => return Err(unproven_copy(&self.source.name, &self.target.name).into()),
         };
+        let mut backlog = Vec::new();
+        if let Some(position) =
+            position.filter(|&it| it < source.index && !self.may_overwrite.get())
+        {
+            let stored_at = stored.map(|_| marker.modified_index);
+            backlog = Box::pin(self.check_backlog(&source, position, stored_at)).await?;
+        }
         if self.is_reverse {
             self.source.put(MARKER, &[("value", REVERSED.as_bytes())]).await?;
         }
@@ -286,7 +298,7 @@ impl Migration<'_> {
         };
         self.context.note(format_args!("copying the changes after index {position}"));
         self.is_following.set(true);
-        Ok(self.follow(position).await?)
+        Ok(self.follow(position, backlog).await?)
     }
 
     /// Fails if `--reverse` has recorded that clients use the new cluster.
@@ -316,7 +328,30 @@ impl Migration<'_> {
         }
         let mut source = read_tree(self.source, &hidden).await?;
         self.remove_excluded(&mut source).await?;
+        for (path, node) in &source.nodes {
+            if let Some(value) = &node.value {
+                self.check_history(path, value, node.modified..u64::MAX)?;
+            }
+        }
         Ok(source)
+    }
+
+    /// Fails if the old cluster reports that a key had `value` during `indexes`, and the last
+    /// comparison found otherwise. Separate clusters can have the same ID.
+    fn check_history(&self, path: &str, value: &str, indexes: Range<u64>) -> Result<(), V2Error> {
+        let compared = self.compared.borrow();
+        let Some(tree) = compared.as_ref().filter(|it| indexes.contains(&it.index)) else {
+            return Ok(());
+        };
+        // Callboard does not list a key that is below another key.
+        let is_explained = |at: &str| {
+            let found = tree.nodes.get(at).and_then(|node| node.value.as_deref());
+            found.is_some_and(|found| at != path || found == value)
+        };
+        if self.is_reverse || is_hidden(path) || lineage(path).any(is_explained) {
+            return Ok(());
+        }
+        Err(V2Error::Replaced(format!("{} now has another history of {path}", self.source.name)))
     }
 
     async fn remove_excluded(&self, tree: &mut Tree) -> Result<(), V2Error> {
@@ -451,4 +486,9 @@ fn is_deletion(change: &Response) -> bool {
 /// Whether watches omit the changes of a node.
 fn is_hidden(path: &str) -> bool {
     path.contains("/_")
+}
+
+/// Whether a node is named after the index at which it was created.
+fn is_in_order(node: &Node) -> bool {
+    node.key.rsplit_once('/').is_some_and(|(_, name)| name.parse() == Ok(node.created_index))
 }
