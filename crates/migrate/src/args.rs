@@ -9,16 +9,19 @@ const MAX_TXN_OPS_DEFAULT: usize = 128;
 /// Migrate a running etcd 3 cluster, and keep both clusters in sync until clients have switched
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  callboard migrate --from http://10.0.0.1:2379             copy all data, then replicate changes
-  callboard migrate --from http://10.0.0.1:2379 --verify    compare the clusters
-  callboard migrate --from http://10.0.0.1:2379 --switch    block writes to etcd and cut over
-  callboard migrate --from http://10.0.0.1:2379 --reverse   replicate back to etcd for a rollback")]
+  callboard migrate --from http://old:2379 --one-way             copy all data, then replicate changes
+  callboard migrate --from http://old:2379 --verify              compare the clusters
+  callboard migrate --from http://old:2379 --one-way --switch    block writes to etcd and cut over
+  callboard migrate --from http://old:2379 --one-way --reverse   replicate back to etcd for a rollback")]
 pub struct MigrateArgs {
     #[command(flatten)]
     pub(super) old: OldClusterArgs,
     /// Replicate from the new cluster to the old one, after the switch
     #[arg(long)]
     pub(super) reverse: bool,
+    /// Never change the source's keys, and stop if a client writes to the destination
+    #[arg(long)]
+    pub(super) one_way: bool,
     /// Catch up, block writes to the source, copy the final changes and exit
     #[arg(long, group = "ending")]
     pub(super) switch: bool,
@@ -127,6 +130,9 @@ impl MigrateArgs {
         }
         if self.max_txn_ops != MAX_TXN_OPS_DEFAULT {
             _ = write!(command, " --max-txn-ops {}", self.max_txn_ops);
+        }
+        if self.one_way {
+            command += " --one-way";
         }
         context.command_line(&(command + options))
     }

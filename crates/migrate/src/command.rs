@@ -152,6 +152,7 @@ async fn execute<'a>(
     };
     let options = Options {
         is_reverse: args.reverse,
+        is_one_way: args.one_way,
         switch_timeout: args.switch.then_some(args.switch_timeout),
         may_overwrite: args.overwrite,
         operations_max: args.max_txn_ops.max(2),

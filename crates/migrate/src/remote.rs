@@ -152,7 +152,9 @@ impl contract::Cluster for Remote<'_> {
             return Watch::open(self.cluster, after, true).await?.next(wait).await;
         }
         let mut watch = match self.watch.take().filter(|watch| watch.continues(after)) {
-            Some(watch) => watch,
+            Some(watch) if watch.is_on_current_member() => watch,
+            // The engine must learn of an outage, even if the other requests were retried.
+            Some(_) => return Err(Error::Unavailable),
             None => Watch::open(self.cluster, after, false).await?,
         };
         let revisions = watch.next(wait).await?;

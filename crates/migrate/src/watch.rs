@@ -89,9 +89,14 @@ impl<'a> Watch<'a> {
         })
     }
 
-    /// Whether the watch continues after `revision`, on the member that serves the other requests.
+    /// Whether the watch continues after `revision`.
     pub fn continues(&self, revision: i64) -> bool {
-        self.returned == revision && self.endpoint == self.cluster.client().current_endpoint()
+        self.returned == revision
+    }
+
+    /// Whether the watch is on the member that serves the other requests.
+    pub fn is_on_current_member(&self) -> bool {
+        self.endpoint == self.cluster.client().current_endpoint()
     }
 
     /// Returns the next revisions, or none if there are none within `wait`.

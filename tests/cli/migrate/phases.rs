@@ -253,3 +253,21 @@ fn restarts_of_the_destination_renew_no_lease_at_the_source() {
         if lease.contains("already expired") { Ok(()) } else { Err(lease) }
     });
 }
+
+#[test]
+fn one_way_migration_never_writes_to_the_active_cluster() {
+    let clusters = Clusters::start();
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok("put a 1");
+    for (active, inactive, options) in
+        [(&old, &new, "--one-way"), (&new, &old, "--one-way --reverse")]
+    {
+        let revision = active.revision();
+        let service = clusters.migrate(options).in_sync();
+        inactive.ok("put a trial");
+        service.exits(1, &["a client has changed a", &format!("{options} --switch")]);
+        clusters.migrate(&format!("{options} --overwrite --switch")).exits(0, &[]);
+        assert_eq!((active.revision(), inactive.ok("get a")), (revision, "a\n1\n".to_owned()));
+    }
+    clusters.migrate("--one-way").exits(1, &["a rollback has blocked"]);
+}

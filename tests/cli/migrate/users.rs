@@ -172,3 +172,24 @@ fn permissions_that_cover_no_keys_in_etcd_are_skipped() {
     clusters.migrate("--switch").exits(0, &notices);
     assert_eq!(clusters.new_side().ok("role get app"), expected);
 }
+
+#[test]
+fn cutover_fails_while_a_deleted_user_would_keep_its_roles() {
+    let clusters = Clusters::start();
+    let (old, new) = (clusters.old(), clusters.new_side());
+    add_users(&old);
+    old.ok("user add machine --no-password");
+    for name in ["ann", "machine"] {
+        old.ok(&format!("user grant-role {name} root"));
+    }
+    drop(clusters.migrate("--new-passwords=made").in_sync());
+    for (side, status, text) in [(&old, 1, ": ann, machine"), (&new, 0, "point the clients")] {
+        assert!(old.accepts_writes(""));
+        side.ok("user delete ann");
+        side.ok("user delete machine");
+        clusters.migrate("--switch --new-passwords=made").exits(status, &[text]);
+    }
+    new.ok("user add later --no-password");
+    new.ok("user grant-role later root");
+    clusters.migrate("--switch").exits(0, &["already complete"]);
+}

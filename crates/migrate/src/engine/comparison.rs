@@ -11,7 +11,7 @@ use super::{
     merging::HISTORY_WAIT,
     order::CreationOrder,
     pairs::{Pair, Pairs},
-    position::{Phase, Stored},
+    position::{POSITION_KEY, Phase, Stored},
 };
 
 /// The maximum number of differences to print.
@@ -86,48 +86,62 @@ impl Comparison {
     }
 }
 
-/// Finds the keys that `--reverse` has copied, but that its source does not have at the position,
-/// because it was restored from older data. Finds none if that history has been compacted.
+/// Finds the changes that were copied from the source, but that it does not have at the position,
+/// because it was restored or has lost its data. If that revision is compacted, only the keys that
+/// the source has not changed since can be compared. `is_foreign` excuses a key that it lacks.
 pub(super) async fn find_lost_keys<C: Cluster>(
     (source, at_source): (&C, &Stored),
     (target, at_target): (&C, &Stored),
+    mut is_foreign: impl AsyncFnMut(&Pair) -> Result<bool, Error>,
 ) -> Result<Comparison, Error> {
     let (position, mut comparison) = (&at_target.position, Comparison::default());
-    let is_replica = matches!(position.phase, Phase::Reversed | Phase::Switching);
-    if !is_replica || position.is_at_active() || position.revision == 0 {
+    if position.is_at_active() || position.revision == 0 {
         return Ok(comparison);
     }
-    let (mut revision, mut lost) = (position.revision.min(at_source.revision), BTreeSet::new());
-    let search = async {
-        let mut pairs = Pairs::new((source, revision), (target, at_target.revision));
-        while let Some(pair) = pairs.next().await? {
-            let copy =
-                pair.target.as_ref().filter(|it| it.mod_revision <= at_target.merged_until());
-            if !pair.is_equal() && copy.is_some_and(|it| it.lease == 0) {
-                lost.insert(pair.key.to_vec());
-            }
-        }
-        // Merged writes and the parts of a split revision are at the source after the position.
-        while !lost.is_empty() && revision < at_source.revision {
-            for next in source.changes(revision, true, HISTORY_WAIT).await? {
-                revision = next.number;
-                for change in next.changes {
-                    lost.remove(&change.key[..]);
-                }
-            }
-        }
-        Ok(())
+    let (copied, merged_until) =
+        (position.revision.min(at_source.revision), at_target.merged_until());
+    let mut revision = match source.get(POSITION_KEY, copied).await {
+        Err(Error::Compacted) => at_source.revision,
+        found => found.map(|_| copied)?,
     };
-    match search.await {
-        Err(Error::Compacted) => return Ok(comparison),
-        result => result?,
+    let (mut pairs, mut lost) =
+        (Pairs::new((source, revision), (target, at_target.revision)), BTreeSet::new());
+    while let Some(pair) = pairs.next().await? {
+        let is_comparable =
+            pair.source.as_ref().map_or(revision == copied, |it| it.mod_revision <= copied);
+        if pair.is_equal() || !is_comparable {
+            continue;
+        }
+        let is_lost = match &pair.target {
+            // Clients of the target may have written these.
+            Some(copy)
+                if copy.mod_revision > merged_until || (copy.lease != 0 && position.is_partial) =>
+            {
+                false
+            }
+            Some(_) => pair.source.is_some() || !is_foreign(&pair).await?,
+            // After a compaction, an old key that was never copied may be the only evidence.
+            None if revision == copied || merged_until != at_target.entry.mod_revision => false,
+            None => match target.get(pair.key.clone(), merged_until).await {
+                Err(Error::Compacted) => false,
+                found => found?.0.is_none(),
+            },
+        };
+        if is_lost {
+            lost.insert(pair.key.to_vec());
+        }
+    }
+    // Merged writes and the parts of a split revision are at the source after the position.
+    while !lost.is_empty() && revision < at_source.revision {
+        for next in source.changes(revision, true, HISTORY_WAIT).await? {
+            revision = next.number;
+            for change in next.changes {
+                lost.remove(&change.key[..]);
+            }
+        }
     }
     for key in lost {
-        comparison.add_loss(format!(
-            "{}: only {} has this write",
-            shown(&key),
-            target.identity().name
-        ));
+        comparison.add_loss(format!("{}: differs in {}", shown(&key), target.identity().name));
     }
     Ok(comparison)
 }
@@ -162,7 +176,14 @@ impl<'a, C: Cluster> Clusters<'a, C> {
             let is_own = position.from == self.source.identity().id;
             let latest = Stored::read(self.source).await?.revision;
             if is_own && (goal..=latest).contains(&position.revision) {
-                return Ok((position.revision, revision));
+                // While the revisions match, the last ones may have had no room for a position.
+                let is_in_step = !position.is_renumbered
+                    && position.phase != Phase::Switched
+                    && revision <= latest;
+                return Ok((
+                    if is_in_step { revision.max(goal) } else { position.revision },
+                    revision,
+                ));
             }
             if position.revision > reached {
                 (reached, deadline) = (position.revision, host.now() + REPLICATION_DELAY);
@@ -225,7 +246,11 @@ impl<'a, C: Cluster> Clusters<'a, C> {
         let is_reversed = Self::of_latest_run(self.source, self.target).await?.is_reverse
             && !self.source.access().await?.is_cutover();
         let (source_base, target_base) = if is_reversed {
-            let mut lost = find_lost_keys((self.target, &target), (self.source, &source)).await?;
+            let mut lost =
+                find_lost_keys((self.target, &target), (self.source, &source), async |_: &Pair| {
+                    Ok(false)
+                })
+                .await?;
             if lost.losses > 0 {
                 lost.hint = Some(
                     "the active cluster has lost changes, as after a restore; write these keys \

@@ -11,8 +11,12 @@ pub const ANY_REVISION: i64 = -1;
 pub const FOLLOWER_LEASE: i64 = 0x63_616c_6c62_6f70;
 /// The lease that a process with `--switch` renews at its target.
 pub const CUTOVER_LEASE: i64 = 0x63_616c_6c62_6f71;
-/// The lease that a forward process renews in the new cluster each time that the phase rejects it.
+/// The lease that records in the new cluster that the phase has rejected a forward process.
 pub const REJECTION_LEASE: i64 = 0x63_616c_6c62_6f72;
+/// The lease that identifies the target of a cutover until its position does.
+pub const DESTINATION_LEASE: i64 = 0x63_616c_6c62_6f73;
+/// The TTL of a lease that serves as a record, because a key would take a revision: ten years.
+pub const RECORD_TTL: i64 = 10 * 365 * 24 * 3600;
 
 /// The value and the lease of a key, or `None` if the key does not exist.
 pub type Content = Option<(Bytes, i64)>;
@@ -214,7 +218,7 @@ pub trait Cluster {
 
     /// Lists the leases other than the migration's own.
     async fn client_leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
-        let own = [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE].into();
+        let own = [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE, DESTINATION_LEASE].into();
         Ok(self.leases().await?.map(|ids| &ids - &own))
     }
 

@@ -7,9 +7,11 @@ use futures_util::future::try_join_all;
 use super::{
     AccountSync, Engine, Stage,
     comparison::{Clusters, Comparison},
-    contract::{Access, Cluster, Error, Host, Operation, content_of},
+    contract::{
+        Access, Cluster, DESTINATION_LEASE, Error, Host, Operation, RECORD_TTL, content_of,
+    },
     pairs::Pair,
-    phase::{State, unproven_copy},
+    phase::State,
     position::{Cursor, Stored, mark},
 };
 
@@ -54,14 +56,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     async fn compare(&self, cursor: &Cursor) -> Result<(), Error> {
         self.waiting_for.set("the comparison of all keys");
         let (unmerged, _) = self.client_writes(cursor).await?;
-        let (mut has_difference, mut vanished) = (false, 0);
+        let mut has_difference = false;
         let is_expected = async |pair: &Pair| {
             if unmerged.contains_key(&pair.key) || self.is_local(cursor, pair).await? {
                 return Ok(true);
             }
-            vanished += u64::from(
-                pair.source.is_none() && pair.target.as_ref().is_some_and(|it| it.lease == 0),
-            );
             // A merged write is in the source at a later revision than the position.
             has_difference = has_difference
                 || content_of(self.source.get(pair.key.clone(), 0).await?.0.as_ref())
@@ -70,11 +69,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         };
         let revisions = (cursor.revision, cursor.target_revision);
         let mut comparison = self.clusters().compare_keys(revisions, true, is_expected).await?;
-        // Replication misses no deletions on this scale, so the source has lost its data.
-        if comparison.different > 0 && 2 * vanished > comparison.keys && !self.options.may_overwrite
-        {
-            return Err(unproven_copy(&self.source.identity().name, &self.target.identity().name));
-        }
         if comparison.different > 0 && self.repairs.get() < REPAIRS_MAX {
             self.host.note(format!("{}; copying all keys that differ", comparison.differences[0]));
             self.repairs.update(|repairs| repairs + 1);
@@ -145,6 +139,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             return Ok(false);
         }
         self.accounts.activate().await?;
+        self.target.grant(DESTINATION_LEASE, RECORD_TTL).await?;
         // No cancellation clears this alarm, but one may have let a write through just before it.
         self.source.set_alarm(Access::Switched, true).await?;
         if Stored::read(self.source).await?.revision != cursor.revision {
@@ -153,6 +148,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.stage.set(Stage::Switched);
         self.store(cursor, cursor.revision).await?;
         self.source.set_alarm(Access::Switching, false).await?;
+        self.target.revoke(DESTINATION_LEASE).await?;
         self.report_cutover(&format!(
             "{target} has all changes up to revision {}",
             cursor.revision
@@ -182,6 +178,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if !state.is_confirmed {
             self.store(cursor, cursor.revision).await?;
         }
+        self.target.revoke(DESTINATION_LEASE).await?;
         self.report_cutover("the switch is already complete");
         Ok(true)
     }

@@ -89,6 +89,8 @@ struct KeptLease {
     explained_until: [Duration; 2],
     /// For each cluster, the time until which a client there may rely on the lease.
     used_until: [Duration; 2],
+    /// The start and the end of the period in which a client at the target would be known.
+    watched: (Duration, Duration),
     /// The target's Raft term when the lease was last read there.
     target_term: u64,
     /// Whether a client's renewal at the target has not been passed on yet.
@@ -194,6 +196,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             return Ok(Some(id));
         }
         let now = self.host.now();
+        let mut watched = None;
         let ttl = match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => lease.ttl.max(1),
             _ if self.mode.get() != LeaseMode::Mirror => {
@@ -210,9 +213,12 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
                 }
                 let ttl = at_source.map_or(ENDED_LEASE_TTL, |lease| lease.granted_ttl);
                 self.target.grant(id, ttl).await?;
+                watched = Some((now, now + Duration::from_secs(ttl as u64) / 2));
                 ttl
             }
         };
+        // A concurrent call may have granted the lease.
+        let watched = watched.or_else(|| Some(self.kept.borrow().get(&id)?.watched));
         let lease = KeptLease {
             expires: now + Duration::from_secs(ttl as u64),
             ttl: Duration::ZERO,
@@ -220,6 +226,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             // Only clients have renewed it at the source, but a migration may have at the target.
             explained_until: [Duration::ZERO, Duration::MAX],
             used_until: [Duration::ZERO; 2],
+            watched: watched.unwrap_or_default(),
             target_term: 0,
             is_source_behind: false,
             renewed_since: None,
@@ -229,7 +236,22 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         Ok(None)
     }
 
-    /// Forgets these leases because the target lacks one of them.
+    /// Whether a lease has been watched at the target, and no client renews it there.
+    pub fn is_unused_at_target(&self, id: i64) -> bool {
+        let now = self.host.now();
+        self.kept.borrow().get(&id).is_some_and(|lease| {
+            (lease.watched.0..lease.watched.1).contains(&now) && lease.used_until[TARGET] <= now
+        })
+    }
+
+    /// Treats all leases as if they had been watched at the target until now.
+    pub fn mark_all_watched(&self) {
+        for lease in self.kept.borrow_mut().values_mut() {
+            lease.watched = (Duration::ZERO, lease.expires);
+        }
+    }
+
+    /// Stops renewing these leases until they are adopted again.
     pub fn forget(&self, ids: &BTreeSet<i64>) {
         self.kept.borrow_mut().retain(|id, _| !ids.contains(id));
     }
@@ -358,6 +380,9 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             lease.expires = lease.expires.max(earliest);
             lease.ttl = Duration::from_secs(found.granted_ttl as u64);
             lease.check_due = sent_at + lease.ttl / 6;
+            // After an interruption, a client can take a whole TTL to show itself.
+            let start = if now < lease.watched.1 { lease.watched.0 } else { now + lease.ttl };
+            lease.watched = (start, now + lease.ttl / 2);
         }
         let is_behind = side == SOURCE && lease.is_source_behind;
         Ok((is_behind || found.ttl <= found.granted_ttl / 2).then_some(earliest))

@@ -1,5 +1,6 @@
 //! Merges client writes made at the target, since some clients may switch clusters earlier or later
-//! than others. A write is applied to the source unless the key has also changed there.
+//! than others. A write is applied to the source unless the key has also changed there. A range
+//! deletion ends the run instead, and so does any write with `--one-way`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +17,8 @@ use super::{
         ANY_REVISION, Access, Change, Cluster, Content, Entry, Error, Host, Operation, Revision,
         content_of,
     },
-    pairs::{NUL, Pairs},
-    position::{Cursor, MARK_KEY, POSITION_KEY, is_own_change, is_own_key, mark},
+    pairs::Pairs,
+    position::{Cursor, MARK_KEY, is_own_change, is_own_key, mark},
 };
 
 /// The number of keys that are merged concurrently.
@@ -37,6 +38,8 @@ pub(super) struct ClientWrite {
     created_at: i64,
     /// What the key contained before each change. If the source has anything else, it is newer.
     earlier: BTreeSet<Content>,
+    /// Whether the key was deleted together with others. A watch does not report by which request.
+    is_range_deletion: bool,
 }
 
 impl ClientWrite {
@@ -46,7 +49,11 @@ impl ClientWrite {
         let Entry { mod_revision: revision, create_revision, .. } = entry.unwrap_or_default();
         let created_at = if previous.is_none() { create_revision } else { 0 };
         let change = Change { key, content, previous, is_creation: false };
-        ClientWrite { change, revision, created_at, earlier }
+        ClientWrite { change, revision, created_at, earlier, is_range_deletion: false }
+    }
+
+    fn previous_lease(&self) -> i64 {
+        self.change.previous.as_ref().map_or(0, |(_, lease)| *lease)
     }
 }
 
@@ -56,7 +63,7 @@ enum Outcome {
     Merged,
     /// The source has the same content.
     Unnecessary,
-    /// The source rejects writes.
+    /// The source rejects writes, or must not be changed.
     Postponed,
     /// The key's lease exists only at the target, where the key stays.
     Local,
@@ -82,7 +89,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if cursor.merged_until >= until {
             return Ok((until, BTreeSet::new()));
         }
-        let may_write = self.source_access().await? == Access::Accepted;
+        let may_write = self.source_access().await? == Access::Accepted && !self.options.is_one_way;
         let needs_claim = may_write && !writes.values().all(|it| it.change.is_leased_delete());
         let source_revision = self.status.source_revision.get();
         let claim = if needs_claim { Some(self.claim_merges().await?) } else { None };
@@ -92,7 +99,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             (cursor.target_revision, until) = (latest, latest);
             (writes, conflicts) = self.client_writes(cursor).await?;
         }
-        self.check_not_emptied(&writes, until).await?;
+        self.check_mergeable(&writes, &conflicts).await?;
         // Keys are created one at a time, so that they have the same order in both clusters.
         let mut writes: Vec<_> = writes.into_values().collect();
         let is_behind = writes.iter().filter(|write| write.created_at != 0).count() > ORDERED_MAX;
@@ -155,33 +162,50 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok((until, postponed))
     }
 
-    /// Fails if several of the writes up to `until` come from a deletion of all of the target's
-    /// keys. That is an operator's cleanup, and merging it would empty the active cluster.
-    async fn check_not_emptied(
+    /// Fails at a client's write that must not reach the source: a range deletion, which is usually
+    /// a trial or a cleanup, or with `--one-way` any write, even if it is already `overwritten`.
+    async fn check_mergeable(
         &self,
         writes: &BTreeMap<Bytes, ClientWrite>,
-        until: i64,
+        overwritten: &[Bytes],
     ) -> Result<(), Error> {
-        let mut deletions = BTreeMap::<i64, usize>::new();
-        for ClientWrite { change, revision, .. } in writes.values() {
-            if change.content.is_none() && !change.is_leased_delete() {
-                *deletions.entry(if *revision == 0 { until } else { *revision }).or_default() += 1;
-            }
+        let (source, target) = (&self.source.identity().name, &self.target.identity().name);
+        let is_one_way = self.options.is_one_way;
+        let failure = |key: &Bytes| {
+            let key = shown(key);
+            Error::Failed(if is_one_way {
+                format!(
+                    "a client has changed {key} in {target}, and --one-way copies nothing to {source}\n\
+                     stop that client, and discard its changes with --overwrite\n\
+                     if all clients now use {target}, do not run this command again"
+                )
+            } else {
+                format!(
+                    "several or all keys were deleted in {target}, including {key}; they are kept in {source}\n\
+                     --overwrite copies them again; if they are not needed, delete them in {source} \
+                     too and run this command again"
+                )
+            })
+        };
+        if let Some(key) = overwritten.first().filter(|_| is_one_way) {
+            return Err(failure(key));
         }
-        for (revision, _) in deletions.into_iter().filter(|(_, count)| *count > 1) {
-            // Reading the position is much cheaper than counting the keys.
-            if self.target.get(POSITION_KEY, revision).await?.0.is_none()
-                && self.target.range(NUL, NUL, revision, 1).await?.count == 0
-            {
-                return Err(Error::Failed(format!(
-                    "all keys were deleted in {}; they are kept in {}\n\
-                     --overwrite copies them again, and --finish --force ends the migration",
-                    self.target.identity().name,
-                    self.source.identity().name
-                )));
+        let check = async |write: &ClientWrite| {
+            if write.change.is_leased_delete() && !self.has_lease_outlived(write).await? {
+                return Ok(());
             }
-        }
-        Ok(())
+            let entry = self.read_source(write).await?.1;
+            let is_unchanged = write.earlier.contains(&content_of(entry.as_ref()));
+            let is_needed =
+                self.merge_key(write, entry, false, None).await?.0 == Outcome::Postponed;
+            if is_needed && (is_one_way || is_unchanged) {
+                Err(failure(&write.change.key))
+            } else {
+                Ok(())
+            }
+        };
+        let suspects = writes.values().filter(|write| is_one_way || write.is_range_deletion);
+        stream::iter(suspects).map(check).buffered(PARALLEL).try_collect().await
     }
 
     /// Advances past target revisions that replicate the source's but had no room for a position.
@@ -272,6 +296,15 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 }
             }
         }
+        // Without the history, any two deletions may have been one.
+        let is_deletion = |it: &ClientWrite| {
+            it.change.content.is_none() && matches!(it.change.previous, Some((_, 0)))
+        };
+        if writes.values().filter(|write| is_deletion(write)).count() > 1 {
+            for write in writes.values_mut() {
+                write.is_range_deletion = is_deletion(write);
+            }
+        }
         Ok(writes)
     }
 
@@ -345,18 +378,19 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Whether a key may have been deleted with a lease that is still alive at the source.
-    async fn has_lapsed(
-        &self,
-        ClientWrite { change, revision, .. }: &ClientWrite,
-    ) -> Result<bool, Error> {
-        let Some((_, lease)) = change.previous.clone().filter(|_| change.is_leased_delete()) else {
-            return Ok(false);
-        };
+    async fn has_lapsed(&self, write: &ClientWrite) -> Result<bool, Error> {
+        Ok(write.change.is_leased_delete()
+            && !self.has_lease_outlived(write).await?
+            && self.source.is_alive(write.previous_lease()).await?)
+    }
+
+    /// Whether the lease of a deleted key has outlived it at the target, so that a client deleted it.
+    async fn has_lease_outlived(&self, write: &ClientWrite) -> Result<bool, Error> {
         // A lease that exists now may have expired and been granted again. Mistaking that for a
         // client's delete would remove the key from both clusters.
-        let has_outlived =
-            self.target.is_alive(lease).await? && self.leases.is_renewed_since(lease, revision - 1);
-        Ok(!has_outlived && self.source.is_alive(lease).await?)
+        let lease = write.previous_lease();
+        Ok(self.target.is_alive(lease).await?
+            && self.leases.is_renewed_since(lease, write.revision - 1))
     }
 
     fn report(&self, keys: &[Bytes], what: &str) {
@@ -396,6 +430,7 @@ struct History {
 impl History {
     fn add(&mut self, Revision { number, changes }: Revision, is_own: bool) {
         self.revision = number;
+        let deletions = changes.iter().filter(|change| change.content.is_none()).count();
         for change in changes.into_iter().filter(|change| !is_own_key(&change.key)) {
             let known = self.writes.remove(&change.key);
             if is_own {
@@ -409,7 +444,9 @@ impl History {
                 known.map(|it| (it.earlier, it.created_at)).unwrap_or_default();
             earlier.insert(change.previous.clone());
             let created_at = if change.previous.is_none() { number } else { since };
-            let write = ClientWrite { change, revision: number, created_at, earlier };
+            let is_range_deletion = change.content.is_none() && deletions > 1;
+            let write =
+                ClientWrite { change, revision: number, created_at, earlier, is_range_deletion };
             self.writes.insert(write.change.key.clone(), write);
         }
     }

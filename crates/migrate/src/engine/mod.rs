@@ -70,6 +70,8 @@ pub trait AccountSync {
 pub struct Options {
     /// Whether the source is the new cluster.
     pub is_reverse: bool,
+    /// Whether the source's keys must never be changed.
+    pub is_one_way: bool,
     /// How long a cutover may block writes, or `None` to replicate without one.
     pub switch_timeout: Option<Duration>,
     /// Whether to discard the target's own keys and changes.
@@ -140,6 +142,8 @@ pub struct Engine<'a, C, H, A> {
     may_overwrite: Cell<bool>,
     /// Whether all keys must be compared and copied, whatever the position says.
     needs_copy: Cell<bool>,
+    /// Whether the source's watch has failed, as it does when that cluster is restored.
+    needs_history_check: Cell<bool>,
     /// The number of copies that the comparison before the cutover has caused.
     repairs: Cell<u32>,
     /// Whether clients have written to the target.
@@ -178,6 +182,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             is_admitted: Cell::new(false),
             may_overwrite: Cell::new(options.may_overwrite),
             needs_copy: Cell::new(false),
+            needs_history_check: Cell::new(false),
             repairs: Cell::new(0),
             has_merged: Cell::new(false),
             open_merge_rounds: Cell::new(0),
@@ -243,7 +248,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     async fn round(&self, cursor: &mut Option<Cursor>) -> Result<bool, Error> {
         let (stored, opposite, state) = self.read_state().await?;
         if self.stage.get() == Stage::Starting
-            && let Some(is_complete) = self.admit(state).await?
+            && let Some(is_complete) = self.admit(state, &stored).await?
         {
             return Ok(is_complete);
         }
@@ -260,9 +265,14 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             return Ok(false);
         }
         self.waiting_for.set("the destination to catch up");
+        let copied = cursor.revision;
         self.follow(cursor).await?;
         if !self.is_follower() {
             return self.advance_cutover(cursor, merged_at).await;
+        }
+        // Under load, a cutover would lose every race for the position.
+        if cursor.revision > copied && self.target.is_alive(CUTOVER_LEASE).await? {
+            return Err(self.restart());
         }
         if cursor.revision >= self.status.source_revision.get() {
             self.current_at.set(self.host.now());

@@ -145,6 +145,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         let wait = if self.has_merged.get() { IDLE_WAIT.1 } else { IDLE_WAIT.0 };
         let revisions = self.source.changes(cursor.revision, false, wait).await;
+        if revisions.is_err() && self.is_follower() {
+            self.needs_history_check.set(true);
+        }
         self.source_access().await?;
         if revisions == Err(Error::Compacted) {
             self.host.note(
@@ -174,6 +177,14 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 steps.push(step);
                 created_in = created;
             }
+        }
+        // Clients may have returned to the old cluster while this round waited for the new one.
+        if self.options.is_one_way
+            && self.options.is_reverse
+            && !steps.is_empty()
+            && self.check_position(cursor).await? > cursor.target_revision
+        {
+            return Err(Error::Outdated);
         }
         self.write(cursor, steps).await
     }

@@ -2,24 +2,18 @@
 //! position, at that of the opposite direction, at the revision of a restored snapshot, or with a
 //! copy of all keys.
 
-use futures_util::future::try_join_all;
-
 use super::{
-    AccountSync, Engine, Stage, TICK,
+    AccountSync, Engine, STALL_TIME, Stage, TICK,
     comparison::find_lost_keys,
     contract::{
-        Access, CUTOVER_LEASE, Change, Cluster, Entry, Error, FOLLOWER_LEASE, Host, Operation,
-        REJECTION_LEASE,
+        Access, CUTOVER_LEASE, Cluster, DESTINATION_LEASE, Entry, Error, FOLLOWER_LEASE, Host,
+        Operation, RECORD_TTL, REJECTION_LEASE,
     },
     leases::LeaseMode,
-    merging::HISTORY_WAIT,
-    pairs::{Keys, NUL, Pairs},
+    pairs::{Keys, Pair, Pairs},
     phase::{State, unproven_copy},
-    position::{Cursor, MARK_KEY, Phase, Position, Stored, is_own_key, mark},
+    position::{Cursor, MARK_KEY, Phase, Position, Stored, mark},
 };
-
-/// How long a rejection is remembered, in seconds. Kubernetes restarts a process within five minutes.
-const REJECTION_TTL: i64 = 600;
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Reads the positions of the target and the source, and the phase. Alarms, which are slow to
@@ -46,11 +40,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 
     /// Fails if the phase does not allow this process. Returns `None` if it may replicate, and
     /// otherwise whether it has nothing left to do.
-    pub(super) async fn admit(&self, state: State) -> Result<Option<bool>, Error> {
+    pub(super) async fn admit(&self, state: State, stored: &Stored) -> Result<Option<bool>, Error> {
         let is_reverse = self.options.is_reverse;
         let is_empty = is_reverse && state.is_new_active.is_none() && !self.has_v3_keys().await?;
-        if !is_reverse && self.is_follower() && !self.is_admitted.get() {
-            self.check_not_supervised(state).await?;
+        if !is_reverse && self.is_follower() {
+            self.check_rollback_is_kept(state).await?;
         }
         if let Err(error) = state.check_start(is_reverse, is_empty) {
             let is_switched = state.phase == Phase::Switched && state.is_blocked;
@@ -63,6 +57,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             } else if self.is_follower() || !is_switched {
                 return Err(error);
             }
+            self.check_is_destination(state, stored).await?;
         }
         if self.leases.mode.get() != LeaseMode::Mirror {
             self.leases.mode.set(LeaseMode::Renew);
@@ -78,20 +73,67 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.host.sleep(TICK).await;
             return Ok(Some(false));
         }
+        let has_sent_heartbeats =
+            self.leases.mode.get() == LeaseMode::Mirror || self.status.is_standing_by.get();
+        if self.options.is_one_way
+            && self.is_follower()
+            && !has_sent_heartbeats
+            && self.target.is_alive(FOLLOWER_LEASE).await?
+        {
+            self.wait_for_earlier_process().await?;
+            return Ok(Some(false));
+        }
         Ok(None)
     }
 
-    /// Keeps a forward process that a supervisor restarts from unblocking the new cluster as soon as a
-    /// rollback is complete. Its attempts during the rollback tell it from an operator's command.
-    async fn check_not_supervised(&self, state: State) -> Result<(), Error> {
-        let is_rolled_back = state.phase == Phase::Switched && state.is_blocked;
-        if state.is_new_active == Some(true) && state.phase != Phase::Finished {
-            _ = self.keep_alive(REJECTION_LEASE, REJECTION_TTL).await; // a full cluster grants none
-        } else if is_rolled_back && self.target.is_alive(REJECTION_LEASE).await? {
-            self.target.renew(&[REJECTION_LEASE]).await?;
+    /// Waits for the lease of a process that has stopped. Fails if that process is still running,
+    /// because taking over from it requires a write to the source.
+    async fn wait_for_earlier_process(&self) -> Result<(), Error> {
+        let deadline = self.host.now() + STALL_TIME;
+        self.waiting_for.set("an earlier `migrate` process to stop");
+        while self.target.is_alive(FOLLOWER_LEASE).await? {
+            if self.host.now() > deadline {
+                return Err(Error::Failed(format!(
+                    "another `migrate` process is replicating to {}\nstop that process first",
+                    self.target.identity().name
+                )));
+            }
+            self.host.sleep(TICK).await;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the target has a record of the cutover that blocks the source.
+    async fn check_is_destination(&self, state: State, stored: &Stored) -> Result<(), Error> {
+        let is_recorded = state.is_confirmed && stored.position.at == self.target.identity().id;
+        if is_recorded || self.target.is_alive(DESTINATION_LEASE).await? {
+            return Ok(());
+        }
+        let (source, target) = (&self.source.identity().name, &self.target.identity().name);
+        Err(Error::Failed(format!(
+            "cannot switch: {target} has no record of the cutover that blocks {source}\n\
+             if the clients have moved to another cluster, use that cluster's endpoints\n\
+             if they already use {target}, replicate in the other direction or pass --finish\n\
+             if they have not moved, run `callboard alarm disarm` in {source} and switch again\n\
+             nothing was changed"
+        )))
+    }
+
+    /// Keeps a forward process from unblocking the new cluster after a rollback. Without
+    /// `--one-way`, starting the command orders that, unless it also ran during the rollback.
+    async fn check_rollback_is_kept(&self, state: State) -> Result<(), Error> {
+        if state.is_new_active == Some(true) {
+            if state.phase != Phase::Finished && !self.is_admitted.get() {
+                _ = self.keep_alive(REJECTION_LEASE, RECORD_TTL).await; // a full cluster grants none
+            }
+        } else if state.phase == Phase::Switched
+            && state.is_blocked
+            && (self.options.is_one_way
+                || self.leases.mode.get() == LeaseMode::Relay
+                || self.target.is_alive(REJECTION_LEASE).await?)
+        {
             return Err(Error::Failed(format!(
-                "a rollback has blocked {}, and this command was also started before that, as by a \
-                 supervisor\n\
+                "a rollback has blocked {}\n\
                  to migrate again once all clients have returned, run `callboard alarm disarm` there\n\
                  nothing was changed",
                 self.target.identity().name
@@ -155,6 +197,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.take_over(&stored.entry, opposite).await;
         }
         self.status.source_revision.set(opposite.revision);
+        if self.needs_history_check.get() {
+            self.check_history(&stored, opposite).await?;
+            self.needs_history_check.set(false);
+        }
         let is_valid = |cursor: &Cursor| {
             (cursor.guard.mod_revision, &cursor.guard.value)
                 == (stored.entry.mod_revision, &stored.entry.value)
@@ -168,8 +214,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(cursor.insert(found))
     }
 
-    /// Makes earlier processes yield, by storing a higher run at the source.
+    /// Makes earlier processes yield, by storing a higher run at the source if that is allowed.
     async fn take_over(&self, at_target: &Entry, opposite: &Stored) {
+        if self.options.is_one_way {
+            return;
+        }
         let Position { run, sequence, phase, from: at, .. } = self.next_position();
         // Until the target has a later position, the source's is the only starting point.
         let is_needed = opposite.position.from == self.target.identity().id
@@ -196,21 +245,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             Cursor { merged_until: stored.revision, is_renumbered: true, ..Cursor::default() };
         let may_be_restored =
             self.stage.get() == Stage::Starting || own.revision > opposite.revision;
-        if self.options.is_reverse && !is_reversal && may_be_restored {
-            self.waiting_for.set("the comparison of all keys");
-            let mut lost = find_lost_keys((self.source, opposite), (self.target, stored)).await?;
-            if lost.losses > 0 && self.may_overwrite.get() {
-                return Ok(copy);
-            }
-            lost.hint = Some("write these keys there again, or discard them with --overwrite");
-            lost.check(&format!("{} has lost changes, as after a restore", source.name))?;
+        if may_be_restored && !self.check_history(stored, opposite).await? {
+            return Ok(copy);
         }
         // A position beyond a cluster's revision predates a restore of that cluster.
-        if !is_reversal
-            && own.from == source.id
-            && own.revision <= opposite.revision
-            && !self.is_other_history(stored).await?
-        {
+        if !is_reversal && own.from == source.id && own.revision <= opposite.revision {
             return Ok(Cursor {
                 revision: own.revision,
                 merged_until: stored.merged_until(),
@@ -250,33 +289,30 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Err(unproven_copy(&source.name, &target.name))
     }
 
-    /// Whether the source is not the one that the position describes. A cluster that loses its data
-    /// keeps its ID, and reaches the same revision again. Its older keys then show the difference.
-    async fn is_other_history(&self, stored: &Stored) -> Result<bool, Error> {
-        const SAMPLE_KEYS: i64 = 32;
-        let position = &stored.position;
-        if self.stage.get() != Stage::Starting || position.is_partial {
-            return Ok(false);
+    /// Fails if the source lacks changes that were copied from it, or returns false if
+    /// `--overwrite` discards them. A cluster that loses its data can keep its ID, and reach the
+    /// same revision again.
+    async fn check_history(&self, stored: &Stored, opposite: &Stored) -> Result<bool, Error> {
+        let (source, own, other) = (self.source.identity(), &stored.position, &opposite.position);
+        // The new cluster may have been restored under another ID.
+        let is_replica = own.from == source.id
+            || (self.options.is_reverse && matches!(own.phase, Phase::Reversed | Phase::Switching));
+        if !is_replica || (other.run > own.run && other.from == self.target.identity().id) {
+            return Ok(true);
         }
-        let is_older = |entry: &Entry| {
-            entry.create_revision <= position.revision
-                && entry.lease == 0
-                && !is_own_key(&entry.key)
-        };
-        let mut older = self.source.range(NUL, NUL, 0, SAMPLE_KEYS).await?.entries;
-        older.retain(is_older);
-        let is_copied = async |entry: &Entry| {
-            let copy = self.target.get(entry.key.clone(), stored.entry.mod_revision).await?.0;
-            let is_changed = entry.mod_revision > position.revision;
-            Ok(copy.is_some_and(|copy| is_changed || copy.value == entry.value))
-        };
-        match try_join_all(older.iter().map(is_copied)).await {
-            Ok(found) => {
-                Ok(2 * found.iter().filter(|is_copied| !**is_copied).count() > found.len())
-            }
-            Err(Error::Compacted) => Ok(false),
-            Err(error) => Err(error),
+        self.waiting_for.set("the comparison of all keys");
+        let is_v2_key = async |pair: &Pair| self.accounts.is_v2_key(&pair.key).await;
+        let mut lost =
+            find_lost_keys((self.source, opposite), (self.target, stored), is_v2_key).await?;
+        if !self.may_overwrite.get() {
+            lost.hint = Some(
+                "the destination's keys are kept, because no record shows that they are copies of \
+                 the source's current data\n\
+                 repeat these changes in the source, or discard them with --overwrite",
+            );
+            lost.check(&format!("{} has lost changes, as after a restore", source.name))?;
         }
+        Ok(lost.losses == 0)
     }
 
     /// Finds a revision at which the clusters were identical, which proves that the target is a
@@ -342,16 +378,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     ) -> Result<(), Error> {
         self.skip_unmarked(cursor).await?;
         let has_left = state.is_new_active == Some(!self.options.is_reverse);
-        // Earlier versions record nothing at the target, so this cannot be an error.
-        if has_left && state.phase == Phase::Switched && !state.is_confirmed {
-            self.host.note(format!(
-                "warning: {} has no record of the cutover that blocks {}; if clients have moved to \
-                 another cluster, it lacks their writes",
-                self.target.identity().name,
-                self.source.identity().name
-            ));
-        }
-        if has_left && (state.is_confirmed || self.is_cut_over(cursor).await?) {
+        if has_left && state.is_confirmed {
             self.stage.set(Stage::Switched);
             return Ok(());
         }
@@ -385,6 +412,15 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         state: State,
         opposite: &Stored,
     ) -> Result<(), Error> {
+        if !state.is_confirmed && self.options.is_one_way {
+            return Err(Error::Failed(format!(
+                "{} has no record of the cutover that blocks {}\n\
+                 repeat an interrupted cutover; otherwise, if the clients use that cluster, run \
+                 this command once without --one-way",
+                self.source.identity().name,
+                self.target.identity().name
+            )));
+        }
         // Without this, clearing the alarm would erase the only record of the cutover.
         if !state.is_confirmed {
             let record = Position {
@@ -409,40 +445,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.host.note(format!("{} accepts writes again", self.target.identity().name));
         // Clients may still be renewing them at the target, and noticing that takes a while.
         self.source.renew(&leases.iter().copied().collect::<Vec<_>>()).await?;
-        self.leases.ensure(&leases, true).await.map(drop)
-    }
-
-    /// Whether the target has received every client write of a source that is marked as switched. A
-    /// cancellation can race with that mark, and version 0.2.0 sets it at the start.
-    async fn is_cut_over(&self, cursor: &Cursor) -> Result<bool, Error> {
-        let mut revision = cursor.revision;
-        if !(1..=cursor.target_revision).contains(&revision) {
-            return Ok(false);
-        }
-        while revision < self.status.source_revision.get() {
-            let revisions = match self.source.changes(revision, true, HISTORY_WAIT).await {
-                Err(Error::Compacted) => return self.is_source_unchanged_since(revision).await,
-                revisions => revisions?,
-            };
-            for next in revisions {
-                // A blocked Callboard cluster still lets leases expire.
-                if !next.changes.iter().all(Change::is_leased_delete) {
-                    return Ok(false);
-                }
-                revision = next.number;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Whether none of the source's keys was written after `revision`.
-    async fn is_source_unchanged_since(&self, revision: i64) -> Result<bool, Error> {
-        let mut keys = Keys::new(self.source, 0);
-        while let Some(entry) = keys.next().await? {
-            if entry.mod_revision > revision {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        self.leases.ensure(&leases, true).await?;
+        self.leases.mark_all_watched(); // no client can have returned to a blocked cluster
+        Ok(())
     }
 }

@@ -67,6 +67,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         cursor: &mut Cursor,
         steps: Vec<WriteStep>,
     ) -> Result<(), Error> {
+        Box::pin(self.check_deletions(cursor, &steps)).await?;
         let mut steps = VecDeque::from(steps);
         while !steps.is_empty() {
             let fits = |step: &&WriteStep| step.operations.len() < self.options.operations_max;

@@ -3,6 +3,7 @@
 //!
 //! `CALLBOARD_SEEDS` sets the number of seeds, and `CALLBOARD_SEED` the first.
 
+mod active_cluster;
 mod efficiency;
 mod leases;
 mod model;

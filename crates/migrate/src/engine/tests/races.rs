@@ -8,7 +8,10 @@ use super::{
     situations::{put, quiet, set},
     world::World,
 };
-use crate::engine::{contract::Access, position::mark};
+use crate::engine::{
+    contract::{Access, DESTINATION_LEASE},
+    position::mark,
+};
 
 /// Runs a test for delays of up to 1.5 seconds, each in a quiet world with a stored position.
 fn at_every_moment(test: impl Fn(&mut World, u64)) {
@@ -158,6 +161,7 @@ fn repeated_cutover_notices_a_lease_that_lapses_meanwhile() {
         world.run_for(1000);
         process.fault.set(Some(Fault::Crash));
         (world.model(0).access, world.model(1).is_auth_enabled) = (Access::Switched, true);
+        world.model(1).grant(DESTINATION_LEASE, 900, Duration::ZERO).unwrap();
         let process = world.start(world.switch());
         // Nothing can protect a lease after the last renewal, which follows this check.
         world.run_until(delay, |world| {

@@ -273,6 +273,8 @@ fn cutover_that_version_0_2_left_incomplete_is_completed() {
         let mut world = quiet(is_restored);
         put(&mut world, 0, "e");
         world.model(0).access = Access::Switched;
+        assert_rejected(&mut world, "alarm disarm");
+        world.model(0).access = Access::Accepted;
         assert_eq!(world.run(world.switch()), "");
     }
 }
@@ -287,11 +289,7 @@ fn cutover_to_another_cluster_is_not_confirmed_for_a_stale_copy() {
     }
     world.model(0).compact(i64::MAX);
     world.model(0).access = Access::Switched;
-    world.may_renumber = true;
-    let process = world.start(world.switch());
-    assert_eq!(world.finish(&process), "");
-    assert!(world.model(1).content(b"h").is_some());
-    assert!(process.notes.borrow().iter().any(|note| note.contains("no record of the cutover")));
+    assert_rejected(&mut world, "no record of the cutover");
 }
 
 #[test]
@@ -341,7 +339,7 @@ fn revision_that_changes_a_key_twice_or_skips_keys_is_replicated_in_step() {
 fn leased_keys_of_early_clients_are_respected() {
     with_replica(|world| {
         let id = world.grant(2);
-        world.start(world.replicate());
+        let process = world.start(world.replicate());
         world.run_for(2500);
         // A client deletes one key of its lease, and writes another with a lease of its own.
         world.delete(1, &format!("leased0-{id}"));
@@ -352,6 +350,7 @@ fn leased_keys_of_early_clients_are_respected() {
         world.model(1).revoke(id);
         world.run_for(3000);
         assert_eq!(world.model(0).content(format!("leased0-{id}").as_bytes()), None);
+        process.fault.set(Some(Fault::Crash));
         world.model(1).apply(&[set("first", "wrong", 0), mark(0)]);
         assert_eq!(world.run(world.switch()), "");
         world.leases.insert(-1, Duration::ZERO);
@@ -409,7 +408,7 @@ fn earlier_run_yields_to_a_later_one() {
         second.fault.set(Some(Fault::Crash));
         let message = switch_with(world, |world| {
             let mut position = position(world);
-            position.run += 5;
+            position.run += 10;
             world.model(1).apply(&[position.store()]);
         });
         assert!(message.contains("taken over") && world.model(0).access == Access::Switching);

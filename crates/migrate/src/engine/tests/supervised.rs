@@ -89,7 +89,7 @@ impl Site {
         waiters.for_each(|locker| locker.side = self.world.active);
         self.is_switched = false;
         if self.world.active == 0 {
-            // An earlier forward process may have been rejected, so the operator waits that out.
+            // An earlier forward process may have been rejected, so the operator lifts that.
             self.world.model(1).leases.remove(&REJECTION_LEASE);
         }
         self.service = Some(self.world.start(self.world.replicate()));

@@ -32,6 +32,8 @@ pub struct World {
     /// The cluster that most clients use. They move when a cutover exits with status 0.
     pub active: usize,
     pub has_clients: bool,
+    /// Whether clients make changes that leave no room for a position.
+    pub has_large_changes: bool,
     /// Whether some clients stay with each cluster.
     pub has_stragglers: bool,
     /// One in this many client steps compacts a cluster, or none if 0.
@@ -57,6 +59,7 @@ impl World {
             network: Rc::new(Network::new(seed)),
             active: 0,
             has_clients: false,
+            has_large_changes: true,
             has_stragglers: false,
             compaction_rarity: 0,
             ledger: BTreeMap::new(),
@@ -85,7 +88,13 @@ impl World {
     /// Returns the options for replicating from the active cluster.
     pub fn replicate(&self) -> Options {
         let (is_reverse, operations_max) = (self.active == 1, OPERATIONS_MAX);
-        Options { is_reverse, switch_timeout: None, may_overwrite: false, operations_max }
+        Options {
+            is_reverse,
+            is_one_way: false,
+            switch_timeout: None,
+            may_overwrite: false,
+            operations_max,
+        }
     }
 
     pub fn switch(&self) -> Options {
@@ -202,13 +211,13 @@ impl World {
             0..6 => self.put(active, &[key("key")], 0),
             6..8 => self.delete(active, &key("key")),
             8 => self.put(active, &["shared/key".to_owned()], 0),
-            9 => {
+            9 if self.has_large_changes => {
                 let prefix = key("many");
                 let keys = (0..OPERATIONS_MAX).map(|number| format!("{prefix}-{number}"));
                 self.put(active, &keys.collect::<Vec<_>>(), 0);
             }
             10 if network.one_in(2) => self.delete(active, "many"),
-            11 if network.one_in(2) => {
+            11 if self.has_large_changes && network.one_in(2) => {
                 self.counter += 1;
                 let value = format!("{:VALUE_BYTES_MAX$}", self.counter);
                 self.write(active, vec![Operation::set("large".into(), Some((value.into(), 0)))]);
