@@ -113,7 +113,7 @@ mod tests {
         ] {
             let args = line.split(' ').map(Into::into).collect();
             let error =
-                parse::<crate::CommandLine>(Program::Etcdctl, args, &HashMap::new()).unwrap_err();
+                parse::<crate::CommandLine>(Program::Etcdctl, args, &HashMap::new()).err().unwrap();
             assert_eq!(super::message(&error), message, "{line}");
         }
     }
