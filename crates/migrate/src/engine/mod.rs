@@ -285,7 +285,12 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
 
     async fn mirror_leases(&self) -> Result<Infallible, Error> {
         loop {
-            let result = self.leases.sync(self.status.revision.get(), false).await;
+            // With `--reverse`, only the replicating process keeps an ended lease until its end is
+            // copied. It would take another process's renewals for those of a returned client.
+            let is_replicating = self.is_follower() && self.stage.get() != Stage::Starting;
+            let keeps_ended = is_replicating || !self.options.is_reverse;
+            let copied = if keeps_ended { self.status.revision.get() } else { i64::MAX };
+            let result = self.leases.sync(copied, false).await;
             if let Err(error @ Error::Failed(_)) = result {
                 return Err(error);
             }
