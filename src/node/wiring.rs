@@ -42,7 +42,7 @@ use crate::{
     clock::wall_clock,
     config::Config,
     metrics::Metrics,
-    published::PublishedState,
+    published::{PublishedState, TokenSession},
     service::{RaftNodeHandle, StoreHandle},
     storage::{
         recovery::Recovered,
@@ -105,7 +105,7 @@ impl Wiring<'_> {
     /// Starts Store, RaftNode, WalWriter and Snapshotter from the recovered state.
     pub(super) fn start_actors(
         &self,
-        recovered: Recovered,
+        mut recovered: Recovered,
         wal: Wal,
         snapshots: SnapshotDir,
         peering: &PeerRuntime,
@@ -121,6 +121,10 @@ impl Wiring<'_> {
         let status = Arc::new(WalStatus::default());
         status.snapshot_index.store(snapshot_index.0, Ordering::Release);
 
+        for login in recovered.logins.drain(..) {
+            let session = TokenSession { user: login.user, auth_revision: login.auth_revision };
+            published.sessions.add(login.token, session, login.time);
+        }
         let store_driver = boot::store_driver(config, published, self.stats, metrics);
         let raft_driver =
             boot::raft_driver(config, recovered, published, wal_limiter, Arc::clone(&status))?;

@@ -13,19 +13,24 @@ use std::{
 };
 
 use super::{
+    apply::Applied,
     disk::{Disk, DiskError, read_ahead},
     mvcc::{Member, State},
     snapshot::{InvalidSnapshot, SnapshotDir, SnapshotError, SnapshotMeta},
     state_file::{self, StateFileError},
+    v3::V3Applied,
     wal::{
         Entry, HardState, Record, RecoveryReport, SnapshotMark, Wal, WalBatch, WalError, WalMeta,
         WalOptions, WalReplay,
     },
 };
 use crate::{
-    command::{Proposal, UnsupportedCommand},
-    types::{ClusterId, Index, Term},
+    command::{AuthChange, Command, Proposal, TokenHash, UnsupportedCommand, V3Command, V3Op},
+    types::{ClusterId, Index, Term, UnixNanos},
 };
+
+/// The number of logins that recovery retains.
+const LOGINS_MAX: usize = 1 << 16;
 
 /// The reason that a member cannot start from its data.
 #[derive(Debug, thiserror::Error)]
@@ -129,6 +134,19 @@ pub struct Recovered {
     pub report: RecoveryReport,
     /// Number of entries that were applied from the log.
     pub replayed: u64,
+    /// The most recent logins among those entries, oldest first. The state holds no tokens.
+    pub logins: Vec<ReplayedLogin>,
+}
+
+/// A successful login in the log. Its token may have expired or been revoked since.
+#[derive(Debug)]
+pub struct ReplayedLogin {
+    pub token: TokenHash,
+    pub user: String,
+    /// The auth revision at which the password was checked.
+    pub auth_revision: u64,
+    /// When the login was proposed.
+    pub time: UnixNanos,
 }
 
 /// Reads the snapshot and the log without modifying them. `initial_state` returns the state before
@@ -239,6 +257,7 @@ fn read_and_open(
         invalid,
         report,
         replayed: applied.0 - base_index.0,
+        logins: applier.logins.into(),
     };
     Ok((recovered, replay, applier.in_replaced_log))
 }
@@ -317,6 +336,7 @@ struct Applier {
     base_term: Term,
     pending: VecDeque<(Entry, DecodedProposal)>,
     recent: RecentLog,
+    logins: VecDeque<ReplayedLogin>,
     /// True while reading records that an installed snapshot has superseded.
     in_replaced_log: bool,
     /// The most memory that the state has had since it was last defragmented.
@@ -332,6 +352,7 @@ impl Applier {
             base_term,
             pending,
             recent,
+            logins: VecDeque::new(),
             in_replaced_log: false,
             peak_bytes: 0,
         }
@@ -375,11 +396,34 @@ impl Applier {
         while let Some((entry, proposal)) = self.pending.pop_front_if(|(entry, _)| {
             entry.index <= commit && entry.index == self.state.applied_index.next()
         }) {
-            self.state.replay(entry.index, entry.term, proposal?.as_ref());
+            let proposal = proposal?;
+            let applied = self.state.replay(entry.index, entry.term, proposal.as_ref()).applied;
+            if let (Some(proposal), Applied::V3(V3Applied { result: Ok(_), .. })) =
+                (proposal, applied)
+            {
+                self.keep_login(proposal);
+            }
             self.free_compacted();
             self.keep_recent(entry);
         }
         Ok(())
+    }
+
+    /// Retains a successful proposal if it is a login.
+    fn keep_login(&mut self, proposal: Proposal) {
+        if let Command::V3(V3Command { op: V3Op::Auth(change), .. }) = proposal.command
+            && let AuthChange::Login { user, token, auth_revision } = change
+        {
+            if self.logins.len() == LOGINS_MAX {
+                self.logins.pop_front();
+            }
+            self.logins.push_back(ReplayedLogin {
+                token,
+                user,
+                auth_revision,
+                time: proposal.time,
+            });
+        }
     }
 
     /// Frees memory no later than the running member did, so that the replay needs no more of it.

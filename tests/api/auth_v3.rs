@@ -412,6 +412,31 @@ fn streaming_rpcs_check_permissions() {
     assert_eq!(observed.end().message, DENIED);
 }
 
+/// Some clients, such as npm's `etcd3`, do not log in again when they reconnect a watch.
+#[test]
+fn tokens_survive_a_restart_unless_they_are_revoked() {
+    let mut server = Server::start(&[FAST_BCRYPT]);
+    let grpc = Grpc::connect(server.client_addr());
+    enable(&grpc);
+    let root = login(&grpc, "root", "pw-root").unwrap();
+    let revoked = login(&grpc, "bob", "pw-bob").unwrap();
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "bob".into(),
+        password: "new".into(),
+        ..Default::default()
+    };
+    call(&grpc, Some(&root), "/etcdserverpb.Auth/UserChangePassword", &change.encode_to_vec())
+        .unwrap();
+    let valid = login(&grpc, "bob", "new").unwrap();
+    server.terminate();
+    server.spawn();
+    server.wait_ready();
+    let grpc = Grpc::connect(server.client_addr());
+    let read = pb::RangeRequest { key: "in/k".into(), ..Default::default() }.encode_to_vec();
+    call(&grpc, Some(&valid), "/etcdserverpb.KV/Range", &read).unwrap();
+    assert!(call(&grpc, Some(&revoked), "/etcdserverpb.KV/Range", &read).is_err());
+}
+
 #[test]
 fn users_survive_a_restart_and_no_secret_is_logged_or_stored() {
     let mut server = Server::start(&[FAST_BCRYPT, "--log-level=debug"]);
