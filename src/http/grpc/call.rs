@@ -47,6 +47,7 @@ pub fn start(
     client_version: &ClientVersion,
     request: Request<RecvStream>,
     respond: SendResponse<TrackedBytes>,
+    is_reset: bool,
 ) {
     let (head, body) = request.into_parts();
     let stall_timer = context.stall_timer(from.address);
@@ -67,6 +68,9 @@ pub fn start(
     };
     responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
+    if is_reset {
+        return; // dropping the responder counts the call as canceled
+    }
     let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));

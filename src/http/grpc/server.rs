@@ -148,20 +148,29 @@ async fn accept_requests<S>(
             }
             // On error, h2 has already sent the reason to the client.
             let Some(Ok((request, mut respond))) = ready!(accepted) else { return Poll::Ready(()) };
-            if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
+            let is_reset = respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();
+            if is_reset {
                 if excess_resets == PENDING_RESETS_MAX {
                     connection.abrupt_shutdown(h2::Reason::ENHANCE_YOUR_CALM);
                 }
                 excess_resets += 1;
-                continue;
+            } else {
+                excess_resets = excess_resets.saturating_sub(1);
             }
-            excess_resets = excess_resets.saturating_sub(1);
             let (open_call, headers) = (OpenCall::new(&activity), request.headers());
             if context.apis.has_grpc() && (metadata::is_grpc(headers) || !context.apis.has_http()) {
                 let version =
                     ClientVersion::of(headers, &mut client_version, &context.api.monitoring.grpc);
-                call::start(open_call, &context, (&from, &tracked), version, request, respond);
-            } else {
+                call::start(
+                    open_call,
+                    &context,
+                    (&from, &tracked),
+                    version,
+                    request,
+                    respond,
+                    is_reset,
+                );
+            } else if !is_reset {
                 let (context, from) = (Rc::clone(&context), (from.clone(), Rc::clone(&tracked)));
                 actix::spawn(bridge::handle(open_call, context, from, request, respond));
             }
