@@ -66,6 +66,12 @@ impl MemoryStatus {
         Some((capacity(memory) + state.size_bytes()).saturating_sub(self.data_bytes(state)))
     }
 
+    /// Returns how many connections a client listener may have. If memory is exhausted, some remain
+    /// possible, so that an operator can delete keys.
+    pub fn connections_max(&self) -> usize {
+        if self.is_exhausted.load(Relaxed) { 256 } else { usize::MAX }
+    }
+
     /// Returns whether writes must slow down until memory has been freed.
     pub fn is_short(&self) -> bool {
         self.is_short.load(Relaxed)

@@ -5,6 +5,8 @@
 
 use std::{
     env,
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
     ops::Range,
     panic::catch_unwind,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -23,7 +25,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised";
+const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised,connections";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -31,6 +33,7 @@ fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
     rows.push(("raised".into(), Box::new(raised_limit)));
+    rows.push(("connections".into(), Box::new(many_connections)));
     for count in [1, 3] {
         rows.push((format!("upgrade-{count}"), Box::new(move || upgrade(count))));
         // The last number is the least percentage of the memory that medium values must fill.
@@ -100,6 +103,29 @@ fn fill(count: usize, mib: u64, len: u64, percent_min: u64) {
     restart(&mut members);
     assert!(members.iter().all(|member| count_keys(member) == 0));
     members.iter_mut().for_each(Container::kill);
+}
+
+/// Opens long polls until they have used up the memory that the data leaves.
+fn many_connections() {
+    const POLLS_MAX: usize = 9000;
+    assert!(callboard::http::server::files_max() > POLLS_MAX as u64 + 1000, "raise ulimit -n");
+    let mut members = Container::cluster(&[128]);
+    restart(&mut members);
+    assert!(write(&members, 0..50, LARGE, key));
+    let open = || -> io::Result<TcpStream> {
+        let mut stream = TcpStream::connect(members[0].client)?;
+        stream.write_all(b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        stream.read_exact(&mut [0])?;
+        Ok(stream)
+    };
+    let polls: Vec<_> = (0..POLLS_MAX).map_while(|_| open().ok()).collect();
+    note(format!("  {} long polls fit", polls.len()));
+    assert!((500..POLLS_MAX).contains(&polls.len()));
+    drop(polls);
+    members[0].wait_ready();
+    wait_for_no_alarm(&members[0]);
+    assert_eq!(count_keys(&members[0]), 50);
+    members[0].kill();
 }
 
 /// Upgrades one member at a time, with 330 MiB of values in 512 MiB. No write may be rejected.

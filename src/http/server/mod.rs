@@ -311,10 +311,11 @@ fn connections<C: Connection>(
                 .h1(app());
             let http = Rc::new(http1.new_service(()).await?);
             let http2 = actix_service::boxed::service(app().new_service(()).await?);
-            let grpc = Rc::new(GrpcContext::new(api, http2, apis));
+            let grpc = Rc::new(GrpcContext::new(Arc::clone(&api), http2, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
                 let permit = connection.address().and_then(|from| {
-                    let permit = limiter.acquire(from);
+                    let permit =
+                        limiter.acquire_up_to(from, api.published.memory.connections_max());
                     if permit.is_none() {
                         grpc.clients().reject_connection(from);
                     }

@@ -65,9 +65,18 @@ impl ConnectionLimiter {
 
     /// Registers a connection. Returns `None` if a limit is reached.
     pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+        self.acquire_up_to(address, usize::MAX)
+    }
+
+    /// Like [`Self::acquire`], with a further limit on the listener's connections.
+    pub fn acquire_up_to(
+        self: &Arc<Self>,
+        address: IpAddr,
+        max: usize,
+    ) -> Option<ConnectionPermit> {
         let address = limit_key(address);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.all >= open.max {
+        if open.all >= open.max.min(max) {
             self.metrics.rejected_by_listener.fetch_add(1, Ordering::Relaxed);
             return None;
         }
