@@ -26,13 +26,6 @@ class Exemption:
 
 EXCEPTIONS = [
     Exemption(
-        "rolling-restart upgrade",
-        "npm-etcd3",
-        "watch",
-        "As in etcd, a restarted member does not know earlier tokens. The watcher fails if it "
-        "reconnects to such a member before another call has logged in again",
-    ),
-    Exemption(
         "upgrade",
         "python-etcd",
         "watch",
