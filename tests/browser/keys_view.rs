@@ -115,7 +115,9 @@ fn draft_of_a_deleted_key_can_still_be_saved() {
     page.fill(field("Value"), "mine");
     page.click(link("History"));
     page.wait_gone(button("Save…"));
+    page.wait_text("No earlier changes");
     dashboard.delete("motd");
+    page.wait_text("The key has changed"); // the links move when the key's details disappear
     page.click(link("Value"));
     page.wait_text("Another client deleted this key while you were editing");
     page.click(button("Compare"));

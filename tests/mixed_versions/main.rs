@@ -45,9 +45,11 @@ impl Load {
     }
 
     fn wait_for(&self, writes: usize) {
-        let target = self.acknowledged.load(Ordering::Relaxed) + writes;
-        let reached = || (self.acknowledged.load(Ordering::Relaxed) >= target).then_some(());
-        assert!(poll(SETTLE, reached).is_some(), "the cluster accepts no writes");
+        let count = || self.acknowledged.load(Ordering::Relaxed);
+        // Each write has its own timeout, so that only a lack of progress fails.
+        for done in (count()..).take(writes) {
+            poll(SETTLE, || (count() > done).then_some(())).expect("the cluster accepts no writes");
+        }
     }
 
     /// Checks that all members have every acknowledged write and the same state hash.

@@ -452,7 +452,7 @@ fn problems_are_detected_from_metrics() {
         ),
         (
             &["callboard_tls_certificate_untrusted 1"],
-            "warning: the trusted CAs of n2 no longer validate its certificate",
+            "warning: the trusted cas of n2 no longer validate its certificate",
         ),
     ] {
         check_metrics(lines, expected);
