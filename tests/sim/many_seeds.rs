@@ -77,7 +77,9 @@ fn planted_bugs_are_found() {
         (Planted::IgnoredConflict, &[Invariant::HistoriesNeverMix]),
         (Planted::UncheckedPeerUrl, &[Invariant::Membership]),
     ] {
-        let found = (0..SEEDS).find_map(|seed| {
+        // Few seeds have a clone that exposes this bug, so the search starts close to one.
+        let first = if planted == Planted::UncheckedPeerUrl { 60 } else { 0 };
+        let found = (first..SEEDS).chain(0..first).find_map(|seed| {
             let options = Options { seed, planted: Some(planted), ..Options::default() };
             runner::run(&options).broken.map(|broken| (seed, broken))
         });
