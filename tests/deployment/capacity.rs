@@ -105,7 +105,7 @@ fn fill(count: usize, mib: u64, len: u64, percent_min: u64) {
     members.iter_mut().for_each(Container::kill);
 }
 
-/// Opens long polls until they have used up the memory that the data leaves.
+/// Opens long polls until the member's memory is exhausted. It must reject further ones, and recover.
 fn many_connections() {
     const POLLS_MAX: usize = 9000;
     assert!(callboard::http::server::files_max() > POLLS_MAX as u64 + 1000, "raise ulimit -n");

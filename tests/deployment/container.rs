@@ -1,4 +1,4 @@
-//! A member on loopback ports, in a memory cgroup of its own.
+//! A member on loopback ports, in a dedicated memory cgroup.
 
 use std::{
     fs,

@@ -164,7 +164,7 @@ impl JobRunner {
         Ok(())
     }
 
-    /// Deletes expired files.
+    /// Deletes the backup files that the retention policy does not keep.
     fn prune(&mut self, now: UnixNanos, failing_for: Duration) -> Result<(), BackupError> {
         let Listing { mut catalog, markers } = self.list(Index(0))?;
         // Only a verified full backup can replace earlier files.

@@ -23,7 +23,7 @@ pub(super) enum Pressure {
     Steady,
     /// Near the limit and growing, so writes slow down.
     Growing,
-    /// Writes stop.
+    /// Almost no memory is free, so writes wait or are rejected.
     Exhausted,
 }
 

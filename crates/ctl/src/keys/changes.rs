@@ -134,7 +134,7 @@ pub fn warn_if_split(context: &Context, changes: &[PlannedChange], on_conflict: 
     }
 }
 
-/// Applies the changes.
+/// Writes the planned changes to the cluster, in as few transactions as possible.
 pub async fn write(
     context: &Context,
     changes: &[PlannedChange],
