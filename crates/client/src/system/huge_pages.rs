@@ -1,4 +1,4 @@
-//! Disables transparent huge pages, which the allocator asks for. They would make the untouched parts
+//! Disables transparent huge pages, which some systems impose. They would make the untouched parts
 //! of its pages resident, and quadruple the memory of an idle command.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
