@@ -1,0 +1,55 @@
+# shellcheck shell=bash
+# Functions for the hidden steps of the manual's pages; see README.md. `run` enforces the timeout.
+
+eventually() {
+    [ $# -gt 1 ] || set -- eval "$1"
+    until "$@"; do sleep 0.1; done
+}
+
+ready() {
+    eventually curl --silent --fail --max-time 5 "${1:-http://127.0.0.1:2379}/readyz" "${@:2}"
+}
+
+watching() {
+    eventually "curl --silent http://127.0.0.1:2379/metrics |
+        awk '/under_way.class=\"held\"/ { held = \$2 } END { exit held < ${1:-1} }'"
+}
+
+stop() {
+    local pid
+    kill "$@" || return
+    for pid; do eventually "! kill -0 $pid 2> /dev/null"; done
+}
+
+# await_member PID PORT LOG: waits for readiness, or prints the log of a member that has exited.
+await_member() {
+    until curl --silent --fail --max-time 5 "http://127.0.0.1:$2/readyz"; do
+        kill -0 "$1" || { cat "$3"; return 1; }
+        sleep 0.1
+    done
+}
+
+# Members are disowned so that a page's `wait` does not wait for them.
+member() {
+    callboard serve "$@" &>> member.log &
+    MEMBER=$!
+    disown
+    await_member "$MEMBER" 2379 member.log
+}
+
+cluster() {
+    local name pid url=http://127.0.0.1
+    local -A port=([a]=2379 [b]=22379 [c]=32379)
+    for name in a b c; do
+        local client=$url:${port[$name]} peer=$url:$((port[$name] + 1))
+        callboard serve --name $name --initial-cluster a=$url:2380,b=$url:22380,c=$url:32380 \
+            --listen-client-urls "$client" --advertise-client-urls "$client" \
+            --listen-peer-urls $peer --initial-advertise-peer-urls $peer "$@" &>> $name.log &
+        declare -g "MEMBER_$name=$!"
+        disown
+    done
+    for name in a b c; do
+        pid=MEMBER_$name
+        await_member "${!pid}" "${port[$name]}" $name.log || return
+    done
+}
