@@ -2,7 +2,7 @@
 #
 # Each cluster needs a dedicated scrape job whose name contains "callboard".
 # Rules on metrics that other programs export too apply only to jobs with callboard_build_info.
-# docs/monitoring.md lists the same alerts, descriptions and commands; a test compares them.
+# docs/alerts.md is generated from this file.
 #
 # severity: critical - clients are affected, or data is at risk
 #           warning  - clients will be affected

@@ -36,7 +36,7 @@ EXCEPTIONS = [
         "etcdctl-v2 python-etcd node-etcd",
         "watch",
         "A v2 long poll returns one event, so these clients stop or skip keys at "
-        "[error 401](api-coverage.md#v2-long-polls). In etcd, a transaction cannot change v2 keys",
+        "[error 401](v2-api.md#v2-long-polls). In etcd, a transaction cannot change v2 keys",
     ),
     Exemption(
         "revoke-then-grant",

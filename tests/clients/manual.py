@@ -1,9 +1,10 @@
-"""Checks the tables of the manual against the expectations. UPDATE_GOLDEN=1 rewrites them."""
+"""Checks the page of the manual against the expectations. UPDATE_GOLDEN=1 rewrites it."""
 
 import difflib
 import os
 import re
 import sys
+import textwrap
 from collections import defaultdict
 
 from clients import CLIENTS, ROOT
@@ -40,6 +41,14 @@ def describe_clients(names):
     return ", ".join(dict.fromkeys(map(describe, chosen)))
 
 
+def describe_exception(it):
+    text = (
+        f"- {quote(it.events.split())} can stop the {' and '.join(it.activities.split())} of "
+        f"{describe_clients(it.clients.split())}. {it.reason}."
+    )
+    return textwrap.fill(text, 100, subsequent_indent="  ", break_on_hyphens=False) + "\n"
+
+
 def replace_table(page, header, rows):
     header_line, *lines = [f"| {' | '.join(row)} |\n" for row in [header, *rows]]
     table = "".join([header_line, "|---" * len(header) + "|\n", *lines])
@@ -58,19 +67,9 @@ def main():
             for it in CLIENTS
         ],
     )
-    expected = replace_table(
-        expected,
-        ["Events", "Clients", "Activities", "Reason"],
-        [
-            [
-                quote(it.events.split()),
-                describe_clients(it.clients.split()),
-                ", ".join(it.activities.split()),
-                it.reason,
-            ]
-            for it in EXCEPTIONS
-        ],
-    )
+    # The list of exceptions ends the page.
+    list_start = expected.index("\n- ", expected.index("\n## Exceptions\n")) + 1
+    expected = expected[:list_start] + "".join(map(describe_exception, EXCEPTIONS))
     errors = list(table_errors())
     described = found.partition("\n## Events\n")[2].partition("\n## ")[0]
     errors += [f"{PAGE} lacks {it.name}" for it in EVENTS if f"`{it.name}`" not in described]

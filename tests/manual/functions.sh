@@ -53,3 +53,23 @@ cluster() {
         await_member "${!pid}" "${port[$name]}" $name.log || return
     done
 }
+
+# The operations guides run member nN at 10.0.0.N. Their commands run on the host of n1.
+start_host() {
+    local url=http://10.0.0 loopback=
+    [ "$1" != 1 ] || loopback=,http://127.0.0.1:2379
+    ip address replace 10.0.0.1/24 dev lo
+    callboard serve --name "n$1" --cors none \
+        --initial-cluster n1=$url.1:2380,n2=$url.2:2380,n3=$url.3:2380 \
+        --listen-client-urls "$url.$1:2379$loopback" --advertise-client-urls "$url.$1:2379" \
+        --{listen,initial-advertise}-peer-urls="$url.$1:2380" "${@:2}" &>> "n$1.log" &
+    declare -g "MEMBER_n$1=$!"
+    disown
+}
+
+three_hosts() {
+    local n
+    for n in 1 2 3; do start_host $n "$@"; done
+    for n in 1 2 3; do ready http://10.0.0.$n:2379; done
+    eventually callboard move-leader n1
+}

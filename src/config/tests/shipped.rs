@@ -19,9 +19,9 @@ const HEAD: &str = "\
 const IGNORED_HEAD: &str = "\
 # Ignored options
 
-These etcd options are accepted as flags, variables and keys, so that an etcd configuration starts
-unchanged. They have no effect, and the log has a notice for each one that is set.
-[config/callboard.toml](../config/callboard.toml) lists all other options.
+Callboard accepts the following etcd options, so you can leave them in a configuration that you bring
+from etcd. They have no effect, and the member logs a notice for each one that is set.
+[Options](options.md) lists the options that do have an effect.
 
 | Options | Why they have no effect |
 |---|---|";

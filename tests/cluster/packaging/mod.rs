@@ -1,5 +1,5 @@
 //! Tests the files in `packaging/`: the `StatefulSet`'s pods form a cluster with TLS and export
-//! every metric that the dashboard and the alerting rules use, and the manual lists every alert.
+//! every metric that the dashboard and the alerting rules use.
 
 mod lost_volume;
 mod pods;
@@ -90,48 +90,6 @@ fn manifests_allow_no_foreign_origin() {
     for path in ["config/callboard.service", "packaging/Containerfile"] {
         assert!(!read(path).to_lowercase().contains("cors"), "{path}");
     }
-}
-
-#[test]
-fn the_manual_lists_each_alert() {
-    let mut alerts: Vec<(&str, Vec<&str>, &Value)> = Vec::new();
-    let rules = rules();
-    for rule in &rules {
-        let (name, severity) = (text(&rule["alert"]), text(&rule["labels"]["severity"]));
-        match alerts.last_mut().filter(|(last, ..)| *last == name) {
-            Some((_, severities, annotations)) => {
-                severities.push(severity);
-                for shared in ["description", "command"] {
-                    assert_eq!(annotations[shared], rule["annotations"][shared], "{name}");
-                }
-            }
-            None => alerts.push((name, vec![severity], &rule["annotations"])),
-        }
-    }
-    let expected = alerts.iter().map(|(name, severities, annotations)| {
-        let (description, command) =
-            (text(&annotations["description"]), text(&annotations["command"]));
-        format!("| `{name}` | {} | {description} | `{command}` |", severities.join(", "))
-    });
-    let expected: Vec<String> = expected.collect();
-    let manual = read("docs/monitoring.md");
-    let listed = manual.lines().filter(|line| line.starts_with("| `Callboard"));
-    let listed: Vec<String> = listed.map(without_links).collect();
-    assert!(
-        listed == expected,
-        "the rows in docs/monitoring.md should be\n{}",
-        expected.join("\n")
-    );
-}
-
-/// Replaces each Markdown link with its text.
-fn without_links(markdown: &str) -> String {
-    let mut parts = markdown.split("](");
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        text.push_str(part.split_once(')').map_or("", |(_, rest)| rest));
-    }
-    text.replace('[', "")
 }
 
 #[test]
