@@ -1,4 +1,4 @@
-# A three-member cluster with TLS. See "Kubernetes" in docs/installation.md.
+# A three-member cluster with TLS. See docs/kubernetes.md.
 #
 #   kubectl apply -k packaging/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -23,7 +23,7 @@ use crate::{
 
 pub const ALL: [usize; 3] = [0, 1, 2];
 const QUOTA_BYTES: u64 = 128 << 20;
-/// The bound in docs/configuration.md.
+/// The bound in docs/sizing.md.
 pub const MEMORY_BYTES_MAX: u64 = QUOTA_BYTES * 3 / 2 + (256 << 20);
 /// Small segments and frequent snapshots let light load exercise what heavy load would.
 pub const SEGMENT_BYTES: u64 = 2 << 20;

@@ -30,7 +30,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The bound in docs/configuration.md for a member with continuous backup.
+    /// The bound in docs/sizing.md for a member with continuous backup.
     pub fn with_backup() -> Limits {
         let store = 128 * MIB;
         let flags = format!("--quota-backend-bytes={store} --backup-to=$PWD/backup");

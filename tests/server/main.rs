@@ -24,6 +24,5 @@ mod services;
 mod settings_effects;
 mod terminal_log;
 mod tls_client_port;
-mod tutorial;
 mod unix_socket;
 mod v2_watchers;

@@ -1,10 +1,13 @@
 //! The configurations that the manual gives for other programs.
 
-/// Returns the contents of the first code block in docs/service-discovery.md or docs/plain-http.md
-/// that contains `text`, so that the tests run the documented configurations.
+/// Returns the contents of the first code block in the guides that contains `text`, so that the
+/// tests run the documented configurations.
 pub fn documented(text: &str) -> String {
-    let pages =
-        [include_str!("../../docs/service-discovery.md"), include_str!("../../docs/plain-http.md")];
+    let pages = [
+        include_str!("../../docs/service-discovery.md"),
+        include_str!("../../docs/plain-http.md"),
+        include_str!("../../docs/watch-keys.md"),
+    ];
     let mut blocks = pages.into_iter().flat_map(|page| page.split("```").skip(1).step_by(2));
     let block = blocks.find(|block| block.contains(text)).expect(text);
     block.split_once('\n').unwrap().1.to_owned()

@@ -1,5 +1,5 @@
 // The HTTP client for the member that serves the dashboard. It uses only public APIs: see
-// docs/plain-http.md for `/kv` and `/cluster`, and docs/api-coverage.md for `/v3`.
+// docs/plain-http-reference.md for `/kv` and `/cluster`, and docs/api-coverage.md for `/v3`.
 //
 // The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
@@ -114,7 +114,7 @@ export function nextRoute({ next }) {
  * Watches all keys that start with `prefix`, and reconnects automatically without missing changes.
  * Runs until the required `signal` is aborted or a permanent error occurs.
  *
- * Calls `handlers[type](data, id)` for each event listed in docs/plain-http.md, `handlers.open()`
+ * Calls `handlers[type](data, id)` for each event in docs/plain-http-reference.md, `handlers.open()`
  * and `handlers.interrupted()` when a connection opens and closes, and `handlers.progress(id)` with
  * each revision up to which all changes have been delivered.
  */

@@ -1,6 +1,6 @@
 //! The plain HTTP API, for `curl` and browsers: `/kv/a/b` addresses the key `/a/b`, the body is its
 //! value, and the `ETag` is its mod revision. `/kv?key=…` addresses keys that do not begin with a
-//! slash. See docs/plain-http.md for the reference.
+//! slash. See docs/plain-http-reference.md for the reference.
 //!
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
