@@ -1,4 +1,4 @@
-//! Service discovery with the recipes of docs/service-discovery.md: nginx in front of the members,
+//! Service discovery with the recipes of the manual: nginx in front of the members,
 //! four instances, and their consumers.
 //!
 //! Two instances use `callboard register`, and two the `curl` loop through nginx. The consumers are

@@ -1,5 +1,5 @@
 //! dig, Prometheus, Traefik and HAProxy find registered instances, and drop those that stop sending
-//! heartbeats. They use the configurations in docs/service-discovery.md.
+//! heartbeats. They use the configurations in docs/load-balancers.md.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
 //! A rolling restart under load fails no request through Traefik, HAProxy and nginx, with the
-//! recipes in docs/service-discovery.md.
+//! recipes in docs/service-discovery.md and docs/load-balancers.md.
 //!
 //! By default, each shutdown delay ends as soon as the proxies have dropped the instance. With
 //! `CALLBOARD_DOCUMENTED_DELAY=1`, it is the documented one, which a loaded machine may exceed.
