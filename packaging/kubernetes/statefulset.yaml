@@ -1,6 +1,6 @@
 # If a member loses its volume, do not edit this StatefulSet: the rolling update would restart
 # healthy members while that one is down, and lose quorum. Given an empty volume, the pod rejoins by
-# itself. See "Replacing a member on Kubernetes" in docs/clustering.md.
+# itself. See "On Kubernetes" in docs/replace-member.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
