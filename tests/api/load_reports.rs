@@ -73,10 +73,13 @@ fn a_client_that_keeps_changing_its_agent_does_not_grow_the_table() {
     for _ in 0..20 {
         send(addr, &Request::new("GET", "/version").header("User-Agent", "newcomer"));
     }
-    let report: ClientsReport = serde_json::from_value(json_of(&get(addr, "/clients"))).unwrap();
+    let page = |path| serde_json::from_value::<ClientsReport>(json_of(&get(addr, path))).unwrap();
+    let first = page("/clients");
+    assert_eq!((first.clients.len(), first.next.as_deref()), (100, Some("100")));
+    // The order depends on the request rates, and so on the machine's load.
+    let report = page("/clients?limit=1000");
     assert!(report.clients.iter().any(|load| load.client.agent == "newcomer"));
     assert!(report.total <= 257, "{}", report.total);
-    assert_eq!((report.clients.len(), report.next.as_deref()), (100, Some("100")));
     assert!(report.clients.iter().all(|load| load.client.agent.len() <= 128));
     assert!(report.clients.iter().any(|load| load.client.agent == "(others)"));
 }
