@@ -7,6 +7,7 @@
 
 mod hashes;
 mod key_range;
+mod kind;
 pub(crate) mod msgpack;
 mod v2_auth;
 mod v3;

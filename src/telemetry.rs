@@ -47,19 +47,6 @@ pub fn exit_with_failure() -> ! {
     std::process::exit(1)
 }
 
-/// Makes every panic abort the process. In builds that unwind, a panic would otherwise silently
-/// kill only one actor or thread.
-pub fn abort_on_panic() {
-    let default = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        tracing::error!(panic = %info, "internal error; aborting");
-        if flush() {
-            default(info); // it would wait forever for a stalled standard error
-        }
-        std::process::abort();
-    }));
-}
-
 /// Writes text for a person at a terminal, in order with the log lines.
 fn print(text: &str) {
     if let Some(outputs) = OUTPUTS.get() {

@@ -15,6 +15,7 @@ mod log_entry;
 #[cfg(test)]
 mod manual_tests;
 mod memory_check;
+mod panics;
 mod proxy;
 mod restore;
 mod revert_adoption;
@@ -186,6 +187,7 @@ fn run_tool(
             return 0;
         }
     };
+    panics::report_failed_entry();
     let result = match tool {
         Tool::Cert(args) => cert::run(args, streams),
         Tool::CheckDataDir(args) => check_data_dir::run(&args, streams),

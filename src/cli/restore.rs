@@ -1,6 +1,7 @@
-//! `callboard restore FILE DIR`: creates a data directory from a Callboard or etcd snapshot, or
-//! from the data directory of an etcd member with a v2 store.
+//! `callboard restore FILE DIR`: creates a data directory from a Callboard or etcd snapshot, from
+//! a member's data directory up to a limit, or from that of an etcd member with a v2 store.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,11 +11,14 @@ use super::{StdStreams, ToolResult, memory_check, snapshot_input};
 use crate::clock;
 use crate::config::Url;
 use crate::storage::{
+    cutoff::ReplayLimit,
     disk::{Disk, RealDisk},
     etcd_db::ImportedDatabase,
     member_init::{self, IdSeed, MemberInitError, NewCluster, RestoredMember},
     mvcc::State,
+    salvage,
 };
+use crate::types::{Index, Revision};
 
 /// Restore a snapshot as the first member of a new cluster
 #[derive(clap::Args)]
@@ -24,12 +28,23 @@ use crate::storage::{
     members with `callboard member add`.")]
 pub(super) struct RestoreArgs {
     /// A .snap file, the output of `snapshot save` from Callboard or etcd, or a copy of etcd's
-    /// member/snap/db. For a v2 store, an etcd data directory or the output of `etcdctl backup`
+    /// member/snap/db. For a v2 store, an etcd data directory or the output of `etcdctl backup`.
+    /// With --revision or --before-index, a stopped member's data directory, which is not modified
     #[arg(id = "FILE")]
     file: PathBuf,
     /// New data directory, which must not contain a member's data
     #[arg(id = "DIR")]
     dir: PathBuf,
+    /// Read a member's data directory up to revision N. Includes the changes to users and roles and
+    /// the lease grants that precede the next request that could change a key
+    #[arg(long, value_name = "N", group = "limit", value_parser = value_parser!(u64).range(1..))]
+    revision: Option<u64>,
+    /// Read a member's data directory, and leave out the log entry with index N and all later ones
+    #[arg(long, value_name = "N", group = "limit", value_parser = value_parser!(u64).range(1..))]
+    before_index: Option<u64>,
+    /// The WAL directory of the member that is read, if it is outside its data directory
+    #[arg(long, value_name = "DIR", requires = "limit")]
+    source_wal_dir: Option<PathBuf>,
     #[command(flatten)]
     member: MemberArgs,
 }
@@ -68,10 +83,7 @@ pub(super) struct MemberArgs {
 pub(super) fn run(args: &RestoreArgs, streams: &mut StdStreams<'_>) -> ToolResult {
     let (file, shown) = (&args.file, args.file.display());
     snapshot_input::check(file).map_err(|error| format!("{shown}: {error}"))?;
-    let load = || member_init::load(&RealDisk, file, clock::wall_clock());
-    let summary = memory_check::while_loading(Some(file), load)
-        .and_then(|loaded| args.member.restore_alone(loaded, &args.dir))
-        .map_err(|error| format!("{shown}: {error}"))?;
+    let summary = restore(args).map_err(|error| format!("{shown}: {error}"))?;
     if let Ok(false) = member_init::has_checksum(&RealDisk, file) {
         streams.print_error(format_args!(
             "warning: {shown} has no checksum, so corrupt values cannot be detected; this is \
@@ -83,11 +95,29 @@ pub(super) fn run(args: &RestoreArgs, streams: &mut StdStreams<'_>) -> ToolResul
     Ok(0)
 }
 
+/// Reads the source and writes the new data directory. Returns a summary for the user.
+fn restore(args: &RestoreArgs) -> Result<String, Box<dyn Error>> {
+    let (file, disk): (_, Arc<dyn Disk>) = (&args.file, Arc::new(RealDisk));
+    let revision = args.revision.map(Revision).map(ReplayLimit::Revision);
+    let limit = revision.or(args.before_index.map(Index).map(ReplayLimit::BeforeIndex));
+    let (loaded, source) = if let Some(limit) = limit {
+        let load = || salvage::load(&disk, file, args.source_wal_dir.as_deref(), limit);
+        (memory_check::while_loading(None, load)?, "a data directory")
+    } else {
+        let load = || member_init::load(&*disk, file, clock::wall_clock());
+        let loaded = memory_check::while_loading(Some(file), load)?;
+        let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
+        (loaded, source)
+    };
+    Ok(args.member.restore_alone(loaded, source, &args.dir)?)
+}
+
 impl MemberArgs {
     /// Writes the data directory of the only member of a new cluster. Returns a summary for the user.
     pub(super) fn restore_alone(
         &self,
         loaded: ImportedDatabase,
+        source: &str,
         dir: &Path,
     ) -> Result<String, MemberInitError> {
         let members = loaded.state.membership();
@@ -100,7 +130,6 @@ impl MemberArgs {
             (None, None) => vec!["http://localhost:2380".to_owned()],
         };
         let (members, notices) = (vec![(name.to_owned(), peer_urls)], loaded.notice_lines());
-        let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
         let seed = IdSeed::Time(clock::wall_clock());
         Ok(notices + &summary(source, &self.restore(loaded.state, members, 0, seed, dir)?))
     }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::data_owner::{DataOwner, holds_store};
-use super::{StdStreams, version};
+use super::{StdStreams, panics, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
 use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, UnusedFile};
@@ -143,7 +143,7 @@ pub(super) fn with_logging<E: Display>(
             return ExitStatus::Failure.code();
         }
     };
-    telemetry::abort_on_panic();
+    panics::log_and_abort();
     for notice in &notices {
         tracing::warn!("{notice}");
     }

@@ -264,7 +264,8 @@ pub fn revert(
         }
     }
     let is_finished = record.stage == AdoptionStage::Finished;
-    let _lock = is_finished.then(|| DataDir::inspect(&*disk, root, wal_dir)).transpose()?;
+    let lock = || DataDir::inspect(&*disk, root, wal_dir)?.into_exclusive(&*disk);
+    let _lock = is_finished.then(lock).transpose()?;
     let mut files = EtcdFiles::lock_at_any_stage(Arc::clone(&disk), root, wal_dir)?;
     if files.record != Some(record) {
         return Err(EtcdFilesError::Locked(database));

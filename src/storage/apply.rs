@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use crate::{
     command::{Command, MemberChange, Proposal, V2Command},
     storage::{
+        current_entry::CurrentEntry,
         mvcc::{CompactError, MemberError, State, record::RevisionRecord},
         v2_tree::{self, V2StoreError, permissions},
         v3::{self, RangeResults, V3Applied},
@@ -86,6 +87,7 @@ impl State {
         proposal: Option<&Proposal>,
         results: RangeResults,
     ) -> ApplyOutcome {
+        let _current = CurrentEntry::enter(index, term, self.revision, proposal);
         assert!(index == self.applied_index.next(), "entry {index} after {}", self.applied_index);
         self.applied_index = index;
         self.applied_term = term;

@@ -15,6 +15,7 @@ use super::{
     snapshot::{SnapshotDir, SnapshotReader},
     wal::{WalMeta, WalOptions},
 };
+use crate::command::Proposal;
 
 /// The reason that a data directory failed the check.
 #[derive(Debug, thiserror::Error)]
@@ -102,5 +103,13 @@ pub fn check_data_dir(
         state.key_count(),
         codec::digest(state)
     )?;
+    // An entry that has crashed the member is usually not recorded as committed, so try those too.
+    let mut state = recovered.state;
+    for entry in &recovered.entries {
+        let proposal = Proposal::decode_entry(entry.index, entry.proposal()).ok();
+        let is_next = entry.index == state.applied_index.next();
+        let Some(proposal) = proposal.filter(|_| is_next) else { break };
+        state.replay(entry.index, entry.term, proposal.as_ref());
+    }
     if corrupt > 0 { Err(CheckError::Snapshots(corrupt)) } else { Ok(()) }
 }

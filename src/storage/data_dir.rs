@@ -83,7 +83,7 @@ impl DataDir {
     ) -> Result<DataDir, DataDirError> {
         ensure_dir(disk, root)?;
         let lock = disk.lock(&root.join(LOCK_FILE)).map_err(lock_error)?;
-        let mut data_dir = DataDir::new(root, wal_dir, lock);
+        let mut data_dir = DataDir::new(root, wal_dir, Some(lock));
         if read_format(disk, root)?.is_none() {
             write_format(disk, root)?;
         }
@@ -110,7 +110,7 @@ impl DataDir {
         wal_dir.map_or(Ok(()), |wal| check_wal_dir(disk, root, wal))
     }
 
-    /// Locks an existing data directory for reading. Changes nothing but the lock file.
+    /// Locks an existing data directory for reading. Changes nothing.
     pub fn inspect(
         disk: &dyn Disk,
         root: &Path,
@@ -123,20 +123,28 @@ impl DataDir {
         if read_format(disk, root)?.is_none() && !has_callboard_member(disk, root)? {
             return Err(DataDirError::Foreign(root.to_owned()));
         }
-        let lock = disk.lock(&root.join(LOCK_FILE)).map_err(lock_error)?;
-        let mut data_dir = DataDir::new(root, wal_dir, lock);
+        let path = root.join(LOCK_FILE);
+        let lock = disk.exists(&path)?.then(|| disk.lock_shared(&path)).transpose();
+        let mut data_dir = DataDir::new(root, wal_dir, lock.map_err(lock_error)?);
         data_dir.collect_warnings(disk)?;
         Ok(data_dir)
     }
 
-    fn new(root: &Path, wal_dir: Option<&Path>, lock: Box<dyn DiskLock>) -> DataDir {
+    /// Exchanges the lock of [`DataDir::inspect`] for an exclusive one.
+    pub(super) fn into_exclusive(mut self, disk: &dyn Disk) -> Result<DataDir, DataDirError> {
+        self.locks.clear();
+        self.locks.push(disk.lock(&self.root.join(LOCK_FILE)).map_err(lock_error)?);
+        Ok(self)
+    }
+
+    fn new(root: &Path, wal_dir: Option<&Path>, lock: Option<Box<dyn DiskLock>>) -> DataDir {
         let member = root.join("member");
         DataDir {
             root: root.to_owned(),
             wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
             snap: member.join("snap"),
             warnings: Vec::new(),
-            locks: vec![lock],
+            locks: lock.into_iter().collect(),
         }
     }
 

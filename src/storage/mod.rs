@@ -3,7 +3,7 @@
 //! - `mvcc` is the keyspace with its history, users, leases and members. `v2_tree` and `v3`
 //!   implement the two APIs on top of it, and `tree` is the underlying persistent map.
 //! - `disk` performs all file access. `frame`, `wal`, `snapshot` and `data_dir` implement a
-//!   member's files, and `recovery` reads them at startup.
+//!   member's files, and `recovery` reads them at startup. `salvage` reads them for a restore.
 //! - `bolt` and `etcd_db` read and write etcd's database files. `etcd_dir` reads a whole data
 //!   directory of etcd, and `adoption` turns one into a member's.
 //!
@@ -20,6 +20,8 @@ pub mod backup;
 pub mod bolt;
 pub mod catalog;
 pub mod check;
+pub mod current_entry;
+pub mod cutoff;
 pub mod data_dir;
 pub mod disk;
 pub mod etcd_db;
@@ -33,6 +35,7 @@ pub mod record_file;
 pub mod recovery;
 pub mod rejoin_record;
 pub mod roster;
+pub mod salvage;
 pub mod sim_disk;
 pub mod snapshot;
 pub mod state_file;

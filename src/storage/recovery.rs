@@ -14,6 +14,7 @@ use std::{
 
 use super::{
     apply::Applied,
+    cutoff::Cutoff,
     disk::{Disk, DiskError, read_ahead},
     mvcc::{Member, State},
     snapshot::{InvalidSnapshot, SnapshotDir, SnapshotError, SnapshotMeta},
@@ -159,7 +160,20 @@ pub fn read(
     initial_state: impl FnOnce(&WalMeta) -> State,
     on_progress: impl FnMut(Stage),
 ) -> Result<Recovered, RecoveryError> {
-    read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress)
+    read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress, None)
+        .map(|(recovered, ..)| recovered)
+}
+
+/// Like [`read`], but applies exactly the entries that `cutoff` accepts, whether or not they are
+/// known to be committed. The state is meaningless if no snapshot was loaded.
+pub(super) fn read_until(
+    disk: &Arc<dyn Disk>,
+    wal_dir: &Path,
+    snapshots: &SnapshotDir,
+    cutoff: &mut Cutoff,
+) -> Result<Recovered, RecoveryError> {
+    let (options, empty) = (WalOptions::default(), |_: &WalMeta| State::new(Vec::new()));
+    read_and_open(disk, wal_dir, snapshots, options, empty, |_| {}, Some(cutoff))
         .map(|(recovered, ..)| recovered)
 }
 
@@ -175,7 +189,7 @@ pub fn recover(
 ) -> Result<(Recovered, Wal), RecoveryError> {
     snapshots.prepare()?;
     let (recovered, replay, in_replaced_log) =
-        read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress)?;
+        read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress, None)?;
     let (mut wal, _) = replay.finish()?;
     if let Some(meta) = recovered.snapshot.as_ref().filter(|_| in_replaced_log) {
         // The crash occurred after a peer's snapshot was renamed to its final name but before its
@@ -198,9 +212,10 @@ fn read_and_open(
     options: WalOptions,
     initial_state: impl FnOnce(&WalMeta) -> State,
     mut on_progress: impl FnMut(Stage),
+    mut cutoff: Option<&mut Cutoff>,
 ) -> Result<(Recovered, WalReplay, bool), RecoveryError> {
     let on_snapshot_progress = |done, total| on_progress(Stage::Snapshot(done, total));
-    let (newest, invalid) = load_newest(snapshots, on_snapshot_progress)?;
+    let (newest, invalid) = load_newest(snapshots, cutoff.as_deref_mut(), on_snapshot_progress)?;
     let (newest, snapshot) = newest.unzip();
     let explain = |error| explain_missing_snapshot(error, &invalid);
     let open = |state: &State| {
@@ -224,7 +239,7 @@ fn read_and_open(
         });
     }
     let (base_index, base_term) = (state.applied_index, state.applied_term);
-    let mut applier = Applier::new(state, base_index, base_term);
+    let mut applier = Applier::new(state, base_index, base_term, cutoff);
     let read = || -> Result<_, RecoveryError> {
         let records = replay.next_records()?;
         let records: Vec<_> =
@@ -237,7 +252,8 @@ fn read_and_open(
     })?;
     replay.check_installed_snapshot().map_err(explain)?;
     let report = replay.report().clone();
-    applier.apply_committed(report.hard_state.commit)?;
+    let last = if applier.cutoff.is_some() { report.last_index } else { report.hard_state.commit };
+    applier.apply_committed(last)?;
     let applied = applier.state.applied_index;
     let mut hard_state = report.hard_state;
     hard_state.commit = hard_state.commit.max(applied);
@@ -264,7 +280,7 @@ fn read_and_open(
 
 /// Returns the cluster and the members in the newest snapshot that can still be loaded.
 pub fn last_known_members(snapshots: &SnapshotDir) -> Option<(ClusterId, Vec<Member>)> {
-    let (state, meta) = load_newest(snapshots, |_, _| {}).ok()?.0?;
+    let (state, meta) = load_newest(snapshots, None, |_, _| {}).ok()?.0?;
     Some((meta.cluster_id, state.members().to_vec()))
 }
 
@@ -272,19 +288,24 @@ pub fn last_known_members(snapshots: &SnapshotDir) -> Option<(ClusterId, Vec<Mem
 type LoadedSnapshot = (State, SnapshotMeta);
 
 /// Loads the newest valid snapshot, and lists newer ones that are corrupt. Each file is read only
-/// once, because loading also verifies it.
+/// once, because loading also verifies it. Skips the snapshots that are past `cutoff`.
 fn load_newest(
     snapshots: &SnapshotDir,
+    mut cutoff: Option<&mut Cutoff>,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<(Option<LoadedSnapshot>, Vec<InvalidSnapshot>), RecoveryError> {
     let mut corrupt = Vec::new();
     for name in snapshots.list()? {
         let loaded = snapshots.open(name).map_err(StateFileError::from).and_then(|mut reader| {
+            if cutoff.as_mut().is_some_and(|cutoff| !cutoff.accept_snapshot(reader.meta())) {
+                return Ok(None);
+            }
             let state = state_file::load(&mut reader, &mut on_progress)?;
-            Ok((state, reader.meta().clone()))
+            Ok(Some((state, reader.meta().clone())))
         });
         match loaded {
-            Ok(loaded) => return Ok((Some(loaded), corrupt)),
+            Ok(None) => {}
+            Ok(loaded) => return Ok((loaded, corrupt)),
             // A disk error must not cause a fallback to an older snapshot.
             Err(StateFileError::Snapshot(SnapshotError::Disk(error))) => return Err(error.into()),
             Err(StateFileError::Snapshot(error)) => corrupt.push(InvalidSnapshot { name, error }),
@@ -329,8 +350,11 @@ impl ReplayedRecord {
 }
 
 /// Applies committed entries and buffers the rest.
-struct Applier {
+struct Applier<'a> {
     state: State,
+    cutoff: Option<&'a mut Cutoff>,
+    /// The last entry that was applied, or left out because of `cutoff`.
+    consumed: Index,
     /// Index and term of the snapshot.
     base_index: Index,
     base_term: Term,
@@ -343,11 +367,18 @@ struct Applier {
     peak_bytes: u64,
 }
 
-impl Applier {
-    fn new(state: State, base_index: Index, base_term: Term) -> Self {
+impl<'a> Applier<'a> {
+    fn new(
+        state: State,
+        base_index: Index,
+        base_term: Term,
+        cutoff: Option<&'a mut Cutoff>,
+    ) -> Self {
         let (pending, recent) = (VecDeque::new(), RecentLog::default());
         Applier {
             state,
+            cutoff,
+            consumed: base_index,
             base_index,
             base_term,
             pending,
@@ -366,14 +397,13 @@ impl Applier {
             Record::Entry(entry) => {
                 // Entries covered by the snapshot are already in the state. An entry that replaces
                 // an earlier one truncates the log after it.
-                let applied = self.state.applied_index;
-                let keep_len = entry.index.0.saturating_sub(applied.0 + 1) as usize;
+                let keep_len = entry.index.0.saturating_sub(self.consumed.0 + 1) as usize;
                 self.pending.truncate(keep_len);
                 if entry.index <= self.base_index {
                     self.in_replaced_log =
                         entry.index == self.base_index && entry.term != self.base_term;
                     self.keep_recent(entry);
-                } else if entry.index > applied && !self.in_replaced_log {
+                } else if entry.index > self.consumed && !self.in_replaced_log {
                     self.pending.push_back((entry, proposal));
                 }
                 Ok(())
@@ -393,9 +423,14 @@ impl Applier {
     fn apply_committed(&mut self, commit: Index) -> Result<(), RecoveryError> {
         // Entries that do not follow the applied ones, because a snapshot is missing, stay pending.
         // `check_installed_snapshot` reports this after the last record.
-        while let Some((entry, proposal)) = self.pending.pop_front_if(|(entry, _)| {
-            entry.index <= commit && entry.index == self.state.applied_index.next()
-        }) {
+        while let Some((entry, proposal)) = self
+            .pending
+            .pop_front_if(|(entry, _)| entry.index <= commit && entry.index == self.consumed.next())
+        {
+            self.consumed = entry.index;
+            if self.cutoff.as_mut().is_some_and(|it| !it.accept_entry(&self.state, &proposal)) {
+                continue;
+            }
             let proposal = proposal?;
             let applied = self.state.replay(entry.index, entry.term, proposal.as_ref()).applied;
             if let (Some(proposal), Applied::V3(V3Applied { result: Ok(_), .. })) =

@@ -6,6 +6,8 @@ mod catch_up;
 mod cluster_failover;
 mod cluster_state;
 mod corruption;
+#[cfg(debug_assertions)]
+mod crashing_entry;
 mod detached_directory;
 mod disaster;
 mod fast_failover;

@@ -24,6 +24,7 @@ use crate::{
     },
     storage::{
         apply::Applied,
+        current_entry::CurrentEntry,
         mvcc::{
             State,
             record::RevisionRecord,
@@ -270,6 +271,9 @@ impl StoreEngine {
             });
             let apply = if is_awaited { State::apply } else { State::replay };
             let outcome = apply(&mut self.state, entry.index, entry.term, proposal.as_ref());
+            // Updating the lease timers is a part of applying the entry too.
+            let _current =
+                CurrentEntry::enter(entry.index, entry.term, revision_before, proposal.as_ref());
             self.update_clocks(&outcome.leases, &mut effects);
             if let Some(proposal) = &proposal {
                 self.handle_leader_command(proposal, entry.term, &outcome, &mut effects);

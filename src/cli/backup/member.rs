@@ -49,7 +49,7 @@ pub(super) fn write_data_dir(
     let Restored { state, position, meta, .. } = restored;
     let Some(InitialMembers { all, own }) = members else {
         let loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
-        return Ok(args.member.restore_alone(loaded, dir)?);
+        return Ok(args.member.restore_alone(loaded, "a snapshot", dir)?);
     };
     let (count, members) = (all.len(), all.into_iter().map(InitialMember::into_texts).collect());
     let RestoredMember { cluster, member, .. } =

@@ -153,6 +153,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Acquires an exclusive lock on a file, creating the file if necessary. The lock is held until
     /// the returned value is dropped or the process exits for any reason.
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
+    /// Acquires a lock on an existing file that excludes [`Disk::lock`]. On the real disk, this
+    /// neither changes the file nor needs write access.
+    fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
+        self.lock(path)
+    }
 }
 
 /// An open file. Offsets are absolute; there is no cursor.

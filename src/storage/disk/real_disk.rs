@@ -194,20 +194,34 @@ impl<D: Resolve> Disk for D {
         let (failed, location) = (failure::<io::Error>(Operation::Lock, path), self.resolve(path));
         // Not truncated, which keeps the holder's PID until the lock is acquired.
         let file = location.open(OFlags::RDWR | OFlags::CREATE).map_err(&failed)?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => {
-                let mut text = [0; 16];
-                let len = file.read_at(&mut text, 0).unwrap_or(0);
-                let holder = std::str::from_utf8(&text[..len]).ok();
-                let holder = holder.and_then(|pid| pid.trim().parse().ok());
-                return Err(LockError::Held { path: path.to_owned(), holder });
-            }
-            Err(errno) => return Err(failed(errno.into()).into()),
-        }
+        try_lock(&file, path, FlockOperation::NonBlockingLockExclusive)?;
         file.set_len(0).map_err(&failed)?;
         file.write_all_at(format!("{}\n", std::process::id()).as_bytes(), 0).map_err(failed)?;
         Ok(Box::new(RealLock { file, location }))
+    }
+
+    fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
+        let location = self.resolve(path);
+        let file = location.open(OFlags::RDONLY).map_err(failure(Operation::Lock, path))?;
+        try_lock(&file, path, FlockOperation::NonBlockingLockShared)?;
+        Ok(Box::new(RealLock { file, location }))
+    }
+}
+
+/// Locks `file`, which the caller must close after a failure.
+fn try_lock(file: &File, path: &Path, operation: FlockOperation) -> Result<(), LockError> {
+    match flock(file, operation) {
+        Ok(()) => Ok(()),
+        Err(Errno::WOULDBLOCK) => {
+            // Only the holder of an exclusive lock has written its PID.
+            let is_exclusive = flock(file, FlockOperation::NonBlockingLockShared).is_err();
+            let mut text = [0; 16];
+            let len = file.read_at(&mut text, 0).unwrap_or(0);
+            let holder = std::str::from_utf8(&text[..len]).ok().filter(|_| is_exclusive);
+            let holder = holder.and_then(|pid| pid.trim().parse().ok());
+            Err(LockError::Held { path: path.to_owned(), holder })
+        }
+        Err(errno) => Err(DiskError::new(Operation::Lock, path, errno.into()).into()),
     }
 }
 

@@ -18,7 +18,7 @@ pub enum EtcdDirError {
     /// The directory belongs to Callboard, not etcd.
     #[error(
         "this is a Callboard data directory, not an etcd one; restore a snapshot from its \
-         member/snap directory instead"
+         member/snap directory, or use `callboard restore` with --revision or --before-index"
     )]
     CallboardDirectory,
     /// The directory has no WAL.

@@ -5,5 +5,6 @@ mod common;
 mod data_dir;
 mod formats;
 mod install;
+mod salvage;
 mod start;
 mod wal;

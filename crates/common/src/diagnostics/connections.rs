@@ -70,6 +70,10 @@ impl Remedy {
     }
 }
 
+/// The advice for members that are down. Only their logs show whether a restart can help.
+pub const READ_LOG_FIRST: &str = "Read the log before a restart: if it repeats \"cannot apply a log \
+    entry\", follow \"An entry crashes every member\" in troubleshooting.md instead";
+
 /// Returns the problem to report when none of the user's endpoints responds.
 pub fn no_member(endpoints: &[EndpointState]) -> Problem {
     let causes = endpoints.iter().map(|EndpointState { url, error }| match error {
@@ -88,9 +92,11 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
             )
             .on([], "journalctl -u callboard -u etcd -n 20"),
         None => problem
-            .because(
-                "Check that a server is running at that address and that --endpoints is correct",
-            )
+            .because(format!(
+                "Check that a server is running at that address and that --endpoints is correct. \
+                 {READ_LOG_FIRST}"
+            ))
+            .on([], "journalctl -u callboard -n 20")
             .on([], "systemctl restart callboard"),
     }
 }

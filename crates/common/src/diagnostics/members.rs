@@ -52,9 +52,11 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
             count(all, "member")
         );
         let problem = Problem::new(Severity::Error, "majority", message).because(format!(
-            "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md",
-            reasons(&down)
+            "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md. {}",
+            reasons(&down), connections::READ_LOG_FIRST
         ));
+        let unit = service(&state.members.iter().collect::<Vec<_>>());
+        let problem = problem.on(down.iter().copied(), format!("journalctl -u {unit} -n 20"));
         return vec![problem.on(down, restart_command(state))];
     }
     if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {

@@ -110,7 +110,7 @@ fn no_other_check_blames_the_receiver() {
             |state| state.members[1..].iter_mut().for_each(stop),
             &[
                 "error: no quorum: 1 of 3 members is responding, and 2 are required; \
-                 n2: systemctl restart callboard",
+                 n2: journalctl -u callboard -n 20; n2: systemctl restart callboard",
                 &named,
             ],
         ),

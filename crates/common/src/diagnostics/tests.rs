@@ -142,7 +142,7 @@ fn unresponsive_members_are_reported_once() {
             state.members[0].read = Some(Err(ProbeError::Deadline));
         },
         &["error: no quorum: 1 of 3 members is responding, and 2 are required; \
-           n2,n3: systemctl restart callboard"],
+           n2,n3: journalctl -u callboard -n 20; n2,n3: systemctl restart callboard"],
     );
     check(
         |state| stop(&mut state.members[2]),
@@ -158,7 +158,7 @@ fn unresponsive_members_are_reported_once() {
             state.other_endpoints.push(endpoint);
         },
         &["error: no member is responding: http://10.0.0.1:2379: Connection refused; \
-           systemctl restart callboard"],
+           journalctl -u callboard -n 20; systemctl restart callboard"],
     );
     check(
         |state| {
