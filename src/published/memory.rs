@@ -66,9 +66,10 @@ impl MemoryStatus {
         Some((capacity(memory) + state.size_bytes()).saturating_sub(self.data_bytes(state)))
     }
 
-    /// Returns how many connections a client listener may have. If memory is exhausted, some remain
-    /// possible, so that an operator can delete keys.
-    pub fn connections_max(&self) -> usize {
+    /// Returns how many connections a client listener may have, and how many streams and watches the
+    /// member may have. If memory is exhausted, some remain possible, so that an operator can delete
+    /// keys.
+    pub fn clients_max(&self) -> usize {
         if self.is_exhausted.load(Relaxed) { 256 } else { usize::MAX }
     }
 

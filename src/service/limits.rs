@@ -98,6 +98,7 @@ impl RequestClass {
             | Command::PublishMember { .. }
             | Command::Members(_)
             | Command::Checkpoint
+            | Command::RaiseClusterVersion
             | Command::RaiseRevision { .. }
             | Command::Alarm { .. } => None,
         }
@@ -109,10 +110,11 @@ impl RequestClass {
 pub struct LimitExceeded;
 
 /// Counts requests or watches up to a limit. Cache-line aligned, because all threads update it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[repr(align(64))]
 pub struct Limiter {
     max: AtomicUsize,
+    ceiling: AtomicUsize,
     in_use: AtomicUsize,
     rejected: AtomicU64,
 }
@@ -120,7 +122,13 @@ pub struct Limiter {
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        Arc::new(Limiter { max: max.into(), ..Limiter::default() })
+        let (max, ceiling) = (max.into(), usize::MAX.into());
+        Arc::new(Limiter { max, ceiling, in_use: 0.into(), rejected: 0.into() })
+    }
+
+    /// Sets a second limit, which follows the free memory instead of the configuration.
+    pub fn set_ceiling(&self, ceiling: usize) {
+        self.ceiling.store(ceiling, Ordering::Relaxed);
     }
 
     /// Returns the number of permits in use.
@@ -143,8 +151,9 @@ impl Limiter {
     }
 
     fn count(&self) -> Result<(), LimitExceeded> {
+        let max = self.max().min(self.ceiling.load(Ordering::Relaxed));
         let used = self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-            (used == 0 || used < self.max()).then_some(used + 1)
+            (used == 0 || used < max).then_some(used + 1)
         });
         if used.is_err() {
             self.rejected.fetch_add(1, Ordering::Relaxed);

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use self::pressure::{MemorySample, Pressure, PressureGauge};
-use super::{ApiContext, error::RequestError};
+use super::{ApiContext, error::RequestError, limits::RequestClass};
 use crate::{
     actors::store::RelocateKeys,
     command::Command,
@@ -41,8 +41,6 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
 /// The time between two defragmentations that the memory limit causes, unless the process grows.
 const DEFRAGMENT_INTERVAL: Duration = Duration::from_mins(2);
-/// How long exhausted memory may wait for the release of compacted versions without an alarm.
-const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 /// How often a waiting write or defragmentation checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client may stall while requests wait for `max-response-bytes`.
@@ -57,7 +55,7 @@ const FREED_BYTES_MIN: u64 = 64 << 20;
 
 /// See [`stall_limit`]. Like memory, it belongs to the process.
 static STALL_LIMIT_MILLIS: AtomicU64 = AtomicU64::new(u64::MAX);
-/// Whether memory is exhausted until snapshots or readers release compacted versions.
+/// Whether writes wait until snapshots or readers release compacted versions.
 static IS_AWAITING_RELEASE: AtomicBool = AtomicBool::new(false);
 /// The memory of versions outside the state at which a defragmentation waits.
 static RELOCATED_BYTES_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
@@ -117,7 +115,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         table: None,
         kept: (Revision(0), 0),
         pinned_since: None,
-        exhausted_since: None,
+        started: Instant::now(),
         size: 0,
         freed: 0,
         defragmented_at: None,
@@ -182,7 +180,7 @@ struct MemoryGuard {
     kept: (Revision, u64),
     /// Since when there have been too many versions.
     pinned_since: Option<Instant>,
-    exhausted_since: Option<Instant>,
+    started: Instant,
     /// The size of the store at the last check, and the sum of its decreases.
     size: u64,
     freed: u64,
@@ -223,15 +221,16 @@ impl MemoryGuard {
             || (sample.pinned > sample.data / 8
                 && PressureGauge::new(self.soft_limit).has_too_much_pinned(sample));
         let is_exhausted = pressure == Pressure::Exhausted;
-        self.exhausted_since =
-            is_exhausted.then(|| self.exhausted_since.unwrap_or_else(Instant::now));
-        let is_awaiting_release = sample.pinned > self.gauge.tolerance()
-            && self.exhausted_since.is_some_and(|since| since.elapsed() < RELEASE_WAIT_MAX);
+        let is_awaiting_release = self.gauge.awaits_release(sample, self.started.elapsed());
+        if is_exhausted && is_awaiting_release {
+            self.defragmented_at = None; // only that returns the gaps between versions
+        }
         IS_AWAITING_RELEASE.store(is_awaiting_release, Ordering::Relaxed);
         let free = capacity(self.memory).saturating_sub(resident);
         RELOCATED_BYTES_MAX.store(self.kept.1 + free + self.gauge.tolerance(), Ordering::Relaxed);
         status.is_near_limit.store(pressure > Pressure::Low, Ordering::Relaxed);
         status.is_exhausted.store(is_exhausted && !is_awaiting_release, Ordering::Relaxed);
+        api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
         let allowance = match (is_awaiting_release, is_exhausted) {
             (true, _) => 0,
             (false, true) => growth / 4,

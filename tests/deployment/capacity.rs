@@ -14,7 +14,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op::Request};
+use callboard::http::v3::pb::etcdserverpb::{
+    self as pb, request_op::Request, watch_request::RequestUnion::CreateRequest,
+};
 use test_support::{clock::poll, grpc::Grpc, programs::previous_release, random::Random};
 
 use crate::{
@@ -25,7 +27,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised,connections";
+const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised,connections,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -34,6 +36,8 @@ fn rows() -> Vec<Row> {
     rows.push(("fragmented".into(), Box::new(fragmented)));
     rows.push(("raised".into(), Box::new(raised_limit)));
     rows.push(("connections".into(), Box::new(many_connections)));
+    rows.push(("watches-on-one-stream".into(), Box::new(|| many_watches(usize::MAX, 8000))));
+    rows.push(("watches-on-many-streams".into(), Box::new(|| many_watches(1, 10))));
     for count in [1, 3] {
         rows.push((format!("upgrade-{count}"), Box::new(move || upgrade(count))));
         // The last number is the least percentage of the memory that medium values must fill.
@@ -125,6 +129,35 @@ fn many_connections() {
     members[0].wait_ready();
     wait_for_no_alarm(&members[0]);
     assert_eq!(count_keys(&members[0]), 50);
+    members[0].kill();
+}
+
+/// Creates watches on a few connections until the member's memory is exhausted.
+fn many_watches(per_stream: usize, key_len: usize) {
+    const WATCHES_MAX: usize = 30_000;
+    let mut members = Container::cluster(&[96]);
+    restart(&mut members);
+    assert!(write(&members, 0..45, LARGE, key));
+    let connections: Vec<_> = (0..30).map(|_| Grpc::connect(members[0].client)).collect();
+    let mut streams = Vec::new();
+    let create = |&number: &usize| {
+        if number.is_multiple_of(per_stream) {
+            let connection = &connections[streams.len() % connections.len()];
+            streams.push(connection.stream("/etcdserverpb.Watch/Watch"));
+        }
+        let key = format!("{number:key_len$}").into();
+        let request = CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
+        let stream = streams.last_mut().unwrap();
+        stream.send(&pb::WatchRequest { request_union: Some(request) });
+        stream.recv::<pb::WatchResponse>().is_ok_and(|it| !it.unwrap().canceled)
+    };
+    let count = (0..WATCHES_MAX).take_while(create).count();
+    note(format!("  {count} watches fit"));
+    assert!((500..WATCHES_MAX).contains(&count));
+    drop((streams, connections));
+    members[0].wait_ready();
+    wait_for_no_alarm(&members[0]);
+    assert!(write(&members, 0..1, 100, key));
     members[0].kill();
 }
 

@@ -315,7 +315,7 @@ fn connections<C: Connection>(
             Ok::<_, ()>(fn_service(move |connection: C| {
                 let permit = connection.address().and_then(|from| {
                     let permit =
-                        limiter.acquire_up_to(from, api.published.memory.connections_max());
+                        limiter.acquire_up_to(from, api.published.memory.clients_max());
                     if permit.is_none() {
                         grpc.clients().reject_connection(from);
                     }

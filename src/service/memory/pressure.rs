@@ -3,7 +3,14 @@
 //! The capacity limits only the data. Connections, fragmentation and compacted versions that are
 //! still in use share the rest of the memory, which is called the reserve.
 
+use std::time::Duration;
+
 use callboard_common::capacity::capacity;
+
+/// How long writes may wait for the release of compacted versions without an alarm.
+const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
+/// How long defragmentation and the allocator may take to return the pages of released versions.
+const RETURN_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// A measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -34,12 +41,14 @@ pub(super) struct PressureGauge {
     /// The resident memory that needs no slowing. It follows the measurements at a limited rate.
     accepted: u64,
     pressure: Pressure,
+    /// When compacted versions began to stop writes, and when they last did.
+    stopped: Option<(Duration, Duration)>,
 }
 
 impl PressureGauge {
     pub fn new(memory: u64) -> PressureGauge {
         let reserve = memory - capacity(memory);
-        PressureGauge { memory, reserve, accepted: 0, pressure: Pressure::Low }
+        PressureGauge { memory, reserve, accepted: 0, pressure: Pressure::Low, stopped: None }
     }
 
     /// Handles a measurement. Near the limit, the process may grow by `growth` since the last one.
@@ -64,6 +73,28 @@ impl PressureGauge {
             && sample.pinned > capacity.saturating_sub(sample.data) + self.reserve / 8
     }
 
+    /// Returns whether writes must wait, without an alarm, for the memory of compacted versions.
+    /// Call this after [`update`](Self::update), with the time since any fixed instant.
+    ///
+    /// Released versions leave gaps that new ones can fill, but the process does not shrink. Writes
+    /// therefore stop before the memory is exhausted.
+    pub fn awaits_release(&mut self, sample: MemorySample, now: Duration) -> bool {
+        let is_exhausted = self.pressure == Pressure::Exhausted;
+        let is_stopped = if is_exhausted {
+            sample.pinned > self.tolerance()
+        } else {
+            sample.resident > self.memory - self.reserve / 3 && self.has_too_much_pinned(sample)
+        };
+        if is_stopped {
+            self.stopped.get_or_insert((now, now)).1 = now;
+        } else if !is_exhausted {
+            self.stopped = None;
+        }
+        self.stopped.is_some_and(|(first, last)| {
+            now < (first + RELEASE_WAIT_MAX).min(last + RETURN_WAIT_MAX)
+        })
+    }
+
     /// Returns how many bytes of compacted versions are harmless in any case.
     pub fn tolerance(&self) -> u64 {
         self.reserve / 16
@@ -86,6 +117,29 @@ mod tests {
         let mut gauge = PressureGauge::new(512 << 20);
         let found = [470, 484, 484, 497, 494, 480].map(|mib| gauge.update(mib << 20, 2 << 20));
         assert_eq!(found, [Low, Growing, Steady, Exhausted, Exhausted, Low]);
+    }
+
+    #[test]
+    fn writes_await_compacted_versions_for_a_limited_time() {
+        let mut gauge = PressureGauge::new(512 << 20);
+        for (second, resident, pinned, expected) in [
+            (0, 480, 40, false),
+            (1, 488, 45, true),
+            (9, 488, 0, false),
+            (20, 498, 45, true),
+            (21, 498, 0, true), // the pages have not been returned yet
+            (40, 498, 0, false),
+            (50, 470, 0, false),
+            (51, 498, 0, false), // exhausted by something else
+            (60, 498, 45, true),
+            (200, 498, 45, false),
+        ] {
+            let sample =
+                MemorySample { resident: resident << 20, data: 420 << 20, pinned: pinned << 20 };
+            gauge.update(sample.resident, 0);
+            let found = gauge.awaits_release(sample, Duration::from_secs(second));
+            assert_eq!(found, expected, "at {second} s");
+        }
     }
 
     #[test]

@@ -359,7 +359,10 @@ impl WatchStream {
             return Err(EMPTY_RANGE);
         }
         let bytes = self.key_bytes.saturating_add(keys.key.len() + keys.range_end.len());
-        if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX {
+        let api = &self.services.api;
+        let open = usize::try_from(api.monitoring.metrics.watchers.get()).unwrap_or(0);
+        let has_memory = open < api.published.memory.clients_max();
+        if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX || !has_memory {
             return Err(RpcError::TooManyRequests);
         }
         let permit = self.caller.watches.as_ref().map(Limiter::acquire).transpose();
