@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -27,6 +27,7 @@ const FILES: [&str; 10] = [
     "history.proto",
     "backup.proto",
     "migration.proto",
+    "cluster_version.proto",
     "health.proto",
     "reflection.proto",
 ];

@@ -199,6 +199,10 @@ pub enum Command {
         /// The new revision. Nothing changes unless it is higher than the current one.
         revision: Revision,
     },
+    /// Raises the [cluster version](crate::types::ClusterVersion) to 0.5. A later version needs
+    /// another command, whose name keeps it from members that do not support it.
+    #[serde(rename = "RaiseClusterVersion@0.5.0")]
+    RaiseClusterVersion,
 }
 
 /// A membership change. At most one is in progress at a time.

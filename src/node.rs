@@ -15,6 +15,7 @@ mod clocks;
 mod directory_watch;
 mod dns;
 mod force_new_cluster;
+mod founding;
 mod greeting;
 mod http_setup;
 mod listening;
@@ -233,6 +234,7 @@ async fn serve(
     let dns = dns::BoundDns::bind(config)?;
     let peers =
         PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
+    let founders = opened.founders.clone();
     let runtime = MemberRuntime::start(config, opened, &metrics, peers, arbiter)?;
     let authenticator = http_setup::authenticator(config)?;
     let audit = http_setup::open_audit_log(config)?;
@@ -261,6 +263,11 @@ async fn serve(
     let raft_node = runtime.actors.raft_node.clone();
     let publishing =
         publish::publish(config, &runtime.published, raft_node, &runtime.actors.raft_limiter);
+    let publishing = async {
+        publishing.await?;
+        founding::set_cluster_version(&api, founders).await;
+        Ok::<(), RunError>(())
+    };
     tokio::pin!(publishing);
     let election_timeout = config.election_timeout;
     actix::spawn(publish::log_availability(Arc::clone(&runtime.published), election_timeout));

@@ -115,3 +115,38 @@ impl fmt::Display for Version {
         write!(f, "{}.{}.{}", self.0, self.1, self.2)
     }
 }
+
+/// The release whose rules all members follow when they apply entries. It is part of the replicated
+/// state; see docs/internals/keyspace.md.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ClusterVersion {
+    /// The rules of all releases up to 0.4.0, which store no version.
+    #[default]
+    #[serde(rename = "0.4")]
+    V0_4,
+    /// A key and a directory at the same path are independent of each other.
+    #[serde(rename = "0.5")]
+    V0_5,
+}
+
+impl ClusterVersion {
+    /// The newest version that this binary supports.
+    pub const LATEST: ClusterVersion = ClusterVersion::V0_5;
+
+    /// Returns the oldest release that can be a member at this version.
+    pub fn oldest_release(self) -> Version {
+        match self {
+            ClusterVersion::V0_4 => Version::default(),
+            ClusterVersion::V0_5 => Version(0, 5, 0),
+        }
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ClusterVersion::V0_4 => "0.4",
+            ClusterVersion::V0_5 => "0.5",
+        })
+    }
+}

@@ -6,7 +6,7 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -15,10 +15,11 @@ const FILES: [&str; 8] = [
     "history.proto",
     "backup.proto",
     "migration.proto",
+    "cluster_version.proto",
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.
-const READS: [&str; 16] = [
+const READS: [&str; 17] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -35,6 +36,7 @@ const READS: [&str; 16] = [
     "Leader",
     "RevisionTimes",
     "ExpiringDirectories",
+    "GetClusterVersion",
 ];
 
 /// Streaming RPCs that a member without a leader should reject, because it would never send

@@ -56,6 +56,7 @@ const TASKS: [(&str, &str, &[&str]); 9] = [
             "make-mirror",
             "migrate",
             "migrate-v2",
+            "cluster-version",
             "downgrade",
             "check",
         ],

@@ -115,6 +115,7 @@ fn request(command: Command) -> Value {
         Command::RaiseRevision { revision, .. } => {
             json!({ "raise_revision": { "revision": revision.to_string() } })
         }
+        Command::RaiseClusterVersion => json!({ "cluster_version_set": { "ver": "0.5" } }),
         Command::Checkpoint => json!({ "checkpoint": {} }),
         Command::Alarm { member, kind, raised } => json!({
             "alarm": {

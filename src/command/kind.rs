@@ -39,6 +39,7 @@ impl Command {
             Command::Checkpoint => "corruption check",
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
+            Command::RaiseClusterVersion => "cluster version change",
         }
     }
 
@@ -50,6 +51,7 @@ impl Command {
                 | Command::PublishMember { .. }
                 | Command::Members(_)
                 | Command::Checkpoint
+                | Command::RaiseClusterVersion
                 | Command::Alarm { .. }
                 | Command::V3(V3Command {
                     op: V3Op::Compact { .. }

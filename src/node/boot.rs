@@ -162,6 +162,8 @@ pub struct OpenedStorage {
     pub known_peers: KnownPeers,
     /// This member's IDs and name.
     pub identity: MemberIdentity,
+    /// The initial members, if this process has just founded the cluster. Otherwise empty.
+    pub founders: Vec<MemberId>,
 }
 
 /// Opens the data directory and reads the member's data. If there is none, creates it from
@@ -176,13 +178,15 @@ pub fn open(
         tracing::warn!("{warning}");
     }
     let options = wal_options(config);
+    let mut founder_ids = Vec::new();
     if !Wal::exists(&**disk, data_dir.wal())? {
         let InitialMembership { cluster, own, founders } =
             initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
+        founder_ids.extend(founders.iter().map(|member| member.id));
         let meta = WalMeta {
             cluster_id: cluster,
             member_id: own,
-            voters: founders.iter().map(|member| member.id).collect(),
+            voters: founder_ids.clone(),
             learners: Vec::new(),
         };
         tracing::info!(
@@ -257,7 +261,15 @@ pub fn open(
         name: config.name.clone(),
     };
 
-    Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity })
+    Ok(OpenedStorage {
+        locked,
+        snapshots,
+        recovered,
+        wal,
+        known_peers,
+        identity,
+        founders: founder_ids,
+    })
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {

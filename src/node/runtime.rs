@@ -70,10 +70,18 @@ impl MemberRuntime {
         peers: PeerTransport,
         arbiter: Arbiter,
     ) -> Result<MemberRuntime, RunError> {
-        let boot::OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity } =
-            opened;
+        let boot::OpenedStorage {
+            locked,
+            snapshots,
+            recovered,
+            wal,
+            known_peers,
+            identity,
+            founders,
+        } = opened;
         let published = PublishedState::new(identity, recovered.state.clone());
         published.history.load(published.identity.member_id, known_peers.history());
+        published.history.record_founding(published.identity.member_id, !founders.is_empty());
 
         let (stats, stop) = (Arc::default(), StopSignal::default());
         let PeerTransport { listeners, dialer } = peers;

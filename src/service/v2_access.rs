@@ -24,6 +24,7 @@ use crate::{
         mvcc::{State, auth::EffectivePermissions},
         v2_tree::permissions::{self, RequestPath},
     },
+    types::ClusterVersion,
 };
 
 /// Why a request to `/v2` was not authorized.
@@ -70,6 +71,7 @@ pub struct ReadScope {
     pub has_slash: bool,
     /// Whether everything below the path is read, too.
     pub recursive: bool,
+    pub is_watch: bool,
 }
 
 /// The kinds of credentials that a route accepts in addition to certificates.
@@ -85,7 +87,7 @@ pub struct Writer {
     /// The user, or a guest.
     pub caller: V2AuthInfo,
     /// Whether the write can be rechecked when it is applied. If not, it is only allowed because of
-    /// the path's trailing slash, which the log does not record.
+    /// the path's trailing slash, which cluster version 0.4 does not consider then.
     pub is_checked_in_log: bool,
 }
 
@@ -97,6 +99,8 @@ pub struct ReadGrant {
     user: Option<VerifiedUser>,
     remote: Option<IpAddr>,
     scope: ReadScope,
+    /// Whether a watch must omit the events of the key at the path itself.
+    pub skips_key: bool,
 }
 
 impl Credentials {
@@ -163,8 +167,13 @@ impl Credentials {
     ) -> Result<ReadGrant, V2AccessError> {
         let check = async || {
             let user = self.user(api, Accepted::Password).await?;
-            let grant = ReadGrant { user, remote: self.remote, scope: scope.clone() };
+            let mut grant =
+                ReadGrant { user, remote: self.remote, scope: scope.clone(), skips_key: false };
             let state = api.published.state.load();
+            if grant.is_still_valid(&state) {
+                return Ok(grant);
+            }
+            grant.skips_key = true;
             if grant.is_still_valid(&state) { Ok(grant) } else { Err(V2AccessError::Unauthorized) }
         };
         confirm_denial(api, confirm, check).await
@@ -192,10 +201,12 @@ impl Credentials {
                 permissions::may_request_write(&state, held, at, op)
             })
         };
-        if is_allowed(RequestPath { has_slash: false, ..at }) {
+        let log_assumes_slash =
+            api.published.state.load().cluster_version() >= ClusterVersion::V0_5;
+        if is_allowed(RequestPath { has_slash: at.has_slash && log_assumes_slash, ..at }) {
             return Ok(Writer { caller, is_checked_in_log: true });
         }
-        if at.has_slash && is_allowed(at) {
+        if at.has_slash && !log_assumes_slash && is_allowed(at) {
             // This is the only check, so this member must have applied all earlier revocations.
             api.read_index().await?;
             if is_allowed(at) {
@@ -275,10 +286,16 @@ impl ReadGrant {
 
     /// Whether the read is still allowed by the users and roles of `state`.
     pub fn is_still_valid(&self, state: &State) -> bool {
-        let ReadScope { path, has_slash, recursive } = &self.scope;
+        let ReadScope { path, has_slash, recursive, is_watch } = &self.scope;
         let at = RequestPath { path, has_slash: *has_slash };
-        let may_read =
-            |held: &EffectivePermissions| permissions::may_read_path(state, held, at, *recursive);
+        let may_read = |held: &EffectivePermissions| {
+            if *is_watch {
+                permissions::may_watch_path(state, held, at, *recursive)
+                    && (self.skips_key || permissions::may_read_key(held, at))
+            } else {
+                permissions::may_read_path(state, held, at, *recursive)
+            }
+        };
         match &self.user {
             Some(user) if state.auth().enabled() => {
                 user.permissions(state.auth()).is_some_and(|held| may_read(held))

@@ -27,7 +27,7 @@ pub enum Applied {
     /// History was compacted up to this revision.
     Compacted(Result<Revision, CompactError>),
     /// A member has published its name and client URLs. Also the result of an entry without a
-    /// command.
+    /// command, and of raising the cluster version.
     Published,
     /// The result of a membership change.
     Members(Result<(), MemberError>),
@@ -57,7 +57,7 @@ pub enum LeaseChange {
 pub struct ApplyOutcome {
     /// The result for the proposer.
     pub applied: Applied,
-    /// The new revisions, for watchers: at most one, or one for each lease that ended.
+    /// The new revisions, for watchers: at most one, plus one for each lease that ended.
     pub records: SmallVec<[Arc<RevisionRecord>; 1]>,
     /// The changed leases, for the leader's timers.
     pub leases: SmallVec<[LeaseChange; 2]>,
@@ -129,6 +129,12 @@ impl State {
                     Arc::make_mut(&mut self.alarms).retain(|(member, _)| member != id);
                 }
                 Applied::Members(applied)
+            }
+            Command::RaiseClusterVersion => {
+                outcome
+                    .leases
+                    .extend(self.raise_cluster_version().into_iter().map(LeaseChange::Revoked));
+                Applied::Published
             }
             Command::Checkpoint => Applied::Checkpoint,
             Command::Alarm { member, kind, raised } => {

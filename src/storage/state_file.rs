@@ -11,10 +11,10 @@ use super::{
     },
     snapshot::{Chunk, ConfState, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter},
 };
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, ClusterVersion, MemberId};
 
-/// The version of the snapshot record encoding. This binary reads and writes only this version.
-pub const STATE_VERSION: u32 = 1;
+/// The newest version of the snapshot record encoding. This binary also reads the earlier one.
+pub const STATE_VERSION: u32 = 2;
 
 /// The reason that a snapshot file could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum StateFileError {
     },
     /// The file was written by a newer version of Callboard.
     #[error(
-        "snapshot {name} has records of version {found}; this binary reads only version {STATE_VERSION}"
+        "snapshot {name} has records of version {found}; this binary reads up to version {STATE_VERSION}"
     )]
     Version {
         name: String,
@@ -52,7 +52,10 @@ pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> Sna
             ..ConfState::default()
         },
         revision: state.revision,
-        state_version: STATE_VERSION,
+        state_version: match state.cluster_version() {
+            ClusterVersion::V0_4 => 1,
+            ClusterVersion::V0_5 => 2,
+        },
     }
 }
 
@@ -106,7 +109,7 @@ pub fn load_while(
 ) -> Result<Option<State>, StateFileError> {
     let name = reader.meta().name().file_name();
     let found = reader.meta().state_version;
-    if found != STATE_VERSION {
+    if !(1..=STATE_VERSION).contains(&found) {
         while reader.verify_some(u64::MAX)?.is_some() {}
         return Err(StateFileError::Version { name, found });
     }

@@ -2,7 +2,7 @@
 //! by the accepting member. docs/internals/peer-protocol.md describes the full request.
 
 use super::introduction::Introduction;
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, ClusterVersion, MemberId, Version};
 
 /// The version of the peer protocol.
 pub const PROTOCOL: u32 = 1;
@@ -35,6 +35,8 @@ pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
 pub const STORE_LIMIT: &str = "X-Callboard-Store-Limit";
 /// See [`Hello::memory_bytes`]; a decimal number.
 pub const MEMORY_LIMIT: &str = "X-Callboard-Memory-Limit";
+/// Present if [`Hello::is_founding`] is true.
+pub const FOUNDING: &str = "X-Callboard-Founding";
 
 /// The maximum length of the server version and of the URL list. Longer values are ignored.
 const TEXT_MAX: usize = 4096;
@@ -58,6 +60,8 @@ pub struct Hello {
     pub store_bytes_max: Option<u64>,
     /// Its memory limit. `None` for releases before 0.5.0.
     pub memory_bytes: Option<u64>,
+    /// Whether its running process has founded the cluster. False for releases before 0.5.0.
+    pub is_founding: bool,
     /// Its history. `None` for releases before 0.3.0.
     pub introduction: Option<Introduction>,
 }
@@ -102,6 +106,10 @@ pub enum HelloError {
         /// The version in the handshake.
         theirs: u32,
     },
+    /// The connecting member could not apply the cluster's entries.
+    #[error("the cluster version is {cluster}, which callboard {theirs} does not support; install \
+         callboard {} or later", .cluster.oldest_release())]
+    Outdated { cluster: ClusterVersion, theirs: Version },
     /// No member has this id.
     #[error("{from:x} is not a member of this cluster")]
     UnknownMember {
@@ -135,6 +143,7 @@ impl HelloError {
             HelloError::WrongCluster { .. }
             | HelloError::NotAddressed { .. }
             | HelloError::Protocol { .. }
+            | HelloError::Outdated { .. }
             | HelloError::DifferentHistory => 412,
             HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
             HelloError::UnknownMember { .. } => 403,
@@ -155,6 +164,7 @@ impl Hello {
         ];
         headers.extend(self.store_bytes_max.map(|bytes| (STORE_LIMIT, bytes.to_string())));
         headers.extend(self.memory_bytes.map(|bytes| (MEMORY_LIMIT, bytes.to_string())));
+        headers.extend(self.is_founding.then(|| (FOUNDING, "true".to_owned())));
         headers.extend(self.introduction.iter().flat_map(Introduction::headers));
         headers
     }
@@ -183,9 +193,20 @@ impl Hello {
             peer_urls: urls.map(str::to_owned).collect(),
             store_bytes_max: text(STORE_LIMIT).parse().ok(),
             memory_bytes: text(MEMORY_LIMIT).parse().ok(),
+            is_founding: header(FOUNDING).is_some(),
             introduction: Introduction::parse(&header)
                 .map_err(|it| HelloError::Header { name: it.0 })?,
         })
+    }
+
+    /// Rejects a member whose release is known to be too old for the cluster version.
+    pub fn check_release(&self, cluster: ClusterVersion) -> Result<(), HelloError> {
+        match Version::parse(&self.server_version) {
+            Some(theirs) if theirs < cluster.oldest_release() => {
+                Err(HelloError::Outdated { cluster, theirs })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Decides whether the member `own` of `cluster` accepts the connection. `standing` is the
@@ -230,6 +251,7 @@ mod tests {
             server_version: "0.1.0".to_owned(),
             store_bytes_max: None,
             memory_bytes: None,
+            is_founding: false,
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
             introduction: Some(Introduction::default()),
         }

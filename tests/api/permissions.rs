@@ -8,8 +8,9 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
         callboardpb::{
-            ExpiringDirectoriesRequest, ImportUserRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest,
+            ExpiringDirectoriesRequest, GetClusterVersionRequest, ImportUserRequest,
+            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
+            StoreCopyRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -97,6 +98,8 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::ExpiringDirectories => {
             of!(Bob ExpiringDirectoriesRequest { key: key(), ..Default::default() })
         }
+        Unary::GetClusterVersion => of!(Root GetClusterVersionRequest {}),
+        Unary::RaiseClusterVersion => of!(Root RaiseClusterVersionRequest {}),
         Unary::StoreCopy => of!(Root StoreCopyRequest {}),
         Unary::RaiseRevision => of!(Root RaiseRevisionRequest { revision: 0 }),
         Unary::ImportUser => {

@@ -58,6 +58,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Promote { .. }) => "member-promote",
         Command::Members(MemberChange::Remove { .. }) => "member-remove",
         Command::Members(MemberChange::Update { .. }) => "member-update",
+        Command::RaiseClusterVersion => "raise-cluster-version",
         Command::Checkpoint => "checkpoint",
         Command::RaiseRevision { .. } => "raise-revision",
         Command::Alarm { .. } => "alarm-no-space",

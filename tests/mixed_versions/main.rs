@@ -1,6 +1,7 @@
 //! Runs members of the previous release and of this build in one cluster, under load.
 
 mod backup;
+mod cluster_version;
 mod folders;
 
 use std::path::Path;

@@ -44,7 +44,11 @@ impl Watcher {
         let (path, recursive) =
             random.pick(&[("/", true), ("/k", true), ("/t", true), ("/q", true), ("/k/0", false)]);
         Watcher {
-            pattern: WatchPattern { path: Bytes::from_static(path.as_bytes()), recursive },
+            pattern: WatchPattern {
+                path: Bytes::from_static(path.as_bytes()),
+                recursive,
+                skips_key: false,
+            },
             progress: Progress::at(Revision(1)),
             subscription: None,
             slots,

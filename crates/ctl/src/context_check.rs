@@ -25,6 +25,7 @@ const READ_ONLY_COMMANDS: &[&str] = &[
     "backup-compare",
     "backup-now",
     "clients",
+    "cluster-version status",
     "context",
     "defrag",
     "diff",

@@ -61,7 +61,11 @@ fn a_corrupt_member_sends_no_events() {
         StoreEngine::new(MemberId(1), State::new(vec![member]), compactor, UnixNanos(0));
     let subscribe = |id| StoreInput::Subscribe {
         id: SubscriptionId(id),
-        topic: Topic::Path(WatchPattern { path: Bytes::from_static(b"/key"), recursive: false }),
+        topic: Topic::Path(WatchPattern {
+            path: Bytes::from_static(b"/key"),
+            recursive: false,
+            skips_key: false,
+        }),
         after: Revision(1),
     };
     engine.handle(subscribe(1));

@@ -19,7 +19,10 @@ pub(super) async fn accepted(
         published.obstacles.record_wrong_call();
     }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
+    // An outdated member is not recorded, so that it can still take its ID after an upgrade.
+    hello.check_release(published.state.load().cluster_version())?;
     api.registry.record(&hello, published).await?;
+    published.history.record_founding(hello.from, hello.is_founding);
     if !api.knows(hello.from) {
         (api.contact)(hello.from, hello.peer_urls.clone());
     }

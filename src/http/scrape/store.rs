@@ -10,11 +10,20 @@ use crate::{
     },
     service::ApiContext,
     storage::mvcc::auth::GUEST,
+    types::ClusterVersion,
 };
+
+fn write_cluster_version(page: &mut Page, version: ClusterVersion) {
+    let (version, latest) = (version.to_string(), ClusterVersion::LATEST.to_string());
+    let help = "The cluster version, and the latest one that this member supports. Always 1.";
+    page.family(Gauge, "callboard_cluster_version_info", help)
+        .sample(&[("version", version.as_str()), ("latest", latest.as_str())], 1);
+}
 
 /// Writes the metrics from the published state and the v2 statistics.
 pub fn write(page: &mut Page, api: &ApiContext) {
     let state = api.published.state.load();
+    write_cluster_version(page, state.cluster_version());
     let bytes = state.size_bytes();
     // There is no fragmentation: all allocated bytes are in use.
     page.gauge(

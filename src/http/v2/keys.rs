@@ -47,7 +47,7 @@ use crate::{
         v2_tree::{
             V2Event, V2StoreError,
             permissions::{self, RequestPath},
-            read,
+            read, target,
         },
         v3,
     },
@@ -209,7 +209,12 @@ impl GetRequest {
         let (GetRequest::Read { recursive }
         | GetRequest::QuorumRead { recursive }
         | GetRequest::Watch { recursive, .. }) = self;
-        ReadScope { path, has_slash, recursive: *recursive }
+        ReadScope {
+            path,
+            has_slash,
+            recursive: *recursive,
+            is_watch: matches!(self, GetRequest::Watch { .. }),
+        }
     }
 
     async fn handle(
@@ -262,7 +267,7 @@ async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGran
 fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Option<ApiResponse> {
     const KEYS_MAX: usize = 200;
     const BYTES_MAX: usize = 1 << 20;
-    let node = match read::file(state, key) {
+    let node = match read::file(state, key, recursive) {
         Some(file) => Ok(file),
         None if read::has_at_most(state, key, KEYS_MAX, BYTES_MAX) => {
             read::get(state, key, recursive)
@@ -394,6 +399,7 @@ async fn write(
         let turn = api.write_turn(client, cost, quota::v2_copied_bytes(api, &command)).await?;
         if attempt == 0 {
             check_depth_and_quota(api, &command).await?;
+            check_target(api, &command).await?;
         }
         command.caller = grant.is_checked_in_log.then(|| grant.caller.clone());
         let result = match api.propose(Command::V2(command.clone())).await? {
@@ -413,7 +419,12 @@ async fn write(
         let state = api.published.state.load();
         let request_path = RequestPath { path: &command.path, has_slash };
         let may_read = permissions::is_authorized(&state, &grant.caller, |held| {
-            permissions::may_read_result(held, request_path, &command.op)
+            permissions::may_read_result(
+                held,
+                request_path,
+                &command.op,
+                record.shows_key(event_of(&record)),
+            )
         });
         return Ok(write_response(api, &record, no_value_on_success, may_read));
     }
@@ -434,14 +445,28 @@ async fn check_depth_and_quota(api: &ApiContext, command: &V2Command) -> Result<
     Ok(())
 }
 
+/// Rejects a write that would change a key in place of the directory that it hides.
+async fn check_target(api: &ApiContext, command: &V2Command) -> Result<(), V2Error> {
+    let check = || target::check_proposal(&api.published.state.load(), command);
+    if check().is_err() {
+        Box::pin(api.read_index()).await?; // the key may have been deleted
+        check()?;
+    }
+    Ok(())
+}
+
+/// Returns the only event of a v2 write.
+fn event_of(record: &RevisionRecord) -> EventSelector {
+    if record.dir.is_some() { EventSelector::Dir } else { EventSelector::Change(0) }
+}
+
 fn write_response(
     api: &ApiContext,
     record: &RevisionRecord,
     no_value_on_success: bool,
     may_read: bool,
 ) -> ApiResponse {
-    let part = if record.dir.is_some() { EventSelector::Dir } else { EventSelector::Change(0) };
-    let event = V2Event::from_record(record, part);
+    let event = V2Event::from_record(record, event_of(record));
     let status = if event.created() { StatusCode::CREATED } else { StatusCode::OK };
     let omits_nodes = no_value_on_success
         && matches!(

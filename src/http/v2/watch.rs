@@ -85,7 +85,11 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         return Err(RequestError::Unwritable.into());
     }
     let permit = api.limits.acquire(RequestClass::Held)?;
-    let pattern = WatchPattern { path: request.key, recursive: request.recursive };
+    let pattern = WatchPattern {
+        path: request.key,
+        recursive: request.recursive,
+        skips_key: request.grant.skips_key,
+    };
     let (topic, index) = (Topic::Path(pattern.clone()), api.published.state.load().revision);
     let since = request.wait_index.checked_sub(1).map(Revision);
     let after = since.unwrap_or(index);

@@ -28,6 +28,7 @@ mod auth;
 mod backup;
 mod check;
 mod cluster;
+mod cluster_version;
 pub mod codec;
 mod contender;
 mod convert;

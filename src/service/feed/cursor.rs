@@ -148,7 +148,10 @@ mod tests {
 
     fn topics(path: &'static str) -> [Topic; 2] {
         let keys = KeyRange::children_of(path.as_bytes());
-        [Topic::Keys(keys), Topic::Path(WatchPattern { path: path.into(), recursive: true })]
+        [
+            Topic::Keys(keys),
+            Topic::Path(WatchPattern { path: path.into(), recursive: true, skips_key: false }),
+        ]
     }
 
     fn read_all(state: &State, topic: Topic, after: u64) -> Result<Vec<u64>, FeedError> {

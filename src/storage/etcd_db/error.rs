@@ -96,6 +96,6 @@ pub enum ItemError {
     #[error("cannot decode the snapshot metadata: {0}")]
     Meta(#[from] rmp_serde::decode::Error),
     /// The records were written by a newer version of Callboard.
-    #[error("records have version {0}, but this binary reads version {STATE_VERSION}")]
+    #[error("records have version {0}, but this binary reads up to version {STATE_VERSION}")]
     Newer(u32),
 }

@@ -118,7 +118,7 @@ fn load_exported(
             return Ok(extras_loader.push(value)?);
         }
         let read: SnapshotMeta = rmp_serde::from_slice(value)?;
-        if read.state_version != STATE_VERSION {
+        if !(1..=STATE_VERSION).contains(&read.state_version) {
             return Err(ItemError::Newer(read.state_version));
         }
         meta = Some(read);
@@ -254,7 +254,7 @@ fn auth(database: &Database) -> Result<AuthState, EtcdDbError> {
         for permission in permissions.iter_mut().filter(|it| it.keys.key.is_empty()) {
             (permission.read, permission.write) = (false, false);
         }
-        roles.insert(text(role.name)?, Role { permissions });
+        roles.insert(text(role.name)?, Role { permissions, ..Role::default() });
         Ok(())
     })?;
     let mut users = BTreeMap::new();

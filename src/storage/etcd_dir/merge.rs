@@ -12,6 +12,7 @@ use crate::{
             State,
             auth::{GUEST, patterns},
             record::{DirRecord, KeyRecord, RevisionRecord},
+            watch::ancestors,
         },
         tree::Tree,
     },
@@ -191,16 +192,12 @@ fn quote_first<'a>(keys: impl Iterator<Item = &'a [u8]>) -> String {
     quoted.collect::<Vec<_>>().join(", ")
 }
 
-fn parents(key: &[u8]) -> impl Iterator<Item = &[u8]> {
-    (1..key.len()).filter(|&at| key[at] == b'/').map(|at| &key[..at])
-}
-
 /// Adds the directories of a v2 store without keys to `v3`, which keeps its revision and history.
 /// Omits those that a v3 key is in the way of, or would expire with.
 fn add_empty_directories(v2: &State, mut v3: State, notices: &mut Vec<String>) -> State {
     let is_free = |dir: &&Arc<DirRecord>| {
         let expiring = v2.lease(dir.lease).map(|lease| v3.keys_deleted_with(lease));
-        parents(&dir.path).chain([&dir.path[..]]).all(|path| v3.key(path).is_none())
+        ancestors(&dir.path).chain([&dir.path[..]]).all(|path| v3.key(path).is_none())
             && expiring.is_none_or(|keys| keys.is_empty())
     };
     let (kept, omitted): (Vec<_>, Vec<_>) = v2.dirs.iter().partition(is_free);
@@ -232,7 +229,7 @@ fn conflicts<'a>(v2: &'a State, v3: &'a State) -> impl Iterator<Item = &'a [u8]>
         let has_ttl = |path| v2.dirs.get(path).is_some_and(|dir| dir.lease.0 != 0);
         v2.dirs.contains(key)
             || v2.key(key).is_some()
-            || parents(key).any(|path| v2.key(path).is_some() || has_ttl(path))
+            || ancestors(key).any(|path| v2.key(path).is_some() || has_ttl(path))
     };
     v3.keys.iter().map(KeyRecord::key).filter(move |key| is_taken(key))
 }

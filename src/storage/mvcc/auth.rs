@@ -97,6 +97,38 @@ pub struct User {
 pub struct Role {
     /// Sorted by key and range end, without duplicate ranges.
     pub permissions: Vec<Permission>,
+    /// The permissions that v3 has granted at cluster version 0.5 or later. The others count as v2
+    /// patterns.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub v3_grants: BTreeSet<(KeyRange, KeyAccess)>,
+}
+
+/// A kind of access that a permission grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum KeyAccess {
+    Read,
+    Write,
+}
+
+impl KeyAccess {
+    pub const ALL: [KeyAccess; 2] = [KeyAccess::Read, KeyAccess::Write];
+
+    fn is_granted_by(self, permission: &Permission) -> bool {
+        match self {
+            KeyAccess::Read => permission.read,
+            KeyAccess::Write => permission.write,
+        }
+    }
+}
+
+impl Role {
+    /// Returns the permissions that grant `access` and count as v2 patterns.
+    pub fn v2_grants(&self, access: KeyAccess) -> impl Iterator<Item = &Permission> {
+        self.permissions.iter().filter(move |permission| {
+            access.is_granted_by(permission)
+                && !self.v3_grants.contains(&(permission.keys.clone(), access))
+        })
+    }
 }
 
 impl Default for AuthState {
@@ -220,7 +252,7 @@ impl AuthState {
                      etcd and are dropped"
                 ));
             }
-            (name, Role { permissions })
+            (name, Role { permissions, ..Role::default() })
         });
         AuthState::imported(self.enabled, self.revision, users.collect(), roles.collect())
     }
@@ -371,6 +403,15 @@ impl AuthState {
         Ok(())
     }
 
+    /// Records that v3 has granted a permission that the role now has.
+    pub(crate) fn record_v3_grant(&mut self, name: &str, permission: &Permission) {
+        let Some(role) = self.roles.get_mut(name).map(Arc::make_mut) else { return };
+        role.v3_grants.retain(|(keys, _)| *keys != permission.keys);
+        let granted = KeyAccess::ALL.into_iter().filter(|access| access.is_granted_by(permission));
+        role.v3_grants.extend(granted.map(|access| (permission.keys.clone(), access)));
+        self.refresh_holders(name);
+    }
+
     pub(crate) fn revoke_permission(
         &mut self,
         name: &str,
@@ -379,7 +420,9 @@ impl AuthState {
         let role = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
         let found = role.permissions.binary_search_by(|found| found.keys.cmp(keys));
         let at = found.map_err(|_| AuthError::PermissionNotGranted)?;
-        Arc::make_mut(role).permissions.remove(at);
+        let role = Arc::make_mut(role);
+        role.permissions.remove(at);
+        role.v3_grants.retain(|(granted, _)| granted != keys);
         self.revision += 1;
         self.refresh_holders(name);
         Ok(())
@@ -407,8 +450,12 @@ impl AuthState {
         &self,
         roles: impl Iterator<Item = &'a str> + Clone,
     ) -> EffectivePermissions {
-        let permissions = roles.clone().filter_map(|role| self.roles.get(role));
-        let permissions = permissions.flat_map(|role| &role.permissions);
+        let existing = roles.clone().filter_map(|role| self.roles.get(role));
+        let patterns = KeyAccess::ALL.map(|access| {
+            let granted = existing.clone().flat_map(|role| role.v2_grants(access));
+            KeySet::from_ranges(granted.map(|permission| &permission.keys))
+        });
+        let permissions = existing.flat_map(|role| &role.permissions);
         let keys_with = |wanted: fn(&Permission) -> bool| {
             KeySet::from_ranges(
                 permissions
@@ -421,6 +468,7 @@ impl AuthState {
             root: roles.clone().any(|role| role == ROOT),
             read: keys_with(|permission| permission.read),
             write: keys_with(|permission| permission.write),
+            patterns,
         }
     }
 }
@@ -431,6 +479,8 @@ pub struct EffectivePermissions {
     root: bool,
     read: KeySet,
     write: KeySet,
+    /// For each kind of access, the keys that v2 patterns grant.
+    patterns: [KeySet; 2],
 }
 
 impl EffectivePermissions {
@@ -472,6 +522,18 @@ impl EffectivePermissions {
             return vec![keys.clone()];
         }
         self.read.intersection(keys)
+    }
+
+    pub fn may_access_key(&self, access: KeyAccess, key: &[u8]) -> bool {
+        match access {
+            KeyAccess::Read => self.may_read_key(key),
+            KeyAccess::Write => self.may_write_key(key),
+        }
+    }
+
+    /// Returns whether a v2 pattern grants `access` to the key.
+    pub fn has_pattern_for(&self, access: KeyAccess, key: &[u8]) -> bool {
+        self.patterns[access as usize].covers(key, b"")
     }
 
     pub fn may_read_key(&self, key: &[u8]) -> bool {

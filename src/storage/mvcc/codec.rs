@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     command::AlarmKind,
-    types::{Index, LeaseId, MemberId, Revision, Term, UnixNanos},
+    types::{ClusterVersion, Index, LeaseId, MemberId, Revision, Term, UnixNanos},
 };
 
 /// The reason that a sequence of records is not a valid state.
@@ -76,9 +76,12 @@ struct Head {
     members: Vec<Member>,
     removed: BTreeSet<MemberId>,
     alarms: BTreeSet<(MemberId, AlarmKind)>,
-    /// Omitted if there were never any users or roles.
+    /// Omitted if there were never any users or roles, and no field follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     auth: Option<AuthState>,
+    /// Omitted at version 0.4, whose records earlier releases must be able to read and hash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_version: Option<ClusterVersion>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -255,6 +258,7 @@ fn encode_front<E>(
 }
 
 fn head_of(state: &State) -> Head {
+    let has_version = state.cluster_version > ClusterVersion::V0_4;
     Head {
         kind: HEAD,
         applied_index: state.applied_index,
@@ -264,7 +268,8 @@ fn head_of(state: &State) -> Head {
         members: state.members().to_vec(),
         removed: state.membership.removed().clone(),
         alarms: (*state.alarms).clone(),
-        auth: (*state.auth != AuthState::default()).then(|| (*state.auth).clone()),
+        auth: (has_version || *state.auth != AuthState::default()).then(|| (*state.auth).clone()),
+        cluster_version: has_version.then_some(state.cluster_version),
     }
 }
 
@@ -374,6 +379,7 @@ fn state_of(head: &Head) -> State {
         membership: Arc::new(Membership::restore(head.members.clone(), head.removed.clone())),
         alarms: Arc::new(head.alarms.clone()),
         auth: Arc::new(head.auth.clone().unwrap_or_default().restored()),
+        cluster_version: head.cluster_version.unwrap_or_default(),
         ..State::new(Vec::new())
     }
 }

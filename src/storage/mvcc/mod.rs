@@ -6,8 +6,10 @@
 //! randomness, so the same entries produce the same state on every member.
 
 pub mod auth;
+mod cluster_version;
 pub mod codec;
 mod compact;
+mod consistency;
 mod footprint;
 mod membership;
 pub mod reconfig;
@@ -16,5 +18,6 @@ mod state;
 pub mod watch;
 
 pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};
+pub use consistency::Inconsistency;
 pub use membership::{Member, MemberError, Membership};
 pub use state::State;

@@ -178,6 +178,19 @@ pub struct DirRecord {
     pub expires: UnixNanos,
 }
 
+impl DirRecord {
+    /// Creates the marker of a directory without a TTL.
+    pub fn permanent(path: &[u8], created: Revision) -> DirRecord {
+        DirRecord {
+            path: Bytes::copy_from_slice(path),
+            create_revision: created,
+            mod_revision: created,
+            lease: LeaseId(0),
+            expires: UnixNanos(0),
+        }
+    }
+}
+
 /// A lease: a time to live for keys or for one directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRecord {

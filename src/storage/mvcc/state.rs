@@ -14,7 +14,7 @@ use super::{
 use crate::{
     command::AlarmKind,
     storage::tree::{Iter, Tree},
-    types::{Index, LeaseId, MemberId, Revision, Term},
+    types::{ClusterVersion, Index, LeaseId, MemberId, Revision, Term},
 };
 
 /// The replicated state of a cluster. Clones share all data.
@@ -35,6 +35,7 @@ pub struct State {
     /// No key has been deleted after this revision. It is neither stored nor replicated, so it is
     /// `None` from loading the state until the next write.
     pub(crate) no_deletions_after: Option<Revision>,
+    pub(crate) cluster_version: ClusterVersion,
     pub(crate) keys: Tree<KeyRecord>,
     pub(crate) dirs: Tree<Arc<DirRecord>>,
     pub(crate) leases: Tree<Arc<LeaseRecord>>,
@@ -67,6 +68,7 @@ impl State {
             compacted: Revision(0),
             compacted_record: None,
             no_deletions_after: None,
+            cluster_version: ClusterVersion::default(),
             keys: Tree::new(),
             dirs: Tree::new(),
             leases: Tree::new(),

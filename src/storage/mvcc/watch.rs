@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::record::{Action, Change, RevisionRecord};
+use super::record::{Action, Change, DirBefore, RevisionRecord};
 use crate::command::KeyRange;
 
 /// What a watcher watches.
@@ -42,6 +42,9 @@ pub struct WatchPattern {
     /// Whether to include everything below the path, except nodes hidden by a segment that starts
     /// with `_`.
     pub recursive: bool,
+    /// Whether to omit the events that show the key at the path itself, for a watcher that may read
+    /// only the directory.
+    pub skips_key: bool,
 }
 
 /// Selects one event of a revision: its directory change, or the change to one key.
@@ -104,10 +107,26 @@ impl RevisionRecord {
         }
     }
 
+    /// Returns whether an event contains a version of the key at its path.
+    pub fn shows_key(&self, part: EventSelector) -> bool {
+        part != EventSelector::Dir
+            || self.dir.as_ref().is_some_and(|dir| matches!(dir.before, Some(DirBefore::File(_))))
+    }
+
     /// Returns whether the revision removed a directory with everything below it.
     pub fn removes_dir(&self) -> bool {
         matches!(self.action, Action::Delete | Action::Expire)
             && self.dir.as_ref().is_some_and(|dir| dir.after.is_none())
+    }
+
+    /// Returns whether the removal of this revision's directory included a node below `path`. A
+    /// directory without a marker is not among the removed ones itself.
+    fn removed_below(&self, path: &[u8]) -> bool {
+        let below = KeyRange::children_of(path);
+        let dirs = self.dir.as_ref().map_or(&[][..], |dir| &dir.removed_dirs[..]);
+        let first_dir = dirs.get(dirs.partition_point(|dir| *dir < below.key));
+        first_dir.is_some_and(|dir| below.contains(dir))
+            || self.changes[self.positions_of(&below)].iter().any(|it| below.contains(it.key()))
     }
 
     /// Returns whether `path`, a file or a directory, was removed together with this revision's
@@ -166,14 +185,16 @@ impl WatchPattern {
     ) -> bool {
         let path = record.path_of(part);
         if path == self.path.as_ref() {
-            return true;
+            return !(self.skips_key && record.shows_key(part));
         }
         if let Some(below) = below(&self.path, path) {
             return self.recursive && !is_hidden_below(below);
         }
         record.removes_dir()
             && is_below(path, &self.path)
-            && (mode == DeliveryMode::Replay || record.removed_with_dir(&self.path))
+            && (mode == DeliveryMode::Replay
+                || record.removed_with_dir(&self.path)
+                || (self.recursive && record.removed_below(&self.path)))
     }
 }
 
@@ -195,6 +216,11 @@ pub fn is_below(dir: &[u8], path: &[u8]) -> bool {
 pub fn bounds_below(dir: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let stem = if dir == b"/" { &b""[..] } else { dir };
     ([stem, b"/"].concat(), [stem, b"0"].concat())
+}
+
+/// Returns the paths of the directories above `path`, from the top down and without the root.
+pub fn ancestors(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    (1..path.len()).filter(|&at| path[at] == b'/').map(|at| &path[..at])
 }
 
 fn is_hidden_below(below: &[u8]) -> bool {
@@ -241,7 +267,7 @@ mod tests {
         }
         store.delete("/..0");
         let record = store.state.history_from(store.state.revision).next().unwrap();
-        let pattern = WatchPattern { path: Bytes::from("/a"), recursive: true };
+        let pattern = WatchPattern { path: Bytes::from("/a"), recursive: true, skips_key: false };
         let next = |after| pattern.events(record, after, DeliveryMode::Live).next();
         let events = std::iter::successors(next(None), |&sent| next(Some(sent)));
         let paths: Vec<&[u8]> = events.map(|part| record.path_of(part)).collect();

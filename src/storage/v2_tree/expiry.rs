@@ -1,14 +1,14 @@
 //! Finds the directories that have a TTL, now or at an earlier revision. Their keys expire with
 //! them, but show no lease.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 
 use crate::{
     command::KeyRange,
     storage::mvcc::{State, record::DirBefore},
-    types::Revision,
+    types::{ClusterVersion, Revision},
 };
 
 /// Returns the directories that had a TTL at `revision` and can contain any of `keys`. The revision
@@ -49,4 +49,23 @@ pub fn expiring_directories(state: &State, keys: &KeyRange, revision: Revision) 
         keys.key.starts_with(&children) || keys.contains(&children)
     });
     expiring.into_iter().cloned().collect()
+}
+
+/// Returns the directories whose TTL ends when v3 deletes `keys`, because these include their whole
+/// prefix.
+pub fn covered_directories(state: &State, keys: &KeyRange) -> Vec<Bytes> {
+    if state.cluster_version < ClusterVersion::V0_5 {
+        return Vec::new();
+    }
+    let named = keys.key.strip_suffix(b"/").and_then(|path| state.dirs.get(path));
+    let following = state.dirs.range(Bound::Included(&keys.key[..]), Bound::Unbounded);
+    named
+        .into_iter()
+        .chain(following.take_while(|dir| keys.contains(&dir.path)))
+        .filter(|dir| dir.lease.0 != 0)
+        .filter(|dir| {
+            keys.is_open() || KeyRange::children_of(&dir.path).range_end <= keys.range_end
+        })
+        .map(|dir| dir.path.clone())
+        .collect()
 }

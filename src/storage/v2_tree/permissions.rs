@@ -5,19 +5,20 @@
 //! for everything that it changes. Listing, deleting or expiring a directory therefore needs
 //! permission for all keys below it.
 //!
-//! As in etcd, a permission for `/a/*` covers a request for `/a/`, whether `/a` is a directory or a
-//! file. Paths in the log have no trailing slash, so permissions that depend on the slash are
-//! checked only before the write is proposed.
+//! A permission for the keys below `/a` covers a request for the directory `/a/`. As in etcd, the v2
+//! pattern `/a/*` also covers that request if `/a` is a file, but a v3 permission does not.
 
 use std::ops::Bound;
 
-use super::read;
+use super::{read, target::Target};
 use crate::{
-    command::{KeyRange, V2AuthInfo, V2Op},
+    command::{KeyRange, Permission, V2AuthInfo, V2Op},
     storage::mvcc::{
         State,
-        auth::{EffectivePermissions, GUEST},
+        auth::{EffectivePermissions, GUEST, KeyAccess},
+        watch::is_tree_key,
     },
+    types::ClusterVersion,
 };
 
 /// Returns whether `check` accepts the caller's permissions. Always true while authentication is
@@ -47,15 +48,19 @@ pub struct RequestPath<'a> {
     pub has_slash: bool,
 }
 
-impl<'a> RequestPath<'a> {
-    /// Wraps a path from the log, which never has a trailing slash.
-    fn from_log(path: &'a [u8]) -> RequestPath<'a> {
-        RequestPath { path, has_slash: false }
-    }
-
-    /// Returns whether `is_allowed` accepts the path. `below` is the range of all keys below it.
-    fn is_covered(self, below: &KeyRange, is_allowed: impl Fn(&[u8]) -> bool) -> bool {
-        is_allowed(self.path) || (self.has_slash && is_allowed(&below.key))
+impl RequestPath<'_> {
+    /// Returns whether `permissions` grant `access` to the key at the path or, without `is_key`, to the
+    /// directory.
+    fn may_use(self, permissions: &EffectivePermissions, access: KeyAccess, is_key: bool) -> bool {
+        let is_covered_with_slash = || {
+            let path = below(self.path).key;
+            if is_key {
+                permissions.has_pattern_for(access, &path)
+            } else {
+                permissions.may_access_key(access, &path)
+            }
+        };
+        permissions.may_access_key(access, self.path) || (self.has_slash && is_covered_with_slash())
     }
 }
 
@@ -66,8 +71,26 @@ pub fn may_read_path(
     request: RequestPath<'_>,
     recursive: bool,
 ) -> bool {
+    may_watch_path(state, permissions, request, recursive)
+        && (may_read_key(permissions, request)
+            || read::addressed_key(state, request.path, recursive).is_none())
+}
+
+/// Returns whether `permissions` allow reading the key at a path, if there is one.
+pub fn may_read_key(permissions: &EffectivePermissions, request: RequestPath<'_>) -> bool {
+    request.may_use(permissions, KeyAccess::Read, true)
+}
+
+/// Like [`may_read_path`], for a watch. The events of the key at the path also require
+/// [`may_read_key`].
+pub fn may_watch_path(
+    state: &State,
+    permissions: &EffectivePermissions,
+    request: RequestPath<'_>,
+    recursive: bool,
+) -> bool {
     let below = below(request.path);
-    request.is_covered(&below, |key| permissions.may_read_key(key))
+    request.may_use(permissions, KeyAccess::Read, false)
         && (permissions.may_read(&below) || !(recursive || is_listing(state, request.path, &below)))
 }
 
@@ -78,7 +101,9 @@ pub fn may_write(
     path: &[u8],
     op: &V2Op,
 ) -> bool {
-    may_request_write(state, permissions, RequestPath::from_log(path), op)
+    // The log does not record a trailing slash, which the user is free to add.
+    let has_slash = state.cluster_version >= ClusterVersion::V0_5;
+    may_request_write(state, permissions, RequestPath { path, has_slash }, op)
 }
 
 /// Returns whether `permissions` allow a write. Creating an in-order key needs permission only for
@@ -97,23 +122,61 @@ pub fn may_request_write(
         V2Op::Delete { dir, recursive } => (false, *dir || *recursive),
         V2Op::CompareAndSwap { .. } | V2Op::CompareAndDelete(_) => (true, false),
     };
-    request.is_covered(&below, |key| permissions.may_write_key(key))
+    let is_for_directory = Target::of(state, request.path, op) == Target::Directory;
+    let is_key = matches!(op, V2Op::Set(write) | V2Op::Create(write) if !write.dir)
+        || (!is_for_directory && state.key(request.path).is_some());
+    request.may_use(permissions, KeyAccess::Write, is_key)
         && (permissions.may_write(&below)
-            || !(changes_subtree || is_directory(state, request.path)))
+            || !(changes_subtree || is_for_directory || is_directory(state, request.path)))
         && (!compares || may_read_path(state, permissions, request, false))
 }
 
 /// Returns whether `permissions` allow returning the new and previous nodes of a write.
+/// `shows_key` is false if both are directories.
 pub fn may_read_result(
     permissions: &EffectivePermissions,
     request: RequestPath<'_>,
     op: &V2Op,
+    shows_key: bool,
 ) -> bool {
-    let below = below(request.path);
     match op {
-        V2Op::CreateInOrder(_) => permissions.may_read(&below),
-        _ => request.is_covered(&below, |key| permissions.may_read_key(key)),
+        V2Op::CreateInOrder(_) => permissions.may_read(&below(request.path)),
+        _ => request.may_use(permissions, KeyAccess::Read, shows_key),
     }
+}
+
+/// A key that a role can use only through a v2 path with a trailing slash.
+#[derive(Debug, PartialEq)]
+pub struct ExposedKey<'a> {
+    pub key: &'a [u8],
+    pub role: &'a str,
+    /// The permission for the keys below it, which counts as a v2 pattern.
+    pub permission: &'a Permission,
+}
+
+/// Returns the existing keys that v2 patterns expose beyond their ranges.
+pub fn exposed_keys(state: &State) -> Vec<ExposedKey<'_>> {
+    let mut found = Vec::new();
+    for (name, role) in state.auth().roles() {
+        let granted = state.auth().permissions_of_role(name);
+        for access in KeyAccess::ALL {
+            for permission in role.v2_grants(access) {
+                // A range that has `/a/` but not `/a` starts with `/a`.
+                let start = &permission.keys.key;
+                let keys = (1..start.len()).filter(|&at| start[at] <= b'/').map(|at| &start[..at]);
+                let keys = keys.filter(|key| {
+                    state.key(key).is_some()
+                        && is_tree_key(key)
+                        && permission.keys.contains(&below(key).key)
+                        && !granted.may_access_key(access, key)
+                });
+                found.extend(keys.map(|key| ExposedKey { key, role: name, permission }));
+            }
+        }
+    }
+    found.sort_by_key(|it| (it.key, it.role, &it.permission.keys));
+    found.dedup();
+    found
 }
 
 /// Returns the range of all keys below a directory.
@@ -219,10 +282,10 @@ mod tests {
             let at = RequestPath { path: b"/t", has_slash };
             assert_eq!(may_read_path(&state, guest, at, false), expected);
             assert_eq!(may_read_path(&state, guest, at, true), expected);
-            assert_eq!(may_read_result(guest, at, &V2Op::Set(V2Write::default())), expected);
+            assert_eq!(may_read_result(guest, at, &V2Op::Set(V2Write::default()), true), expected);
         }
         Arc::make_mut(&mut state.auth).delete_role(GUEST).unwrap();
-        let at = RequestPath::from_log(b"/t/x");
+        let at = RequestPath { path: b"/t/x", has_slash: false };
         let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |permissions| {
             may_read_path(&state, permissions, at, false)
         });
@@ -237,7 +300,7 @@ mod tests {
         let permission = Permission { keys, read: true, write: false };
         Arc::make_mut(&mut state.auth).grant_permission(GUEST, &permission).unwrap();
         let guest = &state.auth().permissions_of_role(GUEST);
-        assert!(!may_read_path(&state, guest, RequestPath::from_log(b"/"), false));
+        assert!(!may_read_path(&state, guest, RequestPath { path: b"/", has_slash: false }, false));
     }
 
     #[test]

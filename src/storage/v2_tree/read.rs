@@ -8,16 +8,16 @@ use super::{V2Code, V2Kind, V2Node, V2StoreError};
 use crate::{
     storage::mvcc::{
         State,
-        record::DirRecord,
+        record::{DirRecord, KeyRecord},
         watch::{below, bounds_below, is_tree_key},
     },
-    types::Revision,
+    types::{ClusterVersion, Revision},
 };
 
 /// Returns the node at `path`, which must be normalized. A directory includes its visible children,
 /// or all visible descendants if `recursive` is set. Children are sorted bytewise by key.
 pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2StoreError> {
-    if let Some(file) = file(state, path) {
+    if let Some(file) = file(state, path, recursive) {
         return Ok(file);
     }
     let mut node = dir_node(state, path).ok_or_else(|| missing(state, path))?;
@@ -25,9 +25,37 @@ pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2Stor
     Ok(node)
 }
 
-/// Returns the node at `path` if it is a file. The root never is, even if v3 has a key `/`.
-pub fn file(state: &State, path: &[u8]) -> Option<V2Node> {
-    state.key(path).filter(|_| path != b"/").map(|file| V2Node::current(state, file))
+/// Returns the node at `path` if a read addresses a file there.
+pub fn file(state: &State, path: &[u8], recursive: bool) -> Option<V2Node> {
+    addressed_key(state, path, recursive).map(|file| V2Node::current(state, file))
+}
+
+/// Returns the key that a read of `path` addresses. The root is never one, even if v3 has a key `/`.
+pub(super) fn addressed_key<'a>(
+    state: &'a State,
+    path: &[u8],
+    recursive: bool,
+) -> Option<&'a KeyRecord> {
+    state.key(path).filter(|_| path != b"/" && !(recursive && is_shown_with_key(state, path)))
+}
+
+/// Returns whether `path` has a directory that a key at the same path must not hide.
+pub(super) fn is_shown_with_key(state: &State, path: &[u8]) -> bool {
+    state.cluster_version >= ClusterVersion::V0_5
+        && state.dirs.get(path).is_some_and(|dir| dir.lease.0 != 0 || has_contents(state, path))
+}
+
+/// Returns whether a key at `path` prevents the creation of nodes below it.
+pub(super) fn is_blocked_by_key(state: &State, path: &[u8]) -> bool {
+    state.key(path).is_some()
+        && (state.cluster_version < ClusterVersion::V0_5 || !state.dirs.contains(path))
+}
+
+/// Returns whether there is a marker, or a key that is visible to v2, below `path`.
+pub(super) fn has_contents(state: &State, path: &[u8]) -> bool {
+    let (from, to) = bounds_below(path);
+    state.dirs.range(Bound::Included(&from), Bound::Excluded(&to)).next().is_some()
+        || first_key_below(state, path).is_some()
 }
 
 /// Returns whether `path` is a directory: the root, or one with a marker or with a key below it.
@@ -74,17 +102,11 @@ pub(super) fn dir_record(state: &State, path: &[u8]) -> Option<std::sync::Arc<Di
         return Some(std::sync::Arc::clone(dir));
     }
     let created = first_key_below(state, path)?;
-    Some(std::sync::Arc::new(DirRecord {
-        path: Bytes::copy_from_slice(path),
-        create_revision: created,
-        mod_revision: created,
-        lease: crate::types::LeaseId(0),
-        expires: crate::types::UnixNanos(0),
-    }))
+    Some(std::sync::Arc::new(DirRecord::permanent(path, created)))
 }
 
 /// Returns the create revision of the first key below `path` that is visible to v2.
-fn first_key_below(state: &State, path: &[u8]) -> Option<Revision> {
+pub(super) fn first_key_below(state: &State, path: &[u8]) -> Option<Revision> {
     let (from, to) = bounds_below(path);
     state
         .keys
@@ -100,7 +122,7 @@ pub(super) fn missing(state: &State, path: &[u8]) -> V2StoreError {
     ends.push(path.len());
     for end in ends {
         let part = &path[..end];
-        let code = if end < path.len() && state.key(part).is_some() {
+        let code = if end < path.len() && is_blocked_by_key(state, part) {
             V2Code::NotDir
         } else if state.key(part).is_none() && !is_dir(state, part) {
             V2Code::KeyNotFound
@@ -160,8 +182,10 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             bounds_below(&path).1
         };
     }
-    // A file hides a directory with the same name. Only v3 can create both.
-    for path in dirs.iter().filter(|path| state.key(path).is_none()) {
+    // Only v3 can put a key at the path of a directory. The stable sort lists the key first.
+    for path in
+        dirs.iter().filter(|path| state.key(path).is_none() || is_shown_with_key(state, path))
+    {
         let Some(mut node) = dir_node(state, path) else { continue };
         if recursive {
             node.kind = V2Kind::Dir(Some(children(state, path, true)));

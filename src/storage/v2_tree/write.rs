@@ -7,7 +7,7 @@ use std::{ops::Bound, sync::Arc};
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::{V2Code, V2StoreError, lease_id::free_lease_id, read};
+use super::{V2Code, V2StoreError, lease_id::free_lease_id, read, target::Target};
 use crate::{
     command::{V2Command, V2Compare, V2Op, V2Write},
     storage::{
@@ -18,16 +18,18 @@ use crate::{
                 Action, Change, DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, LeaseHolder,
                 LeaseRecord, RevisionRecord,
             },
-            watch::{bounds_below, is_tree_key},
+            watch::{ancestors, bounds_below, is_tree_key},
         },
     },
-    types::{LeaseId, Revision, UnixNanos},
+    types::{ClusterVersion, LeaseId, Revision, UnixNanos},
 };
 
 /// A v2 write in progress.
 pub struct V2WriteTxn<'a> {
     state: &'a mut State,
     time: UnixNanos,
+    /// The node that the current command addresses.
+    target: Target,
     /// Leases that were granted or revoked.
     pub leases: SmallVec<[LeaseChange; 2]>,
     /// The expiry of a granted lease, or `None` for its TTL counted from `time`. Set when replaying
@@ -44,7 +46,7 @@ enum ExistingNode {
 impl<'a> V2WriteTxn<'a> {
     /// Starts a write at the proposer's `time`.
     pub fn new(state: &'a mut State, time: UnixNanos) -> Self {
-        V2WriteTxn { state, time, leases: SmallVec::new(), lease_end: None }
+        V2WriteTxn { state, time, target: Target::Key, leases: SmallVec::new(), lease_end: None }
     }
 
     pub fn apply(&mut self, command: &V2Command) -> Result<Arc<RevisionRecord>, V2StoreError> {
@@ -52,6 +54,10 @@ impl<'a> V2WriteTxn<'a> {
         let is_root = path == b"/";
         if command.op.takes_space() && self.state.is_full() {
             return Err(self.error(V2Code::NoSpace, b"etcdserver: mvcc: database space exceeded"));
+        }
+        self.target = Target::of(self.state, path, &command.op);
+        if let Target::Rejected(code) = self.target {
+            return Err(self.error(code, path));
         }
         match &command.op {
             V2Op::CreateInOrder(write) => {
@@ -82,8 +88,8 @@ impl<'a> V2WriteTxn<'a> {
             }
             LeaseHolder::Dir(path) => {
                 let dir = self.state.dirs.get(path).filter(|dir| dir.lease == id).cloned();
-                // A directory that was set again while a v3 key hid it leaves its lease behind.
-                // `create` cannot revoke it, because all releases must reach the same state.
+                // At cluster version 0.4, a directory that was set again while a v3 key hid it leaves
+                // its lease behind.
                 if dir.is_none() {
                     self.revoke(id);
                 }
@@ -91,6 +97,16 @@ impl<'a> V2WriteTxn<'a> {
             }
             LeaseHolder::Keys => None, // expired by v3's own command
         }
+    }
+
+    /// Ends the TTL of a directory whose prefix v3 has deleted. The directory is removed too, unless it
+    /// has keys again. Returns `None` if it no longer has a TTL.
+    pub fn end_directory_ttl(&mut self, path: &[u8]) -> Option<Arc<RevisionRecord>> {
+        let dir = self.state.dirs.get(path).filter(|dir| dir.lease.0 != 0).cloned()?;
+        Some(match read::first_key_below(self.state, path) {
+            None => self.remove_dir(Action::Delete, dir),
+            Some(_) => self.update_dir(dir, &V2Write::default()),
+        })
     }
 
     /// Sets (`replace`) or creates a node.
@@ -105,7 +121,7 @@ impl<'a> V2WriteTxn<'a> {
             self.find(path)?; // only an existing node can be refreshed
         }
         let new_parents = self.missing_parents(path)?;
-        let before = self.state.key(path).cloned();
+        let before = self.addressed_key(path).cloned();
         if before.is_none() && read::is_dir(self.state, path) {
             let code = if replace { V2Code::NotFile } else { V2Code::NodeExist };
             return Err(self.error(code, path));
@@ -130,13 +146,7 @@ impl<'a> V2WriteTxn<'a> {
             self.remove_key(file);
             changes.push(Change { before: Some(file.clone()), after: None });
         }
-        let mut dir = DirRecord {
-            path: Bytes::copy_from_slice(path),
-            create_revision: revision,
-            mod_revision: revision,
-            lease: LeaseId(0),
-            expires: UnixNanos(0),
-        };
+        let mut dir = DirRecord::permanent(path, revision);
         (dir.lease, dir.expires) = self.grant(write.ttl, || LeaseHolder::Dir(dir.path.clone()));
         let dir = Arc::new(dir);
         self.state.put_dir(Arc::clone(&dir));
@@ -159,23 +169,29 @@ impl<'a> V2WriteTxn<'a> {
                 Err(self.error(V2Code::NotFile, path))
             }
             ExistingNode::Dir(before) => {
-                self.revoke(before.lease);
-                let (lease, expires) =
-                    self.grant(write.ttl, || LeaseHolder::Dir(before.path.clone()));
-                // As in etcd, the directory keeps its `modifiedIndex`, but the event has the new
-                // one.
-                let after = Arc::new(DirRecord { lease, expires, ..DirRecord::clone(&before) });
-                self.state.put_dir(Arc::clone(&after));
-                let change = DirChange {
-                    path: before.path.clone(),
-                    after: Some(after),
-                    before: Some(DirBefore::Dir(before)),
-                    removed_dirs: Vec::new(),
-                };
-                Ok(self.commit(Action::Update, write.refresh, SmallVec::new(), Some(change)))
+                if self.state.cluster_version >= ClusterVersion::V0_5 {
+                    self.add_dirs(self.missing_parents(path)?);
+                }
+                Ok(self.update_dir(before, write))
             }
             ExistingNode::File(before) => Ok(self.rewrite(Action::Update, before, write)),
         }
+    }
+
+    /// Replaces the TTL of a directory.
+    fn update_dir(&mut self, before: Arc<DirRecord>, write: &V2Write) -> Arc<RevisionRecord> {
+        self.revoke(before.lease);
+        let (lease, expires) = self.grant(write.ttl, || LeaseHolder::Dir(before.path.clone()));
+        // As in etcd, the directory keeps its `modifiedIndex`, but the event has the new one.
+        let after = Arc::new(DirRecord { lease, expires, ..DirRecord::clone(&before) });
+        self.state.put_dir(Arc::clone(&after));
+        let change = DirChange {
+            path: before.path.clone(),
+            after: Some(after),
+            before: Some(DirBefore::Dir(before)),
+            removed_dirs: Vec::new(),
+        };
+        self.commit(Action::Update, write.refresh, SmallVec::new(), Some(change))
     }
 
     fn compare_and_swap(
@@ -210,7 +226,7 @@ impl<'a> V2WriteTxn<'a> {
                 Ok(self.remove_file(Action::Delete, before))
             }
             ExistingNode::Dir(_) if !dir => Err(self.error(V2Code::NotFile, path)),
-            ExistingNode::Dir(_) if !recursive && self.has_children(path) => {
+            ExistingNode::Dir(_) if !recursive && read::has_contents(self.state, path) => {
                 Err(self.error(V2Code::DirNotEmpty, path))
             }
             ExistingNode::Dir(before) => {
@@ -238,7 +254,7 @@ impl<'a> V2WriteTxn<'a> {
     }
 
     fn find(&self, path: &[u8]) -> Result<ExistingNode, V2StoreError> {
-        if let Some(file) = self.state.key(path) {
+        if let Some(file) = self.addressed_key(path) {
             return Ok(ExistingNode::File(file.clone()));
         }
         match read::dir_record(self.state, path) {
@@ -247,11 +263,9 @@ impl<'a> V2WriteTxn<'a> {
         }
     }
 
-    fn has_children(&self, path: &[u8]) -> bool {
-        let (from, to) = bounds_below(path);
-        let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-        self.state.dirs.range(bounds.0, bounds.1).next().is_some()
-            || self.state.keys.range(bounds.0, bounds.1).any(|record| is_tree_key(record.key()))
+    /// Returns the key at `path`, unless the command addresses the directory there.
+    fn addressed_key(&self, path: &[u8]) -> Option<&KeyRecord> {
+        self.state.key(path).filter(|_| self.target == Target::Key)
     }
 
     /// Returns markers for the ancestors of `path` that have none, from the top down. Fails with
@@ -263,21 +277,13 @@ impl<'a> V2WriteTxn<'a> {
         }
         let revision = self.state.revision.next();
         let mut missing = Vec::new();
-        for end in (1..path.len()).filter(|&at| path[at] == b'/') {
-            let part = &path[..end];
-            if self.state.key(part).is_some() {
+        for part in ancestors(path) {
+            if read::is_blocked_by_key(self.state, part) {
                 return Err(self.error(V2Code::NotDir, part));
             }
             if !self.state.dirs.contains(part) {
-                missing.push(read::dir_record(self.state, part).unwrap_or_else(|| {
-                    Arc::new(DirRecord {
-                        path: Bytes::copy_from_slice(part),
-                        create_revision: revision,
-                        mod_revision: revision,
-                        lease: LeaseId(0),
-                        expires: UnixNanos(0),
-                    })
-                }));
+                let created = read::first_key_below(self.state, part).unwrap_or(revision);
+                missing.push(Arc::new(DirRecord::permanent(part, created)));
             }
         }
         Ok(missing)

@@ -1,6 +1,6 @@
 //! Applies v3 commands to a state. A command either creates at most one revision, or fails and
-//! changes nothing. The only exception is the expiry of several leases, which can create several
-//! revisions.
+//! changes nothing. The exceptions are the expiry of several leases and the deletion of v2
+//! directories with a TTL, which create a revision for each.
 
 use super::{
     RangeResults, V3Applied, V3ApplyOutcome, V3Error, V3Outcome, auth, lease, txn,
@@ -34,8 +34,10 @@ pub fn apply_with(
     let result = auth::authorize(writer.state(), command)
         .and_then(|()| check_alarms(writer.state(), &command.op))
         .and_then(|()| execute(&mut writer, term, &command.op, results));
+    let revision = writer.revision();
+    writer.end_covered_directories();
     let (records, leases) = (writer.records, writer.leases);
-    V3ApplyOutcome { applied: V3Applied { revision: state.revision, result }, records, leases }
+    V3ApplyOutcome { applied: V3Applied { revision, result }, records, leases }
 }
 
 /// Applies an operation regardless of permissions and alarms, in the term of the last entry. An
@@ -102,7 +104,7 @@ fn execute(
             }
             V3Outcome::Done
         }
-        V3Op::Auth(change) => auth::change(&mut writer.state_mut().auth, change)?,
+        V3Op::Auth(change) => auth::change(writer.state_mut(), change)?,
         V3Op::ReleaseContender { key, created } => {
             let contender =
                 writer.state().key(key).filter(|contender| contender.create_revision == *created);

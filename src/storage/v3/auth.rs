@@ -10,9 +10,9 @@ use crate::{
     },
     storage::mvcc::{
         State,
-        auth::{AuthError, AuthState, EffectivePermissions},
+        auth::{AuthError, EffectivePermissions},
     },
-    types::LeaseId,
+    types::{ClusterVersion, LeaseId},
 };
 
 /// Checks that the caller of a command may execute it. Commands that the member proposes internally
@@ -124,7 +124,8 @@ fn require(allowed: bool) -> Result<(), V3Error> {
 }
 
 /// Changes users and roles.
-pub(super) fn change(auth: &mut Arc<AuthState>, change: &AuthChange) -> Result<V3Outcome, V3Error> {
+pub(super) fn change(state: &mut State, change: &AuthChange) -> Result<V3Outcome, V3Error> {
+    let auth = &mut state.auth;
     // Each member keeps its own token table. This only validates the login, with the same result on
     // every member.
     if let AuthChange::Login { user, auth_revision, .. } = change {
@@ -155,7 +156,11 @@ pub(super) fn change(auth: &mut Arc<AuthState>, change: &AuthChange) -> Result<V
         AuthChange::RoleAdd { name } => auth.add_role(name),
         AuthChange::RoleDelete { name } => auth.delete_role(name),
         AuthChange::RoleGrantPermission { name, permission } => {
-            auth.grant_permission(name, permission)
+            let granted = auth.grant_permission(name, permission);
+            if granted.is_ok() && state.cluster_version >= ClusterVersion::V0_5 {
+                auth.record_v3_grant(name, permission);
+            }
+            granted
         }
         AuthChange::RoleRevokePermission { name, keys } => auth.revoke_permission(name, keys),
         AuthChange::Login { .. } | AuthChange::V2(_) => Ok(()), // handled above

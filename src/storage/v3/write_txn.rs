@@ -14,6 +14,7 @@ use crate::{
             State,
             record::{Action, Attached, Change, KeyHead, KeyRecord, RevisionRecord},
         },
+        v2_tree::{expiry::covered_directories, write::V2WriteTxn},
     },
     types::{LeaseId, Revision, UnixNanos},
 };
@@ -23,6 +24,8 @@ pub(super) struct V3WriteTxn<'a> {
     state: &'a mut State,
     pub(super) time: UnixNanos,
     changes: SmallVec<[Change; 1]>,
+    /// The paths of the directories with a TTL whose whole prefix has been deleted.
+    covered_directories: Vec<Bytes>,
     pub(super) records: SmallVec<[Arc<RevisionRecord>; 1]>,
     pub(super) leases: SmallVec<[LeaseChange; 2]>,
 }
@@ -30,7 +33,7 @@ pub(super) struct V3WriteTxn<'a> {
 impl<'a> V3WriteTxn<'a> {
     pub(super) fn new(state: &'a mut State, time: UnixNanos) -> V3WriteTxn<'a> {
         let (changes, records, leases) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
-        V3WriteTxn { state, time, changes, records, leases }
+        V3WriteTxn { state, time, changes, covered_directories: Vec::new(), records, leases }
     }
 
     /// Returns the state with all changes so far.
@@ -88,13 +91,27 @@ impl<'a> V3WriteTxn<'a> {
             Some(_) if delete.keys.is_one() => {
                 self.state.key(&delete.keys.key).into_iter().cloned().collect()
             }
-            Some((from, to)) => self.state.keys.range(from, to).cloned().collect(),
+            Some((from, to)) => {
+                self.covered_directories.extend(covered_directories(self.state, &delete.keys));
+                self.state.keys.range(from, to).cloned().collect()
+            }
         };
         self.changes.reserve_exact(records.len());
         for record in &records {
             self.delete(record);
         }
         (records.len() as u64, if delete.prev_kv { records.into_vec() } else { Vec::new() })
+    }
+
+    /// Ends the TTLs of the directories whose prefix has been deleted, which would otherwise delete
+    /// the keys that are written there later. Must follow the commit.
+    pub(super) fn end_covered_directories(&mut self) {
+        self.covered_directories.sort();
+        for path in &self.covered_directories {
+            let mut writer = V2WriteTxn::new(self.state, self.time);
+            self.records.extend(writer.end_directory_ttl(path));
+            self.leases.extend(writer.leases);
+        }
     }
 
     /// Deletes an existing key.

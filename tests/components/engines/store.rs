@@ -139,6 +139,7 @@ impl StoreRunner {
         self.subscriptions += 1;
         self.names.insert(id, name.to_owned());
         let pattern = WatchPattern {
+            skips_key: false,
             path: Bytes::copy_from_slice(path.as_bytes()),
             recursive: words.has("recursive"),
         };

@@ -262,6 +262,7 @@ fn commands_version_1_stay_readable() {
         revoke: V2Permissions::default(),
     };
     for (name, command) in [
+        ("raise-cluster-version", Command::RaiseClusterVersion),
         ("v2-without-caller", v2(None)),
         ("v2-guest", v2(Some(V2AuthInfo::Guest))),
         ("v2-user", v2(Some(V2AuthInfo::User(root())))),

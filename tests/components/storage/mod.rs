@@ -6,5 +6,6 @@ mod data_dir;
 mod formats;
 mod install;
 mod salvage;
+mod shared_paths;
 mod start;
 mod wal;

@@ -15,6 +15,7 @@ pub struct ClusterJson<'a, P> {
     revision: i64,
     leases: Option<usize>,
     authentication: Option<bool>,
+    cluster_version: Option<&'a str>,
     members: Vec<MemberJson<'a>>,
     other_endpoints: Vec<EndpointJson<'a>>,
     alarms: Vec<AlarmJson<'a>>,
@@ -86,6 +87,7 @@ impl<'a, P: Serialize> ClusterJson<'a, P> {
             revision: state.revision,
             leases: state.leases,
             authentication: state.is_auth_enabled,
+            cluster_version: state.cluster_version(),
             members: state.members.iter().map(|member| describe(state, member)).collect(),
             other_endpoints: state.other_endpoints.iter().map(EndpointJson::new).collect(),
             alarms: alarms

@@ -25,6 +25,8 @@ pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 pub const MIGRATION_ALARM_MEMBERS: [u64; 3] =
     [0x63_616c_6c62_6f60, 0x63_616c_6c62_6f61, 0x63_616c_6c62_6f62];
 
+const CLUSTER_VERSION_METRIC: &str = "callboard_cluster_version_info";
+
 /// The state of a cluster at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
@@ -57,6 +59,17 @@ pub struct ClusterState {
     /// The role of each permission with an empty key, and the command that revokes it. Only
     /// `doctor` asks.
     pub empty_key_permissions: Vec<(String, String)>,
+    /// The keys that permissions expose through v2, if the user may see them. Only `doctor` asks.
+    pub exposed_keys: Vec<ExposedKey>,
+}
+
+/// A key that a role can use only through a v2 path with a trailing slash.
+#[derive(Clone, Debug)]
+pub struct ExposedKey {
+    pub key: String,
+    pub role: String,
+    /// The command that grants the role's permission again through v3.
+    pub repair: String,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -247,6 +260,24 @@ impl EndpointState {
 }
 
 impl ClusterState {
+    /// Returns the cluster version of the most up-to-date member that reports one. etcd and releases
+    /// before 0.5.0 do not.
+    pub fn cluster_version(&self) -> Option<&str> {
+        let reported = self.members.iter().filter_map(|member| {
+            Some((member.applied_index, member.metrics.info(CLUSTER_VERSION_METRIC, "version")?))
+        });
+        reported.max().map(|(_, version)| version)
+    }
+
+    /// Returns the cluster version that every member supports, if the cluster is not at it yet.
+    pub fn available_cluster_version(&self) -> Option<&str> {
+        let mut supported =
+            self.members.iter().map(|it| it.metrics.info(CLUSTER_VERSION_METRIC, "latest"));
+        let latest = supported.next()??;
+        (supported.all(|it| it == Some(latest)) && self.cluster_version()? != latest)
+            .then_some(latest)
+    }
+
     /// Returns the voting members.
     pub fn voters(&self) -> impl Iterator<Item = &MemberState> {
         self.members.iter().filter(|member| !member.is_learner)

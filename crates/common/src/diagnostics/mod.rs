@@ -6,6 +6,7 @@
 mod adoption;
 mod availability;
 mod backup;
+mod cluster_version;
 mod connections;
 mod events;
 mod history;
@@ -91,6 +92,8 @@ const CHECKS: &[Check] = &[
     members::learners,
     members::few_voters,
     members::versions,
+    cluster_version::outdated,
+    cluster_version::exposed_keys,
     members::clocks,
     storage::alarms,
     storage::quota,

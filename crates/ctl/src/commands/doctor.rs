@@ -7,12 +7,15 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     input::quoting::shell_quoted,
-    output::{Report, Table, Text, TextColor, to_json},
-    rpc::api::etcdserverpb::{AuthRoleGetRequest, AuthRoleListRequest},
+    output::{Report, Table, Text, TextColor, shown, to_json},
+    rpc::api::{
+        callboardpb::GetClusterVersionRequest,
+        etcdserverpb::{AuthRoleGetRequest, AuthRoleListRequest},
+    },
 };
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
-    cluster::MemberState,
+    cluster::{ExposedKey, MemberState},
     diagnostics::{self, Problem, RepairStep, Severity},
     sizes::format_size,
 };
@@ -80,6 +83,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     }
     if state.is_auth_enabled == Some(true) && state.members.iter().any(MemberState::is_callboard) {
         state.empty_key_permissions = empty_key_permissions(context).await;
+        state.exposed_keys = exposed_keys(context).await;
     }
     let mut problems = diagnostics::find(&state);
     name_contributors(&ActivityClient::new(context).await?, &mut problems).await;
@@ -102,16 +106,32 @@ async fn empty_key_permissions(context: &Context) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for role in context.call(AuthRoleListRequest {}).await.unwrap_or_default().roles {
         for end in empty_key_ranges(context, &role).await.unwrap_or_default() {
-            let end = match std::str::from_utf8(&end) {
-                Ok("\0") => "--from-key".to_owned(),
-                Ok(end) => shell_quoted(end),
-                Err(_) => format!("$'{}'", end.escape_ascii()),
-            };
+            let end = range_end_argument(&end);
             let command = format!("role revoke-permission {} '' {end}", shell_quoted(&role));
             found.push((role.clone(), command));
         }
     }
     found
+}
+
+/// Returns the keys that roles reach only through a trailing slash. Only root may list them.
+async fn exposed_keys(context: &Context) -> Vec<ExposedKey> {
+    let found = context.call(GetClusterVersionRequest {}).await.unwrap_or_default().exposed_keys;
+    let described = found.into_iter().map(|it| {
+        let (start, end) = (key_argument(&it.range_start), range_end_argument(&it.range_end));
+        let role = shell_quoted(&it.role);
+        let repair = format!("role grant-permission {role} {} {start} {end}", it.access);
+        ExposedKey { key: shown(&it.key), role: it.role, repair }
+    });
+    described.collect()
+}
+
+fn key_argument(key: &[u8]) -> String {
+    std::str::from_utf8(key).map_or_else(|_| format!("$'{}'", key.escape_ascii()), shell_quoted)
+}
+
+fn range_end_argument(end: &[u8]) -> String {
+    if end == b"\0" { "--from-key".to_owned() } else { key_argument(end) }
 }
 
 /// Adds the largest prefix or the busiest client to the problems with the quota and with overload,

@@ -8,6 +8,7 @@ pub(crate) mod backup_now;
 pub(crate) mod backup_prefix;
 mod check;
 mod clients;
+mod cluster_version;
 mod compaction;
 mod context;
 mod cp;
@@ -83,6 +84,7 @@ pub enum Command {
     Migrate(callboard_migrate::MigrateArgs),
     MigrateV2(callboard_migrate::MigrateV2Args),
     Downgrade(downgrade::DowngradeArgs),
+    ClusterVersion(cluster_version::ClusterVersionArgs),
     Check(check::CheckArgs),
     #[command(aliases = ["u", "us"])]
     User(user::UserArgs),
@@ -106,6 +108,8 @@ pub enum Command {
     Status(status::StatusArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
+    // `cluster-version` would make this abbreviation ambiguous.
+    #[command(alias = "cl")]
     Clients(clients::ClientsArgs),
     Usage(usage::UsageArgs),
     Watchers(watchers::WatchersArgs),
@@ -163,6 +167,7 @@ pub fn run(context: &Context, command: Command) -> LocalBoxFuture<'_, Result<(),
         Command::Migrate(args) => callboard_migrate::run(context, args),
         Command::MigrateV2(args) => callboard_migrate::run_v2(context, args),
         Command::Downgrade(args) => Box::pin(downgrade::run(context, args)),
+        Command::ClusterVersion(args) => Box::pin(cluster_version::run(context, args)),
         Command::Check(args) => Box::pin(check::run(context, args)),
         Command::User(args) => Box::pin(user::run(context, args)),
         Command::Role(args) => Box::pin(role::run(context, args)),

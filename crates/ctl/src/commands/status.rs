@@ -27,7 +27,7 @@ Examples:
 const JSON_FIELDS: &str = "\
 JSON fields (null if the member does not report the value to this user):
   healthy                whether there are no problems
-  cluster_id, revision, leases, authentication
+  cluster_id, revision, leases, authentication, cluster_version
   members[]
     id, name, version
     role                 leader, follower, learner, no leader, unknown, down or not started
@@ -147,6 +147,7 @@ impl Overview<'_> {
         } else if is_known {
             parts.push("no alarms".to_owned());
         }
+        parts.extend(state.cluster_version().map(|version| format!("cluster version {version}")));
         let next = state.certificates.first();
         parts.extend(next.map(|next| {
             format!("next certificate to expire: {}, {}", format_time(next.not_after), next.place)

@@ -23,7 +23,7 @@ pub fn error_row(change: &V2AuthChange, error: V2AuthError) -> (StatusCode, Stri
     let pattern = |keys: &[KeyRange], at: usize| {
         let one = keys.get(at).cloned().unwrap_or_default();
         let permission = Permission { keys: one, read: true, write: false };
-        patterns(&Role { permissions: vec![permission] })[0].concat()
+        patterns(&Role { permissions: vec![permission], ..Role::default() })[0].concat()
     };
     match error {
         V2AuthError::AlreadyEnabled => (StatusCode::CONFLICT, "already enabled".into()),

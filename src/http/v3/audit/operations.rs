@@ -7,8 +7,9 @@ use crate::{
     audit_log::{AuditedKeys, AuditedOperation},
     http::v3::pb::{
         callboardpb::{
-            ExpiringDirectoriesRequest, ImportUserRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest,
+            ExpiringDirectoriesRequest, GetClusterVersionRequest, ImportUserRequest,
+            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
+            StoreCopyRequest,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -80,6 +81,8 @@ operations! {
     StoreCopyRequest |_| AuditedOperation::of("backup");
     RaiseRevisionRequest |r| AuditedOperation::of("raise-revision").details("to", r.revision.to_string());
     ImportUserRequest |r| AuditedOperation::of("user-import").details("name", &r.name);
+    GetClusterVersionRequest |_| AuditedOperation::rejections_only("cluster-version");
+    RaiseClusterVersionRequest |_| AuditedOperation::of("raise-cluster-version");
     MoveLeaderRequest |r| AuditedOperation::of("move-leader").member(r.target_id);
     DowngradeRequest |r| {
         let operation = AuditedOperation::of("downgrade").details("version", &r.version);

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{AuthState, ROOT, Role, User};
+use super::{AuthState, KeyAccess, ROOT, Role, User};
 use crate::command::{
     KeyRange, Permission, V2AuthChange, V2Permissions, V2RolePut, V2UserPut, prefix_range_end,
 };
@@ -216,15 +216,10 @@ fn with_required_role(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<Strin
     roles
 }
 
-#[derive(Clone, Copy)]
-enum Access {
-    Read,
-    Write,
-}
-
 /// Grants or revokes one kind of access to exactly these keys. Returns whether the role had it
 /// before.
-fn set_access(role: &mut Role, keys: &KeyRange, access: Access, allowed: bool) -> bool {
+fn set_access(role: &mut Role, keys: &KeyRange, access: KeyAccess, allowed: bool) -> bool {
+    role.v3_grants.remove(&(keys.clone(), access));
     let position = role.permissions.binary_search_by(|permission| permission.keys.cmp(keys));
     let at = match position {
         Ok(at) => at,
@@ -237,8 +232,8 @@ fn set_access(role: &mut Role, keys: &KeyRange, access: Access, allowed: bool) -
     };
     let permission = &mut role.permissions[at];
     let had_access = match access {
-        Access::Read => std::mem::replace(&mut permission.read, allowed),
-        Access::Write => std::mem::replace(&mut permission.write, allowed),
+        KeyAccess::Read => std::mem::replace(&mut permission.read, allowed),
+        KeyAccess::Write => std::mem::replace(&mut permission.write, allowed),
     };
     if !permission.read && !permission.write {
         role.permissions.remove(at);
@@ -249,10 +244,10 @@ fn set_access(role: &mut Role, keys: &KeyRange, access: Access, allowed: bool) -
 fn role_of(permissions: &V2Permissions) -> Role {
     let mut role = Role::default();
     for keys in &permissions.read {
-        set_access(&mut role, keys, Access::Read, true);
+        set_access(&mut role, keys, KeyAccess::Read, true);
     }
     for keys in &permissions.write {
-        set_access(&mut role, keys, Access::Write, true);
+        set_access(&mut role, keys, KeyAccess::Write, true);
     }
     role
 }
@@ -260,20 +255,20 @@ fn role_of(permissions: &V2Permissions) -> Role {
 fn merged(before: &Role, put: &V2RolePut) -> Result<Role, V2AuthError> {
     let mut role = before.clone();
     for (at, keys) in put.grant.read.iter().enumerate() {
-        if set_access(&mut role, keys, Access::Read, true) {
+        if set_access(&mut role, keys, KeyAccess::Read, true) {
             return Err(V2AuthError::DuplicateRead(at));
         }
     }
     for (at, keys) in put.grant.write.iter().enumerate() {
-        if set_access(&mut role, keys, Access::Write, true) {
+        if set_access(&mut role, keys, KeyAccess::Write, true) {
             return Err(V2AuthError::DuplicateWrite(at));
         }
     }
     for keys in &put.revoke.read {
-        set_access(&mut role, keys, Access::Read, false);
+        set_access(&mut role, keys, KeyAccess::Read, false);
     }
     for keys in &put.revoke.write {
-        set_access(&mut role, keys, Access::Write, false);
+        set_access(&mut role, keys, KeyAccess::Write, false);
     }
     Ok(role)
 }

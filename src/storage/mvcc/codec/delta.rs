@@ -125,6 +125,7 @@ pub fn apply_delta(state: &mut State, page: &[u8]) -> Result<bool, CodecError> {
     let State { applied_index, applied_term, membership, alarms, auth, .. } = state_of(&head);
     (state.applied_index, state.applied_term) = (applied_index, applied_term);
     (state.membership, state.alarms, state.auth) = (membership, alarms, auth);
+    state.cluster_version = head.cluster_version.unwrap_or_default();
     state.leases = Tree::new();
     for dir in &state.dirs.clone() {
         state.remove_dir(&dir.path);

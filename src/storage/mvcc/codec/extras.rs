@@ -125,7 +125,10 @@ impl ExtrasLoader {
             let what = "has counts that do not match the records";
             return Err(CodecError::Misplaced { number: self.front.number, what });
         }
-        let (leases, dirs) = (Tree::from_sorted(leases), Tree::from_sorted(dirs));
-        Ok((State { dirs, leases, ..state_of(&head) }, self.revisions))
+        let mut state = State { leases: Tree::from_sorted(leases), ..state_of(&head) };
+        for dir in dirs {
+            state.put_dir(dir);
+        }
+        Ok((state, self.revisions))
     }
 }

@@ -1,0 +1,33 @@
+//! Checks for what an upgrade leaves to the operator. Both checks give only advice, because the
+//! cluster works as it did before.
+
+use super::{Problem, Severity};
+use crate::cluster::{ClusterState, ExposedKey};
+
+const RAISE: &str = "cluster-version raise";
+
+/// Suggests raising the cluster version once every member supports a newer one.
+pub fn outdated(state: &ClusterState) -> Vec<Problem> {
+    let Some(latest) = state.available_cluster_version() else { return Vec::new() };
+    let message = format!("the cluster version can be raised to {latest}");
+    let problem = Problem::new(Severity::Advice, "cluster-version", message).because(
+        "This enables corrections for paths that both v2 and v3 clients use. It cannot be undone: \
+         older releases can then neither join the cluster nor read its files",
+    );
+    vec![problem.client(RAISE)]
+}
+
+/// Names the keys that a permission for the keys below them exposes through v2.
+pub fn exposed_keys(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.exposed_keys.iter().map(|ExposedKey { key, role, repair }| {
+        let message = format!("the role {role} can use the key {key} through the v2 path {key}/");
+        let problem = Problem::new(Severity::Advice, "exposed-key", message).because(
+            "A v2 pattern allows this, as in etcd, and permissions from before cluster version 0.5 \
+             count as v2 patterns. If it is intended, grant the role the key itself. Otherwise, \
+             grant the permission again at cluster version 0.5",
+        );
+        let needs_raise = state.cluster_version().is_none_or(|version| version == "0.4");
+        if needs_raise { problem.client(RAISE) } else { problem }.client(repair)
+    });
+    problems.collect()
+}
