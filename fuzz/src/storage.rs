@@ -20,6 +20,7 @@ use callboard::{
     },
     types::{ClusterId, Index, LeaseId, MemberId, Revision, Term, UnixNanos},
 };
+use keyspace_test::generator::Generator;
 
 use super::{Input, chunk, chunks};
 
@@ -346,25 +347,46 @@ fn put(key: &'static str, value: &'static str, lease: i64) -> V3Put {
     }
 }
 
-/// Applies every entry that can be decoded. The resulting state must survive a snapshot round trip.
+/// Applies the first commands that the keyspace generator draws from `seed`, and returns them.
+fn apply_generated(state: &mut State, seed: u64) -> Vec<Proposal> {
+    let mut generator = Generator::new(seed);
+    let proposals = (0..16).map(|id| {
+        let proposal = proposal(id, generator.command(state));
+        state.apply(next_index(state), Term(1), Some(&proposal));
+        proposal
+    });
+    proposals.collect()
+}
+
+/// Applies every entry that can be decoded. A chunk of eight bytes, which is too short for an entry,
+/// is a seed for the keyspace generator. The resulting state must survive a snapshot round trip.
 pub fn entry(data: &[u8]) {
     let mut input = Input(data);
     let mut state = initial_state();
+    // Arbitrary entries can have paths and lease IDs that no member would propose.
+    let mut is_well_formed = true;
     while !input.is_empty() {
         let encoded = input.chunk();
         _ = callboard::command::proposer(encoded);
-        let Ok(proposal) = rmp_serde::from_slice::<Proposal>(encoded) else { continue };
-        state.apply(next_index(&state), Term(1), Some(&proposal));
+        if let Ok(seed) = encoded.try_into() {
+            apply_generated(&mut state, u64::from_be_bytes(seed));
+        } else if let Ok(proposal) = rmp_serde::from_slice::<Proposal>(encoded) {
+            state.apply(next_index(&state), Term(1), Some(&proposal));
+            is_well_formed = false;
+        }
         state.free_compacted(10);
+    }
+    if is_well_formed {
+        assert_eq!(state.check_consistency(), Ok(()));
     }
     check_round_trip(&state);
 }
 
 pub fn entry_seeds() -> Vec<Vec<u8>> {
-    let encode = |(at, command): (usize, Command)| {
-        rmp_serde::to_vec(&proposal(at as u64, command)).expect("serializable values")
-    };
-    let all: Vec<Vec<u8>> = commands().into_iter().enumerate().map(encode).collect();
-    let each = all.iter().map(|one| chunks(&[], [one]));
-    each.chain([all.iter().flat_map(chunk).collect()]).collect()
+    let encode = |it: &Proposal| chunk(rmp_serde::to_vec(it).expect("serializable values"));
+    let seeds = (0..24_u64).map(|seed| match seed % 4 {
+        0 => chunks(&[], [&seed.to_be_bytes(), &seed.to_le_bytes()]),
+        _ => apply_generated(&mut initial_state(), seed).iter().flat_map(encode).collect(),
+    });
+    seeds.collect()
 }

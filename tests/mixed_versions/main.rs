@@ -3,6 +3,8 @@
 mod backup;
 mod cluster_version;
 mod folders;
+mod generated;
+mod requests;
 
 use std::path::Path;
 use std::sync::Arc;

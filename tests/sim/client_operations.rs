@@ -296,6 +296,7 @@ pub fn command(key: &str, kind: &Kind) -> Option<Command> {
         Kind::Post { value } => V2Op::CreateInOrder(write(value, None)),
         Kind::Members(change) => return Some(Command::Members(change.clone())),
         Kind::V3(op) => return Some(Command::V3(V3Command { caller: None, op: op.clone() })),
+        Kind::Generated(command) => return Some(command.clone()),
         Kind::Get
         | Kind::SerialGet
         | Kind::Range { .. }

@@ -50,6 +50,8 @@ pub enum Kind {
     Members(MemberChange),
     /// A write through the v3 API.
     V3(V3Op),
+    /// A command of the keyspace generator. Only the ledger checks its response.
+    Generated(Command),
     Range {
         keys: KeyRange,
         /// 0 for the current one.
@@ -125,13 +127,14 @@ impl World {
         if self.clients[c].busy || self.ending {
             return;
         }
+        let generated = self.generated_command().map(|it| (String::new(), Kind::Generated(it)));
         let many = self.members.len() as u64;
         let client = &mut self.clients[c];
         if client.random.per_mille(200) {
             client.at = client.random.below(many) as usize;
         }
         let m = client.at % many as usize;
-        let (key, kind) = client.next(c, &self.settings);
+        let (key, kind) = generated.unwrap_or_else(|| client.next(c, &self.settings));
         client.busy = true;
         self.begin_op(Some(c), m, key, kind);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use callboard::actors::raft_node::engine::RaftInput;
 use callboard::published::PublishedState;
 use callboard::storage::known_peers::KnownPeers;
 use callboard::types::{DirectoryId, Version};
@@ -104,6 +105,9 @@ impl World {
         if outcome == Handshake::Accepted {
             self.peer_streams.0.insert((from, to), stream);
             self.members[from].was_heard = true;
+            if self.settings.raise_at.is_some() {
+                self.tell_raft_input(to, RaftInput::PeerVersion(id_of(from), Version::CURRENT));
+            }
         }
         self.stop_if_planned(to);
         outcome == Handshake::Accepted && self.members[to].run.is_some()

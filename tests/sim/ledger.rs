@@ -39,6 +39,9 @@ pub struct Fact {
 /// Earlier states that are kept for comparison, at most.
 const STATES_MAX: usize = 6000;
 
+/// The number of entries between two checks of the state's consistency, which read the whole history.
+const CONSISTENCY_ENTRIES: u64 = 128;
+
 /// The expected log, state and history of the cluster.
 pub struct Ledger {
     written: BTreeMap<(u64, u64), Written>,
@@ -202,6 +205,10 @@ impl Ledger {
                 let versions = self.versions.entry(Bytes::copy_from_slice(change.key()));
                 versions.or_default().push((record.revision, change.after.clone()));
             }
+        }
+        if index.is_multiple_of(CONSISTENCY_ENTRIES) {
+            let result = self.state.check_consistency();
+            result.map_err(|it| Invariant::Consistency.broken(format!("entry {index}: {it}")))?;
         }
         self.states.push_back(self.state.clone());
         if self.states.len() > STATES_MAX {

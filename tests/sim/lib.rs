@@ -20,6 +20,7 @@ mod connections;
 mod disk;
 mod end;
 mod faults;
+pub mod generated;
 mod handshakes;
 mod healing;
 mod histories;

@@ -2,7 +2,7 @@
 
 use callboard_sim::invariants::Invariant;
 use callboard_sim::settings::{Options, Planted};
-use callboard_sim::{adoption, runner};
+use callboard_sim::{adoption, generated, runner};
 
 const THREADS: usize = 2;
 
@@ -23,6 +23,9 @@ fn no_seed_breaks_an_invariant() {
             [stats.torn_logs, stats.auth_changes, stats.denied, restored_disks, stats.wal_reads];
         for kind in ["leader suspected", "leader stepped aside"] {
             assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
+        }
+        for kind in [generated::AT_OLD_VERSION, generated::AT_LATEST_VERSION] {
+            assert!(stats.notices.get(kind) > Some(&1000), "too rare: {kind}: {}", summary.text());
         }
         let takeovers = stats.faults.get(callboard_sim::backup::TAKEOVER);
         assert!(takeovers > Some(&20), "too few backup takeovers: {}", summary.text());
@@ -45,6 +48,13 @@ fn no_seed_breaks_an_invariant() {
         assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }
+}
+
+#[test]
+fn the_store_matches_the_model() {
+    let summary = keyspace_test::runner::run(0..2000, THREADS, drop);
+    assert!(summary.failed == 0, "{summary}");
+    assert!(summary.coverage.0.iter().all(|&(_, count)| count > 2), "too rare: {summary}");
 }
 
 #[test]

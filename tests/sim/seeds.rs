@@ -1,4 +1,4 @@
-//! Quick tests of the simulator: a few seeds, and the linearizability checker.
+//! Quick tests of the simulator: a few seeds, the linearizability checker, and the keyspace test.
 
 mod checker;
 
@@ -15,4 +15,10 @@ fn the_first_seeds_break_no_invariant() {
         let scenario = adoption::Scenario { seed, ..<_>::default() };
         assert_eq!(adoption::run(scenario, &mut <_>::default()), Ok(()), "seed {seed}");
     }
+}
+
+#[test]
+fn the_store_matches_the_model_for_the_first_seeds() {
+    let summary = keyspace_test::runner::run(0..50, 1, drop);
+    assert!(summary.failed == 0, "{summary}");
 }

@@ -89,6 +89,10 @@ pub struct Settings {
     pub lease_per_mille: u64,
     /// Changes of users and roles, of all operations of the administrator's clients.
     pub auth_per_mille: u64,
+    /// Operations that the keyspace generator supplies.
+    pub generated_per_mille: u64,
+    /// The time from which clients try to raise the cluster version, if they do.
+    pub raise_at: Option<u64>,
     /// The time between two checkpoints of a v3 lease.
     pub checkpoint_ticks: u64,
     pub streams: u64,
@@ -160,7 +164,15 @@ impl Settings {
             checkpoint_ticks: r.pick(&[5, 20, 3000]),
             streams: r.between(0, 3),
             log_memory_bytes: r.pick(&[0, 4 << 10, 64 << 20]),
+            generated_per_mille: 0,
+            raise_at: None,
         };
+        // The other operations expose the planted bugs, so those searches need no generated ones.
+        if options.planted.is_none() && r.per_mille(750) {
+            settings.generated_per_mille = r.pick(&[100, 250, 500]);
+            let midway = Some(r.below(settings.duration));
+            settings.raise_at = r.pick(&[None, Some(0), midway, midway]);
+        }
         // Raft requires messages to be much faster than elections. If responses took as long as a
         // leader waits for them, every leader would step down.
         let one_way = settings.net_delay + settings.net_jitter + 2 * settings.turn_delay;

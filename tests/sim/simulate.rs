@@ -1,6 +1,7 @@
 //! Runs the cluster simulator with many seeds, or repeats the run of one seed.
 //!
-//! `cargo run --release -p callboard-sim -- --seeds 1000`, or `-- --seed 17`.
+//! `cargo run --release -p callboard-sim -- --seeds 1000`, or `-- --seed 17`. With `--keyspace`, it
+//! runs the sequences of the keyspace test instead.
 
 use std::process::ExitCode;
 
@@ -15,6 +16,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Simulates clusters, each run determined by its seed
 #[derive(Parser)]
 struct Arguments {
+    /// Compare the store with the model of the keyspace, instead of simulating clusters
+    #[arg(long, conflicts_with = "trace")]
+    keyspace: bool,
     /// How many seeds to run
     #[arg(long, default_value_t = 200)]
     seeds: u64,
@@ -51,6 +55,12 @@ fn main() -> ExitCode {
         return if ran.broken.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let (from, seeds) = arguments.seed.map_or((arguments.from, arguments.seeds), |seed| (seed, 1));
+    if arguments.keyspace {
+        let on_start = |seed| runner::SEED.set(seed);
+        let summary = keyspace_test::runner::run(from..from + seeds, arguments.threads, on_start);
+        print(&summary.to_string());
+        return if summary.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {msg} {elapsed} ({eta})");
     let bar = ProgressBar::new(seeds).with_style(style.expect("a valid template"));
     let failed = std::sync::atomic::AtomicU64::new(0);

@@ -16,6 +16,7 @@ use super::backup::Backups;
 use super::client_operations::Client;
 use super::clients::{Op, Response};
 use super::connections::Connections;
+use super::generated::Workload;
 use super::handshakes::Streams;
 use super::healing::{Healing, HealingEvent, SUCCESSOR};
 use super::invariants::{Violation, elections::Elections, votes::Votes};
@@ -120,7 +121,7 @@ pub struct Stats {
     /// Runs that lost safety beyond the documented limit for rolled-back disks.
     pub exempt: u64,
     pub faults: BTreeMap<&'static str, u64>,
-    /// The recovery actions that members took on their own, by kind.
+    /// Other events by kind, such as the recovery actions that members took on their own.
     pub notices: BTreeMap<&'static str, u64>,
 }
 
@@ -144,6 +145,7 @@ pub struct World {
     pub peer_streams: Streams,
     pub ledger: Ledger,
     pub clients: Vec<Client>,
+    pub workload: Workload,
     pub ops: Vec<Op>,
     pub watchers: Vec<Watcher>,
     pub streams: Vec<Stream>,
@@ -211,6 +213,7 @@ impl World {
                 settings.skew == 0 && settings.drift_percent == 0 && !settings.wall_jumps,
             ),
             clients,
+            workload: Workload::new(options.seed),
             ops: Vec::new(),
             watchers,
             streams,

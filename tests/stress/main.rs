@@ -1,5 +1,4 @@
-//! Tests that try very many cases or load a server: disk crashes at every step, comparisons with
-//! models, and hostile clients.
+//! Tests that try very many cases or load a server: disk crashes at every step, and hostile clients.
 
 #[allow(dead_code, reason = "the component tests use the rest")]
 #[path = "../components/storage/common.rs"]
@@ -11,7 +10,5 @@ mod hostile_clients;
 mod recovery;
 #[path = "../components/storage/start.rs"]
 mod start;
-mod v2_model;
-mod v3_model;
 mod v3_random_input;
 mod watch_many;

@@ -33,6 +33,7 @@ pub enum Invariant {
     RangeWatches,
     Leases,
     LeaseTerms,
+    Consistency,
     PermissionsAgree,
     Membership,
     MemoryBounds,
