@@ -98,7 +98,7 @@ fn text(output: &Output) -> String {
 /// Runs commands on a member's host. Returns their exit status and output. The test itself starts
 /// and stops the members.
 fn shell(member: &Server, script: &str) -> (Option<i32>, String) {
-    let script = script.replace("/var/lib/callboard", "data").replace("/root/", "");
+    let script = script.replace("/var/lib/callboard", "data");
     let functions = r#"systemctl() { :; }; chown() { :; }; callboard() { "$0" "$@"; }"#;
     let mut bash = process::Command::new("bash");
     bash.arg("-ec").arg(format!("{functions}\n{script}")).arg(programs::callboard());
@@ -159,10 +159,10 @@ fn the_documented_procedure_recovers_every_acknowledged_change() {
     assert!(status == Some(0) && output.contains("left out log entr"), "{output}");
     assert_eq!(checksums(&cluster[source].data_dir()), files[source]);
 
-    let recovered = cluster[source].dir().join("recovered");
+    let recovered = cluster[source].dir().join("data.recovered");
     for (n, member) in cluster.iter().enumerate() {
         let mut script = restore
-            .replace("/root/recovered", recovered.to_str().unwrap())
+            .replace("/var/lib/callboard.recovered", recovered.to_str().unwrap())
             .replace("--name n1", &format!("--name n{n}"))
             .replace("urls http://10.0.0.1:2380", &format!("urls {}", member.peer_url()));
         for (at, peer) in cluster.iter().enumerate() {
