@@ -376,14 +376,17 @@ pub async fn guard(api: Arc<ApiContext>) {
         let action = monitor.check(used, rejected.unwrap_or(0), limit);
         if let Some(percent) = action.warn {
             let largest = largest_prefix(api.published.state.load_full());
-            let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
-            tracing::warn!(
-                used_bytes = used,
-                quota_bytes = limit,
-                largest_prefix,
-                largest_prefix_bytes,
-                "more than {percent} % of the storage quota is in use; delete or compact, or raise quota-backend-bytes"
-            );
+            // The scan can take seconds, in which the decisions below would become outdated.
+            actix::spawn(async move {
+                let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
+                tracing::warn!(
+                    used_bytes = used,
+                    quota_bytes = limit,
+                    largest_prefix,
+                    largest_prefix_bytes,
+                    "more than {percent} % of the storage quota is in use; delete or compact, or raise quota-backend-bytes"
+                );
+            });
         }
         let is_memory_full = memory.check(&api, rejected.unwrap_or(0));
         if !is_raised {

@@ -314,8 +314,7 @@ fn connections<C: Connection>(
             let grpc = Rc::new(GrpcContext::new(Arc::clone(&api), http2, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
                 let permit = connection.address().and_then(|from| {
-                    let permit =
-                        limiter.acquire_up_to(from, api.published.memory.clients_max());
+                    let permit = limiter.acquire_up_to(from, api.published.memory.clients_max());
                     if permit.is_none() {
                         grpc.clients().reject_connection(from);
                     }
