@@ -22,8 +22,10 @@ pub struct MemoryStatus {
     pub is_near_limit: AtomicBool,
     /// Whether the process must not grow any further.
     pub is_exhausted: AtomicBool,
-    is_short: AtomicBool,
-    /// The bytes that peers may still send while memory is short.
+    /// Whether writes must slow down until memory has been freed.
+    pub is_short: AtomicBool,
+    is_paced: AtomicBool,
+    /// The bytes that peers may still send while they are paced.
     allowance: AtomicI64,
 }
 
@@ -73,16 +75,11 @@ impl MemoryStatus {
         if self.is_exhausted.load(Relaxed) { 256 } else { usize::MAX }
     }
 
-    /// Returns whether writes must slow down until memory has been freed.
-    pub fn is_short(&self) -> bool {
-        self.is_short.load(Relaxed)
-    }
-
-    /// Records whether memory is short, and lets peers send `bytes` more in that case.
-    pub fn set_short(&self, is_short: bool, bytes: u64) {
-        self.is_short.store(is_short, Relaxed);
-        let debt = if is_short { self.allowance.load(Relaxed).min(0) } else { 0 };
-        self.allowance.store(debt + bytes as i64, Relaxed);
+    /// Lets peers send `bytes` until the next call, or any amount.
+    pub fn pace_peers(&self, bytes: Option<u64>) {
+        let debt = self.allowance.load(Relaxed).min(0);
+        self.allowance.store(bytes.map_or(0, |bytes| debt + bytes as i64), Relaxed);
+        self.is_paced.store(bytes.is_some(), Relaxed);
     }
 
     /// Returns whether to accept `bytes` of entries or proposals from a peer, which resends them
@@ -90,7 +87,7 @@ impl MemoryStatus {
     pub fn admits(&self, bytes: usize) -> bool {
         let take = |left: i64| (left > 0).then(|| left - bytes as i64);
         bytes == 0
-            || !self.is_short()
+            || !self.is_paced.load(Relaxed)
             || self.allowance.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
 }
@@ -114,7 +111,7 @@ mod tests {
     fn a_shortage_paces_entries_of_any_size() {
         let status = MemoryStatus::default();
         let admitted = [true, true, true, true, false].map(|is_short| {
-            status.set_short(is_short, 100);
+            status.pace_peers(is_short.then_some(100));
             assert!(status.admits(0));
             status.admits(300)
         });

@@ -84,7 +84,7 @@ pub async fn throttle(api: &ApiContext, bytes: u64) -> bool {
     let is_short = || {
         let state = api.published.state.load();
         !state.is_full()
-            && (api.published.memory.is_short()
+            && (api.published.memory.is_short.load(Ordering::Relaxed)
                 || has_too_many_versions(api)
                 || api.quota.history_outgrows_memory(&state))
     };
@@ -231,12 +231,15 @@ impl MemoryGuard {
         status.is_near_limit.store(pressure > Pressure::Low, Ordering::Relaxed);
         status.is_exhausted.store(is_exhausted && !is_awaiting_release, Ordering::Relaxed);
         api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
-        let allowance = match (is_awaiting_release, is_exhausted) {
-            (true, _) => 0,
-            (false, true) => growth / 4,
-            (false, false) => growth,
-        };
-        status.set_short(is_pinned || pressure >= Pressure::Growing, allowance);
+        let is_short = is_pinned || pressure >= Pressure::Growing;
+        status.is_short.store(is_short, Ordering::Relaxed);
+        status.pace_peers(if is_awaiting_release {
+            Some(0)
+        } else if is_short {
+            Some(if is_exhausted { growth / 4 } else { growth })
+        } else {
+            self.gauge.burst_bytes_max(resident)
+        });
 
         // A learner does not stop writes, so nothing else would end its growth.
         let is_learner =

@@ -83,7 +83,7 @@ impl PressureGauge {
         let is_stopped = if is_exhausted {
             sample.pinned > self.tolerance()
         } else {
-            sample.resident > self.memory - self.reserve / 3 && self.has_too_much_pinned(sample)
+            self.pressure > Pressure::Low && self.has_too_much_pinned(sample)
         };
         if is_stopped {
             self.stopped.get_or_insert((now, now)).1 = now;
@@ -93,6 +93,14 @@ impl PressureGauge {
         self.stopped.is_some_and(|(first, last)| {
             now < (first + RELEASE_WAIT_MAX).min(last + RETURN_WAIT_MAX)
         })
+    }
+
+    /// Returns how much peers may send between two measurements once the process uses its reserve.
+    /// An entry takes several times its size on its way to the disk and the store, and a leader sends
+    /// megabytes at a time to a follower that catches up.
+    pub fn burst_bytes_max(&self, resident: u64) -> Option<u64> {
+        let free = self.memory.saturating_sub(resident);
+        (free < self.reserve).then_some(free / 32)
     }
 
     /// Returns how many bytes of compacted versions are harmless in any case.

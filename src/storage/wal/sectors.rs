@@ -21,10 +21,8 @@ pub(super) const SECTOR_DATA: u64 = SECTOR - STAMP as u64;
 const STAMP: usize = 4;
 /// The memory alignment required for zero-copy disk writes.
 const ALIGNMENT: usize = 4096;
-/// Buffers larger than this are freed after use.
-const BUFFER_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of bytes cleared by one write.
-const CLEAR_BYTES_MAX: u64 = 1 << 20;
+/// The maximum size of one write, and so of its buffer.
+const WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the position in the file of the byte at `offset`.
 pub(super) fn file_position(offset: u64) -> u64 {
@@ -112,8 +110,8 @@ impl AlignedBuffer {
     /// Returns `len` bytes with arbitrary contents.
     fn bytes(&mut self, len: usize) -> &mut [u8] {
         let needed = len + ALIGNMENT;
-        if self.0.len() < needed || self.0.len() > BUFFER_BYTES_MAX.max(needed) {
-            self.0 = vec![0; needed]; // release the memory of an earlier large write
+        if self.0.len() < needed {
+            self.0 = vec![0; needed];
         }
         let skipped = self.0.as_ptr().align_offset(ALIGNMENT).min(ALIGNMENT);
         &mut self.0[skipped..skipped + len]
@@ -136,6 +134,12 @@ impl SectorFile {
     /// Writes `bytes` at offset `start`, which must be a sector boundary. Pads the last sector with
     /// zeros.
     pub(super) fn write_at(&mut self, bytes: &[u8], start: u64) -> Result<(), DiskError> {
+        const PART_LEN: usize = (WRITE_BYTES_MAX / SECTOR * SECTOR_DATA) as usize;
+        let mut parts = bytes.chunks(PART_LEN).zip((start..).step_by(PART_LEN));
+        parts.try_for_each(|(part, start)| self.write_part(part, start))
+    }
+
+    fn write_part(&mut self, bytes: &[u8], start: u64) -> Result<(), DiskError> {
         let buffer = self.buffer.bytes(file_len_for(bytes.len() as u64) as usize);
         let sectors =
             buffer.chunks_exact_mut(SECTOR as usize).zip(bytes.chunks(SECTOR_DATA as usize));
@@ -152,7 +156,7 @@ impl SectorFile {
     pub(super) fn clear(&mut self, start: u64, end: u64) -> Result<(), DiskError> {
         let (mut at, end) = (file_position(start), file_position(end));
         while at < end {
-            let zeros = self.buffer.bytes(CLEAR_BYTES_MAX.min(end - at) as usize);
+            let zeros = self.buffer.bytes(WRITE_BYTES_MAX.min(end - at) as usize);
             zeros.fill(0);
             self.file.write_at(zeros, at)?;
             at += zeros.len() as u64;

@@ -35,7 +35,9 @@ const RECORD_LEN_MAX: usize = 96;
 /// The maximum number of released segments that are kept for reuse.
 const SPARES_MAX: usize = 4;
 
-/// A buffer larger than this is written immediately and then freed.
+/// A buffer with more data than this is written immediately.
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
+/// A buffer larger than this is freed after use.
 const BUFFER_MAX: usize = 4 << 20;
 
 /// A segment is zero-filled only after this many of its bytes have been used.
@@ -187,7 +189,9 @@ impl Wal {
         let last_index = self.last_after(batch);
         let data: usize =
             batch.entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
-        self.reserve((data + (batch.entries.len() + 3) * RECORD_LEN_MAX) as u64)?;
+        let len_max = data + (batch.entries.len() + 3) * RECORD_LEN_MAX;
+        self.reserve(len_max as u64)?;
+        self.buffer.reserve(len_max); // growing in steps would take up to three times the memory
 
         let before = self.buffer.len();
         self.start_batch();
@@ -205,7 +209,7 @@ impl Wal {
         self.last_index = last_index;
         let len = (self.buffer.len() - before) as u64;
         self.marks.add(batch.entries.first().map(|entry| entry.index), len);
-        if self.buffer.len() > BUFFER_MAX { self.write() } else { Ok(()) }
+        if self.buffer.len() > BUFFERED_BYTES_MAX { self.write() } else { Ok(()) }
     }
 
     /// Returns the log's last index after a batch. Panics if the batch is not contiguous with the
