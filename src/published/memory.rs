@@ -20,10 +20,11 @@ pub struct MemoryStatus {
     pub raft_log_bytes: AtomicUsize,
     /// Whether the process is near its limit.
     pub is_near_limit: AtomicBool,
-    /// Whether the process must not grow any further.
+    /// Whether the process must not grow any further, and waiting has not freed memory.
     pub is_exhausted: AtomicBool,
     /// Whether writes must slow down until memory has been freed.
     pub is_short: AtomicBool,
+    is_limiting_clients: AtomicBool,
     is_paced: AtomicBool,
     /// The bytes that peers may still send while they are paced.
     allowance: AtomicI64,
@@ -72,7 +73,12 @@ impl MemoryStatus {
     /// member may have. If memory is exhausted, some remain possible, so that an operator can delete
     /// keys.
     pub fn clients_max(&self) -> usize {
-        if self.is_exhausted.load(Relaxed) { 256 } else { usize::MAX }
+        if self.is_limiting_clients.load(Relaxed) { 256 } else { usize::MAX }
+    }
+
+    /// Turns the limit of [`clients_max`](Self::clients_max) on or off.
+    pub fn limit_clients(&self, is_limiting: bool) {
+        self.is_limiting_clients.store(is_limiting, Relaxed);
     }
 
     /// Lets peers send `bytes` until the next call, or any amount.

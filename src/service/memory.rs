@@ -41,6 +41,8 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
 /// The time between two defragmentations that the memory limit causes, unless the process grows.
 const DEFRAGMENT_INTERVAL: Duration = Duration::from_mins(2);
+/// Replaces that interval while writes wait for exhausted memory.
+const URGENT_DEFRAGMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a waiting write or defragmentation checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client may stall while requests wait for `max-response-bytes`.
@@ -55,7 +57,7 @@ const FREED_BYTES_MIN: u64 = 64 << 20;
 
 /// See [`stall_limit`]. Like memory, it belongs to the process.
 static STALL_LIMIT_MILLIS: AtomicU64 = AtomicU64::new(u64::MAX);
-/// Whether writes wait until snapshots or readers release compacted versions.
+/// See [`PressureGauge::awaits_release`].
 static IS_AWAITING_RELEASE: AtomicBool = AtomicBool::new(false);
 /// The memory of versions outside the state at which a defragmentation waits.
 static RELOCATED_BYTES_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
@@ -223,17 +225,18 @@ impl MemoryGuard {
         let is_exhausted = pressure == Pressure::Exhausted;
         let is_awaiting_release = self.gauge.awaits_release(sample, self.started.elapsed());
         if is_exhausted && is_awaiting_release {
-            self.defragmented_at = None; // only that returns the gaps between versions
+            self.defragmented_at.take_if(|(at, _)| at.elapsed() > URGENT_DEFRAGMENT_INTERVAL);
         }
         IS_AWAITING_RELEASE.store(is_awaiting_release, Ordering::Relaxed);
         let free = capacity(self.memory).saturating_sub(resident);
         RELOCATED_BYTES_MAX.store(self.kept.1 + free + self.gauge.tolerance(), Ordering::Relaxed);
         status.is_near_limit.store(pressure > Pressure::Low, Ordering::Relaxed);
         status.is_exhausted.store(is_exhausted && !is_awaiting_release, Ordering::Relaxed);
+        status.limit_clients(is_exhausted);
         api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
         let is_short = is_pinned || pressure >= Pressure::Growing;
         status.is_short.store(is_short, Ordering::Relaxed);
-        status.pace_peers(if is_awaiting_release {
+        status.pace_peers(if is_awaiting_release && !self.gauge.has_room_for_entries(sample) {
             Some(0)
         } else if is_short {
             Some(if is_exhausted { growth / 4 } else { growth })

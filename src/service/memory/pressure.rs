@@ -9,8 +9,8 @@ use callboard_common::capacity::capacity;
 
 /// How long writes may wait for the release of compacted versions without an alarm.
 const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
-/// How long defragmentation and the allocator may take to return the pages of released versions.
-const RETURN_WAIT_MAX: Duration = Duration::from_secs(15);
+/// How long exhausted memory may take to recover without an alarm, once writes have stopped.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub(super) struct PressureGauge {
     /// The resident memory that needs no slowing. It follows the measurements at a limited rate.
     accepted: u64,
     pressure: Pressure,
-    /// When compacted versions began to stop writes, and when they last did.
+    /// When writes stopped, and since when compacted versions have not been the cause.
     stopped: Option<(Duration, Duration)>,
 }
 
@@ -73,25 +73,28 @@ impl PressureGauge {
             && sample.pinned > capacity.saturating_sub(sample.data) + self.reserve / 8
     }
 
-    /// Returns whether writes must wait, without an alarm, for the memory of compacted versions.
+    /// Returns whether writes must wait, without an alarm, until compacted versions or the buffers of
+    /// earlier writes are released.
     /// Call this after [`update`](Self::update), with the time since any fixed instant.
     ///
     /// Released versions leave gaps that new ones can fill, but the process does not shrink. Writes
     /// therefore stop before the memory is exhausted.
     pub fn awaits_release(&mut self, sample: MemorySample, now: Duration) -> bool {
         let is_exhausted = self.pressure == Pressure::Exhausted;
-        let is_stopped = if is_exhausted {
+        let is_pinned = if is_exhausted {
             sample.pinned > self.tolerance()
         } else {
             self.pressure > Pressure::Low && self.has_too_much_pinned(sample)
         };
-        if is_stopped {
+        if is_pinned {
             self.stopped.get_or_insert((now, now)).1 = now;
-        } else if !is_exhausted {
+        } else if is_exhausted {
+            self.stopped.get_or_insert((now, now));
+        } else {
             self.stopped = None;
         }
         self.stopped.is_some_and(|(first, last)| {
-            now < (first + RELEASE_WAIT_MAX).min(last + RETURN_WAIT_MAX)
+            now < (first + RELEASE_WAIT_MAX).min(last + RECOVERY_WAIT_MAX)
         })
     }
 
@@ -101,6 +104,11 @@ impl PressureGauge {
     pub fn burst_bytes_max(&self, resident: u64) -> Option<u64> {
         let free = self.memory.saturating_sub(resident);
         (free < self.reserve).then_some(free / 32)
+    }
+
+    /// Returns whether a member that awaits a release can afford a few entries, such as deletions.
+    pub fn has_room_for_entries(&self, sample: MemorySample) -> bool {
+        sample.pinned <= self.tolerance() && sample.resident < self.memory - self.reserve / 8
     }
 
     /// Returns how many bytes of compacted versions are harmless in any case.
@@ -128,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_await_compacted_versions_for_a_limited_time() {
+    fn writes_await_a_release_for_a_limited_time() {
         let mut gauge = PressureGauge::new(512 << 20);
         for (second, resident, pinned, expected) in [
             (0, 480, 40, false),
@@ -136,10 +144,11 @@ mod tests {
             (9, 488, 0, false),
             (20, 498, 45, true),
             (21, 498, 0, true), // the pages have not been returned yet
-            (40, 498, 0, false),
-            (50, 470, 0, false),
-            (51, 498, 0, false), // exhausted by something else
-            (60, 498, 45, true),
+            (51, 498, 0, false),
+            (52, 470, 0, false),
+            (60, 498, 0, true), // exhausted by buffers or clients
+            (91, 498, 0, false),
+            (92, 498, 45, true),
             (200, 498, 45, false),
         ] {
             let sample =
