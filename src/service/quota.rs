@@ -203,6 +203,11 @@ fn decide(api: &ApiContext, bytes: u64, limit: u64) -> Option<bool> {
 
 /// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.
 async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
+    if decide(api, bytes, limit) == Some(false) {
+        // A member that has not applied a deletion yet must not stop the cluster's writes. If it
+        // cannot catch up, its own state decides.
+        _ = api.read_index().await;
+    }
     let has_room = fits_eventually(api, bytes, limit).await;
     if !has_room {
         trace::mark(Counter::Rejections);
