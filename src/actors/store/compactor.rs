@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::TICKS_PER_SECOND;
-use crate::types::Revision;
+use crate::{storage::mvcc::State, types::Revision};
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,10 +104,26 @@ pub struct HistorySize {
 const RETRY_TICKS: u64 = 5 * TICKS_PER_SECOND;
 /// The number of revisions whose sizes are added up in one tick, which takes a few milliseconds.
 const MEASURED_MAX: usize = 65_536;
+/// The same for the changes in those revisions. One deletion can have millions.
+pub(super) const MEASURED_CHANGES_MAX: usize = 2 * MEASURED_MAX;
 /// How many times the current revision is sampled per [`Retention::Seconds`] period.
 const SAMPLES: u64 = 20;
 /// How long the history counts as shortened after a compaction for its size.
 const SHORTENED_TICKS: u64 = 600 * TICKS_PER_SECOND;
+
+/// Yields the revisions of the history with their sizes, for [`Compactor::tick`]. After `changes_max`
+/// changes, a revision counts as infinitely large, so that a compaction ends with that revision.
+pub(super) fn revision_sizes(
+    state: &State,
+    changes_max: usize,
+) -> impl Iterator<Item = (Revision, u64)> {
+    let mut changes = 0;
+    state.history_from(Revision(0)).map(move |record| {
+        changes += record.changes.len();
+        let bytes = if changes > changes_max { u64::MAX } else { record.superseded_bytes() as u64 };
+        (record.revision, bytes)
+    })
+}
 
 impl Compactor {
     /// Creates a compactor that keeps `retention`, and at most about `bytes_max` bytes (0: no
@@ -224,6 +240,21 @@ mod tests {
     use std::iter::empty;
 
     use super::*;
+    use crate::storage::test_store::TestStore;
+
+    #[test]
+    fn a_tick_measures_a_limited_number_of_changes() {
+        let mut store = TestStore::new();
+        for _ in 0..10 {
+            store.put("a", "value");
+        }
+        let size = size(11, 0, store.state.history_bytes());
+        for (changes_max, expected) in [(3, 5), (100, 11)] {
+            let oldest = revision_sizes(&store.state, changes_max);
+            let target = Compactor::new(Retention::Off, 1).tick(size, oldest, true);
+            assert_eq!(target, Some(Revision(expected)));
+        }
+    }
 
     fn size(revision: u64, compacted: u64, bytes: u64) -> HistorySize {
         HistorySize {

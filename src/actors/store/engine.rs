@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::{
     SubscribeError, SubscriptionId, TICKS_PER_SECOND,
-    compactor::{Compactor, HistorySize},
+    compactor::{Compactor, HistorySize, MEASURED_CHANGES_MAX, revision_sizes},
     lessor::Lessor,
     range_hub::RangeHub,
     v3_lessor::V3Lessor,
@@ -431,8 +431,7 @@ impl StoreEngine {
             bytes: if self.state.has_revisions_to_free() { 0 } else { self.state.history_bytes() },
             live_bytes: self.state.size_bytes() - self.state.history_bytes(),
         };
-        let oldest = self.state.history_from(Revision(0));
-        let oldest = oldest.map(|record| (record.revision, record.superseded_bytes() as u64));
+        let oldest = revision_sizes(&self.state, MEASURED_CHANGES_MAX);
         if let Some(revision) = self.compactor.tick(size, oldest, is_leader) {
             effects.push(StoreEffect::Propose(Command::Compact { revision }));
         }

@@ -133,3 +133,22 @@ async fn a_poll_that_times_out_as_its_key_changes_does_not_skip_the_change() {
     let next = client.request("GET", &format!("/kv/k?wait&since={since}&timeout=5"), "").await;
     assert_eq!((next.status, next.header("Callboard-Revision")), (200, Some("3")), "since {since}");
 }
+
+#[actix::test]
+async fn a_member_catches_up_before_it_rejects_a_write_for_lack_of_space() {
+    let member = Member::start(Limits::default()).await;
+    let put = |len: usize| {
+        let (key, value) = ("/large".into(), vec![0_u8; len].into());
+        command(V3Op::Put(V3Put { key, value, ..V3Put::default() }))
+    };
+    member.propose(put(1 << 20)).await;
+    let published = &member.api.published;
+    published.memory.set_limit(published.identity.member_id, Some(1 << 20));
+    let state = published.state.load_full();
+    assert!(published.memory.size_at_capacity(&state).unwrap() < state.size_bytes());
+
+    member.overtake([put(0), Command::Compact { revision: state.revision.next() }]);
+    let mut client = Client::connect(member.clients).await;
+    client.send_request("PUT", "/kv/small", "v").await;
+    assert_eq!(client.read_head().await.status, 201);
+}
