@@ -6,7 +6,7 @@
 use std::{
     env,
     io::{self, Read as _, Write as _},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     ops::Range,
     panic::catch_unwind,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -17,7 +17,13 @@ use bytes::Bytes;
 use callboard::http::v3::pb::etcdserverpb::{
     self as pb, request_op::Request, watch_request::RequestUnion::CreateRequest,
 };
-use test_support::{clock::poll, grpc::Grpc, programs::previous_release, random::Random};
+use test_support::{
+    clock::poll,
+    grpc::{Grpc, Status, framed},
+    http::Client,
+    programs::previous_release,
+    random::Random,
+};
 
 use crate::{
     container::{Container, WAIT, binary},
@@ -323,6 +329,20 @@ fn delete(member: &Container, keys: Range<String>) {
     );
 }
 
+fn connect_when_ready(address: SocketAddr) -> Grpc {
+    let probe = || Client::new(address).get("/readyz").ok().filter(|it| it.status() == 200);
+    poll(WAIT / 5, probe).expect("the member is running");
+    Grpc::connect(address)
+}
+
+/// Returns `None` if the connection is closed.
+fn try_txn(grpc: &Grpc, txn: &pb::TxnRequest) -> Option<Result<(), Status>> {
+    let mut call =
+        grpc.request("POST".parse().unwrap(), &[], "/etcdserverpb.KV/Txn", false).ok()?;
+    call.send_bytes(framed(txn), true);
+    Some(call.recv_bytes().and_then(|_| call.recv_bytes()).map(drop))
+}
+
 /// Writes random values through all of `members`. Returns false if one is rejected for lack of space.
 fn write(
     members: &[Container],
@@ -340,18 +360,24 @@ fn write(
     };
     let batch = (100_000 / len).clamp(1, 128);
     let (next, has_room) = (AtomicU64::new(numbers.start), AtomicBool::new(true));
-    let run = &|grpc: Grpc| {
+    let run = &|address| {
+        let mut grpc = connect_when_ready(address);
         while let first = next.fetch_add(batch, Relaxed)
             && first < numbers.end
             && has_room.load(Relaxed)
         {
             let success = (first..numbers.end.min(first + batch)).map(put).collect();
             let txn = pb::TxnRequest { success, ..Default::default() };
-            let send = || match grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &txn) {
-                Ok(_) => Some(true),
-                Err(status) => {
-                    assert!(status.code.is_some(), "the member has ended: {status:?}");
+            let send = || match try_txn(&grpc, &txn) {
+                Some(Ok(())) => Some(true),
+                Some(Err(status)) if status.code.is_some() => {
                     status.message.contains("space exceeded").then_some(false)
+                }
+                // A follower that has fallen behind restarts in place to load a snapshot.
+                _ => {
+                    note("  reconnecting");
+                    grpc = connect_when_ready(address);
+                    None
                 }
             };
             has_room.fetch_and(poll(WAIT, send).expect("a write completes"), Relaxed);
@@ -359,7 +385,7 @@ fn write(
     };
     thread::scope(|scope| {
         for address in members.iter().map(|member| member.client).cycle().take(WRITERS) {
-            scope.spawn(move || run(Grpc::connect(address)));
+            scope.spawn(move || run(address));
         }
     });
     has_room.into_inner()
