@@ -141,13 +141,15 @@ async fn a_member_catches_up_before_it_rejects_a_write_for_lack_of_space() {
         let (key, value) = ("/large".into(), vec![0_u8; len].into());
         command(V3Op::Put(V3Put { key, value, ..V3Put::default() }))
     };
-    member.propose(put(1 << 20)).await;
+    for len in [1 << 20, 0, 0] {
+        member.propose(put(len)).await;
+    }
     let published = &member.api.published;
     published.memory.set_limit(published.identity.member_id, Some(1 << 20));
     let state = published.state.load_full();
     assert!(published.memory.size_at_capacity(&state).unwrap() < state.size_bytes());
 
-    member.overtake([put(0), Command::Compact { revision: state.revision.next() }]);
+    member.overtake([Command::Compact { revision: state.revision }]);
     let mut client = Client::connect(member.clients).await;
     client.send_request("PUT", "/kv/small", "v").await;
     assert_eq!(client.read_head().await.status, 201);
