@@ -34,7 +34,9 @@ fn a_member_with_different_data_stops_serving() {
     // Isolated, it cannot compare hashes and still serves its data.
     cluster.isolate(corrupt_member);
     cluster.member(corrupt_member).spawn();
-    let shown = cluster.eventually(corrupt_member, |client| client.get("/v2/keys/k").ok());
+    let shown = cluster.eventually(corrupt_member, |client| {
+        client.get("/v2/keys/k").ok().filter(|response| response.status() != 503)
+    });
     assert_eq!(value_of(&shown).as_deref(), Some(WRONG), "the altered value is loaded");
     let watch = Request::new("GET", "/v2/keys/never?wait=true");
     let mut watch =
