@@ -88,6 +88,9 @@ impl Container {
     }
 
     pub fn start(&mut self, binary: &Path) {
+        // Cached pages count toward the group that reads them first, and a debug build's code would
+        // not fit in the smallest groups.
+        fs::read(binary).unwrap();
         let mut command = self.command(binary);
         command.args(["serve", "--data-dir=data"]).args(&self.flags).process_group(0);
         self.process = Some(Process::spawn_logged(&mut command, self.directory.path().join("log")));
