@@ -15,6 +15,10 @@ watching() {
         awk '/under_way.class=\"held\"/ { held = \$2 } END { exit held < ${1:-1} }'"
 }
 
+printed() {
+    eventually grep --quiet --recursive --fixed-strings -- "$1" "$OUTPUTS"
+}
+
 stop() {
     local pid
     kill "$@" || return
