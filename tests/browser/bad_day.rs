@@ -21,6 +21,15 @@ fn watchers_and_clients_are_shown_as_text() {
     dashboard.put("/app/mode", "slow");
     let page = browser.open(&dashboard.url("#/keys/app/mode"));
     page.wait_text("Not watched");
+    let empty_line_shift = "(() => {
+        const line = document.querySelector('.watchers'), empty = line.cloneNode();
+        const top = () => document.querySelector('.tabs').offsetTop, before = top();
+        line.replaceWith(empty);
+        const shift = before - top();
+        empty.replaceWith(line);
+        return shift;
+    })()";
+    assert_eq!(page.eval(empty_line_shift), 0, "the line moves the buttons when its text arrives");
     let poll = Request::new("GET", "/kv/app/mode?wait&since=1").header("User-Agent", AGENT);
     Client::new(dashboard.server.client_addr()).send(&poll).unwrap();
     page.wait_text("Watched by 1, all current");
