@@ -202,6 +202,9 @@ fn both_migrations_can_run_together() {
     let _migration = clusters.migrate("").in_sync();
     let _copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
     new.wait_for("get /app/v2", "copied");
+    // `migrate` recognizes the copy only while the v2 store has the key; see docs/known-issues.md.
+    new.ok("put later merged");
+    old.wait_for("get later", "merged");
     v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
     v2.put("/last", &[("value", "copied")]).unwrap();
     new.wait_for("get /last", "copied");
