@@ -92,7 +92,7 @@ spec:
             - {name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
 
             # Covers keys, values and history. Set the memory limit below to twice this size, and
-            # the volume to four times this size plus 1 GiB.
+            # the volume to five times this size plus 1 GiB.
             - {name: ETCD_QUOTA_BACKEND_BYTES, value: "1073741824"}
 
             # For `kubectl exec callboard-0 -- callboard status`.

@@ -8,6 +8,9 @@ License: Apache-2.0
 Requires(pre): shadow-utils
 Requires(post): coreutils
 
+# The examples' interpreters are not dependencies.
+%global __requires_exclude_from ^/usr/share/callboard/examples/
+
 %description
 Callboard is a linearizable key-value store for configuration and service
 discovery. Clients of etcd's v2 and v3 APIs connect without changes, and it
