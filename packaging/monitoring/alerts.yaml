@@ -289,7 +289,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory for data"
-          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full."
+          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full. Delete keys and compact, or give the member more memory."
           command: "callboard doctor"
       - alert: CallboardMemory
         expr: callboard_memory_data_bytes / (callboard_memory_capacity_bytes > 0) > 0.95
@@ -297,7 +297,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory for data"
-          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full."
+          description: "More than 80% or 95% of a member's memory for data is in use. Writes are rejected once a voter is full. Delete keys and compact, or give the member more memory."
           command: "callboard doctor"
       - alert: CallboardNeverCompacted
         expr: |
