@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 use serde_json::Value;
 use test_support::{
     certs::{self, TestCa, VALID},
-    cluster::{Cluster, FAST},
+    cluster::Cluster,
     server::{Server, free_addrs},
 };
 
@@ -132,5 +132,5 @@ fn flags(
         "--metrics=extensive".to_owned(),
         format!("--audit-log={}", data_dir.with_extension("audit").display()),
     ];
-    settings.chain(for_metrics).chain(FAST.map(str::to_owned)).collect()
+    settings.chain(for_metrics).collect()
 }
