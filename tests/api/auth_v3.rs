@@ -452,8 +452,8 @@ fn users_survive_a_restart_and_no_secret_is_logged_or_stored() {
         let get = Request::new("GET", "/kv/in/k").header("Authorization", wrong);
         assert_eq!(client.send(&get).unwrap().status(), 401);
     }
-    let log = server.log();
     server.terminate();
+    let log = server.log();
     let token = bob.split_once('.').unwrap().0;
     for secret in ["pw-bob", "pw-root", "pw-over-v2", "pw-guessed", "cm9vdDpwdy1yb290", token] {
         assert!(

@@ -214,6 +214,7 @@ fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
     put(&grpc, "a", "1").unwrap();
     assert_eq!(http.put("/new", &[("value", "2")]).unwrap().status(), 201);
     assert_eq!(http.get("/health").unwrap().status(), 200);
+    server.wait_for_log("storage quota exceeded");
     let log = server.log();
     for message in ["more than 95 %", "storage quota exceeded"] {
         assert_eq!(log.matches(message).count(), 1, "{message} in {log}");
@@ -230,7 +231,7 @@ fn an_alarm_is_cleared_when_there_is_space_again() {
     let accepted = poll(SETTLE, || put(&grpc, "a", "1").ok());
     accepted.expect("writes are accepted again");
     assert_eq!(alarm(&grpc, GET, 0, 0).unwrap(), []);
-    assert!(server.log().contains("space is available again"));
+    server.wait_for_log("space is available again");
 }
 
 /// Alarm, health status and rejected writes agree until there is room for the rejected write.

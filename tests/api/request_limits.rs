@@ -91,8 +91,9 @@ fn without_response_memory_reads_wait_but_writes_get_a_response() {
     let response: pb::PutResponse = grpc.unary(PUT, &before).expect("the write succeeds");
     assert_eq!(response.prev_kv.unwrap().fields().value.len(), 200_000);
     let mut waiting = start(&grpc, RANGE, &range("/long"));
-    let is_silent = waiting.is_silent_for(Duration::from_millis(200));
-    assert!(is_silent || server.log().contains("memory is short"));
+    if !waiting.is_silent_for(Duration::from_millis(200)) {
+        server.wait_for_log("memory is short");
+    }
 
     let key = STANDARD.encode("/long");
     let gateway = Request::new("POST", "/v3/kv/range").body(format!(r#"{{"key":"{key}"}}"#));

@@ -10,6 +10,8 @@ use test_support::{
     cluster::{Cluster, SETTLE},
 };
 
+const READY: &str = "ready to serve";
+
 /// Starts a cluster that keeps little log, and writes `keys` values of `value_bytes` while one
 /// follower is down. Returns it with the leader and that follower.
 fn cluster_with_lagging_follower(keys: usize, value_bytes: usize) -> (Cluster, usize, usize) {
@@ -20,6 +22,7 @@ fn cluster_with_lagging_follower(keys: usize, value_bytes: usize) -> (Cluster, u
     let follower = (leader + 1) % 3;
     cluster.put(leader, "/first", "x");
     cluster.agree();
+    cluster.member(follower).wait_for_log(READY); // a test counts it, and the kill could lose it
     cluster.member(follower).kill();
     for n in 0..keys {
         cluster.put(leader, &format!("/d{}/k{n}", n % 7), &"x".repeat(value_bytes));
@@ -46,12 +49,15 @@ fn follower_catches_up_with_one_snapshot_under_load() {
             }
         });
         cluster.member(follower).spawn();
-        let mut is_ready = || cluster.member(follower).log().matches("ready to serve").count() == 2;
+        let mut is_ready = || cluster.member(follower).log().matches(READY).count() == 2;
         let ready = poll(SETTLE, || is_ready().then_some(()));
         is_done.store(true, Ordering::Relaxed);
         assert!(ready.is_some(), "the follower has not caught up");
     });
     assert!(cluster.agree().contains(r#""key":"/load""#), "no write of the load succeeded");
+    for (text, count) in texts.into_iter().zip(before) {
+        cluster.member(leader).wait_for_log_count(text, count + 1);
+    }
     assert_eq!(texts.map(|text| logged(&mut cluster, leader, text)), before.map(|n| n + 1));
     // It then continues with entries, also after a restart.
     cluster.put(follower, "/after", "it");
@@ -75,5 +81,5 @@ fn leader_replaces_a_corrupt_snapshot_file() {
     fs::write(&newest, bytes).unwrap();
     cluster.member(follower).restart();
     cluster.agree();
-    assert!(cluster.member(leader).log().contains("a snapshot file is corrupt"));
+    cluster.member(leader).wait_for_log("a snapshot file is corrupt");
 }

@@ -235,8 +235,8 @@ fn a_learner_catches_up_and_is_promoted() {
         (!response.text().contains("isLearner")).then_some(())
     });
     assert!(promoted.is_some(), "the learner was not promoted");
-    let is_logged = (0..3).any(|n| cluster.member(n).log().contains("promoting a learner"));
-    assert!(is_logged, "the promotion was not logged");
+    let is_logged = || (0..3).any(|n| cluster[n].log().contains("promoting a learner"));
+    poll(SETTLE, || is_logged().then_some(())).expect("the promotion is logged");
     // With four voters one may be missing, two may not.
     cluster.member(member).kill();
     cluster.put(learner, "/after", "it");

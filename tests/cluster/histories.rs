@@ -116,6 +116,7 @@ fn wiped_first_member_stops_serving_until_the_operator_decides() {
             let response = client.get("/v2/keys/old").ok()?;
             (response.status() == 503 && response.text().contains("--auto-rejoin")).then_some(())
         });
+        cluster.member(0).wait_for_log_count("so it does not serve", starts);
         assert_eq!(cluster.member(0).log().matches("so it does not serve").count(), starts);
         let put = Request::new("POST", "/v3/kv/put").body(r#"{"key":"L2s="}"#);
         for request in [put, Request::new("GET", "/health"), Request::new("GET", "/readyz")] {

@@ -164,7 +164,7 @@ fn corrupt_member_rejoins_once_a_day_and_reports_each_step() {
         for step in steps {
             let series = format!("callboard_rejoin_steps_total{{step=\"{step}\"}} ");
             assert!(metrics.contains(&series) && !metrics.contains(&(series + "0")), "{step}");
-            assert!(cluster.member(n).log().contains(step), "{step}");
+            cluster.member(n).wait_for_log(step);
         }
     }
 

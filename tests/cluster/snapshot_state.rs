@@ -91,7 +91,7 @@ fn a_member_that_got_a_snapshot_knows_what_the_others_know() {
     }
 
     cluster.member(laggard).restart();
-    assert!(cluster.member(laggard).log().contains("received snapshot"));
+    cluster.member(laggard).wait_for_log("received snapshot");
     for is_restarted in [false, true] {
         if is_restarted {
             cluster.member(laggard).restart(); // from its own disk it knows the same

@@ -106,14 +106,11 @@ fn each_version_leads_and_sends_snapshots_to_the_other() {
         let load = Load::start(&mut cluster);
         for (leader, follower) in [(0, 1), (1, 0)] {
             move_leader(&mut cluster, leader);
-            let sent = |cluster: &mut Cluster| {
-                cluster.member(leader).log().matches("sent snapshot").count()
-            };
-            let before = sent(&mut cluster);
+            let before = cluster.member(leader).log().matches("sent snapshot").count();
             cluster.member(follower).kill();
             load.wait_for(300);
             cluster.member(follower).restart();
-            assert!(sent(&mut cluster) > before, "n{leader} has sent no snapshot");
+            cluster.member(leader).wait_for_log_count("sent snapshot", before + 1);
             cluster.member(leader).kill();
             load.wait_for(50);
             cluster.member(leader).restart();

@@ -222,5 +222,5 @@ fn the_endpoint_and_role_of_an_aws_profile_are_not_silently_ignored() {
     let mut server = Server::prepare(&["--backup-to=s3://b"]);
     server.spawn_with_variables(&variables);
     server.wait_ready();
-    assert!(server.log().contains("role_arn in the AWS profile"), "{}", server.log());
+    server.wait_for_log("role_arn in the AWS profile");
 }

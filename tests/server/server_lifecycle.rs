@@ -138,7 +138,10 @@ fn sigterm_completes_accepted_writes_and_ends_watches() {
     let before = server.log();
     assert!(before.contains("stopped"), "{before}");
     server.restart();
-    let restart_log = server.log()[before.len()..].to_owned();
+    let is_complete = |log: &String| log.contains("ready to serve") && log.ends_with('\n');
+    let restart_log =
+        poll(TIMEOUT, || Some(server.log().split_off(before.len())).filter(is_complete));
+    let restart_log = restart_log.expect("the restart is logged");
     for line in restart_log.lines() {
         let entry: serde_json::Value = serde_json::from_str(line).unwrap();
         let level = entry["level"].as_str().unwrap();
@@ -297,7 +300,7 @@ fn corrupt_snapshots_are_renamed_and_skipped() {
     assert!(output.contains("log       good"), "the member can still start: {output}");
     server.spawn();
     server.wait_ready();
-    assert!(server.log().contains(&name(newest)), "the log names the corrupt snapshot");
+    server.wait_for_log(&name(newest));
     let mut client = Client::new(server.client_addr());
     for (key, needle) in [("/k0", "needle-0."), ("/k2", "needle-2."), ("/last", "needle-last")] {
         assert!(read_key(&mut client, key).contains(needle), "{key}");

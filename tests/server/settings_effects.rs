@@ -50,8 +50,9 @@ fn unlisted_host_names_are_rejected() {
 fn slow_requests_are_logged() {
     let put = Request::new("POST", "/v3/kv/put").body(r#"{"key":"YQ==","value":"YQ=="}"#);
     for (duration, logged) in [("1ns", true), ("1h", false)] {
-        let server = Server::start(&[&format!("--warning-unary-request-duration={duration}")]);
+        let mut server = Server::start(&[&format!("--warning-unary-request-duration={duration}")]);
         assert_eq!(Client::new(server.client_addr()).send(&put).unwrap().status(), 200);
+        assert!(server.terminate().success()); // only then is the log complete
         let log = server.log();
         let line = log.lines().find(|line| line.contains("slow request"));
         let named = line.is_some_and(|line| line.contains("/etcdserverpb.KV/Put"));
@@ -72,16 +73,17 @@ fn the_log_level_can_be_changed_until_the_process_exits() {
         assert_eq!(send("PUT", body), 400, "{body}");
     }
     assert_eq!(send("PUT", r#"{"Level":"DEBUG"}"#), 204);
-    assert!(server.log().contains("changed the log level"), "{}", server.log());
+    server.wait_for_log("changed the log level");
 
     assert_eq!(send("PUT", r#"{"Level":"ERROR"}"#), 204);
     let before = server.log();
     assert!(server.terminate().success());
     let last = server.log()[before.len()..].to_owned();
     assert!(!last.contains("stopped"), "only errors are logged: {last}");
+    // The next startup uses the configured level.
+    let earlier = server.log().matches("serving HTTP").count();
     server.restart();
-    let after = server.log()[before.len()..].to_owned();
-    assert!(after.contains("serving HTTP"), "the next startup uses the configured level: {after}");
+    server.wait_for_log_count("serving HTTP", earlier + 1);
 }
 
 #[test]

@@ -232,10 +232,17 @@ impl Server {
         self.process_mut().wait_listening(addr);
     }
 
-    /// Waits until the cumulative log contains `text`.
+    /// Waits until the cumulative log contains `text`, and therefore all earlier lines.
+    #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
-        let logged = poll(WAIT, || self.log().contains(text).then_some(()));
-        assert!(logged.is_some(), "{text:?} is not logged within {WAIT:?}");
+        self.wait_for_log_count(text, 1);
+    }
+
+    /// Waits until the cumulative log contains `text` at least `count` times.
+    #[track_caller]
+    pub fn wait_for_log_count(&self, text: &str, count: usize) {
+        let logged = poll(WAIT, || (self.log().matches(text).count() >= count).then_some(()));
+        assert!(logged.is_some(), "{text:?} is not logged {count} time(s) within {WAIT:?}");
     }
 
     /// Waits until the process exits on its own.
@@ -277,7 +284,9 @@ impl Server {
         self.process().pid()
     }
 
-    /// Returns the log, accumulated over all restarts.
+    /// Returns the log, accumulated over all restarts. A member writes it in the background, so the
+    /// latest lines may be missing until it exits, and [`Server::kill`] may lose them. Use
+    /// [`Server::wait_for_log`] to expect a line.
     pub fn log(&self) -> String {
         self.process.as_ref().map(Process::log).unwrap_or_default()
     }

@@ -43,8 +43,7 @@ fn a_tls_cluster_replaces_a_killed_leader_and_sends_it_a_snapshot() {
     fixture.cluster.put(second, "/while-it-was-away", "yes");
     fixture.cluster[first].restart();
     fixture.wait_for_value(first, "/while-it-was-away", "yes");
-    let log = fixture.cluster[second].log();
-    assert!(log.contains("sent snapshot"), "no snapshot was sent");
+    fixture.cluster[second].wait_for_log("sent snapshot");
     fixture.cluster.put(first, "/after", "it");
     (0..3).for_each(|n| fixture.wait_for_value(n, "/after", "it"));
 }
@@ -140,6 +139,7 @@ fn auto_tls_certificates_are_generated_once() {
     let before = bytes(&fixture.own_certificate(0));
     let key = fixture.own_certificate(0).with_file_name("key.pem");
     assert_eq!(std::fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
+    fixture.cluster[0].wait_for_log("ready to serve client requests");
     let log = fixture.cluster[0].log();
     assert_eq!(log.matches("certificates are not verified").count(), 1, "one warning");
 

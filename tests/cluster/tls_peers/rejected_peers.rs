@@ -180,8 +180,7 @@ fn http_and_https_peer_ports_reject_the_other_protocol() {
     silent.set_read_timeout(Some(SETTLE)).unwrap();
     assert_eq!(silent.read(&mut [0; 64]).unwrap(), 0, "a stalled handshake is disconnected");
     assert!(server.exited().is_none());
-    let log = server.log();
-    assert!(log.contains("some URLs are http"), "a warning is logged");
+    server.wait_for_log("some URLs are http");
 }
 
 /// Connections that never finish their handshake must not block members.
@@ -201,7 +200,7 @@ fn unfinished_handshakes_do_not_block_members() {
     };
     assert!(rejected("handshakes") >= 600 - 128, "{}", rejected("handshakes"));
     assert_eq!(rejected("places"), 0);
-    assert!(server.log().contains("too many pending handshakes"));
+    server.wait_for_log("too many pending handshakes");
     drop(silent);
 
     // Without TLS there is no handshake, so only the limit of connections per address applies.
@@ -209,7 +208,7 @@ fn unfinished_handshakes_do_not_block_members() {
         (0..513).map(|_| TcpStream::connect(plain).unwrap()).collect();
     let full = poll(SETTLE, || (rejected("places") > 0).then_some(()));
     assert!(full.is_some(), "{} connections", connections.len());
-    assert!(server.log().contains("too many connections"));
+    server.wait_for_log("too many connections");
 }
 
 /// A server that accepts connections but never responds must not block the start of a member or its

@@ -42,8 +42,10 @@ fn replace_bytes(member: &Member, dir: &str, from: &str, to: &str) {
 }
 
 fn has_received_snapshot(member: &Member) -> bool {
+    const ADOPTED: &str = "adopted etcd's data directory";
+    member.server.wait_for_log(ADOPTED);
     let log = member.server.log();
-    let line = log.lines().rfind(|line| line.contains("adopted etcd's data directory")).unwrap();
+    let line = log.lines().rfind(|line| line.contains(ADOPTED)).unwrap();
     line.split_once("needs_snapshot").unwrap().1[..7].contains("true")
 }
 
@@ -129,7 +131,7 @@ fn check_minority_loses(write: impl FnOnce(&Member)) {
         member.server.wait_ready();
         assert_eq!(keys(member), expected);
     }
-    assert!(members[1].server.log().contains("differs from that of a quorum"));
+    members[1].server.wait_for_log("differs from that of a quorum");
 }
 
 #[test]

@@ -49,6 +49,10 @@ fn a_permission_with_an_empty_key_grants_nothing() {
     restored.spawn();
     restored.wait_ready();
     assert_denied(restored.client_addr());
+    member.server.wait_for_log("stricter than in older etcd");
+    if is_stored {
+        member.server.wait_for_log("permissions with an empty key");
+    }
     for said in [said, checked, member.server.log()] {
         assert!(said.contains("stricter than in older etcd"), "{said}");
         assert_eq!(said.contains("permissions with an empty key"), is_stored, "{said}");

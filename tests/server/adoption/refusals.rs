@@ -56,7 +56,7 @@ fn a_rejected_adoption_changes_nothing() {
 
     member.adopt();
     member.server.wait_ready();
-    assert!(member.server.log().contains("both the v2 and the v3 store are in use"));
+    member.server.wait_for_log("both the v2 and the v3 store are in use");
     let mut client = Client::new(member.addr());
     assert_eq!(client.get("/kv/both/a").unwrap().text(), "2");
     assert_eq!(client.get("/kv/other").unwrap().text().len(), 100_000);

@@ -96,7 +96,7 @@ fn bucket_outage_loses_no_changes() {
     }
     wait_for_problem(&server, "destination");
     assert!(metric(&server, "callboard_backup_lag_seconds") > Some(0));
-    assert!(server.log().contains("503 Service Unavailable"), "the log has the cause");
+    server.wait_for_log("503 Service Unavailable");
     bucket.set_failing(false);
     wait_for("s3://b/backups", &variables, 30);
     wait_for_no_lag(&server);
@@ -183,7 +183,8 @@ fn renewed_credentials_are_used_without_a_restart() {
     bucket.require_token("second-token");
     put(&server, "a", "1");
     wait_for_problem(&server, "upload");
-    assert!(server.log().contains("ExpiredToken") && !server.log().contains("first-token"));
+    server.wait_for_log("ExpiredToken");
+    assert!(!server.log().contains("first-token"));
     renew("second-token");
     wait_for("s3://b", &variables, 2);
     wait_for_no_lag(&server);
