@@ -8,7 +8,7 @@ use std::{
 
 use super::{BackupTarget, FileName};
 use crate::{
-    storage::disk::{Disk, DiskError, DiskFile},
+    storage::disk::{Appender, Disk, DiskError, DiskFile},
     types::MemberId,
 };
 
@@ -48,18 +48,12 @@ impl DirectoryTarget {
     }
 
     fn store(&self, path: &Path, content: &mut dyn Read) -> io::Result<()> {
-        let mut file = self.disk.create(path).map_err(to_io)?;
+        let mut file = Appender::new(self.disk.create(path).map_err(to_io)?);
         let mut buffer = vec![0; BUFFER_BYTES];
-        let mut offset = 0;
-        loop {
-            let len = content.read(&mut buffer)?;
-            if len == 0 {
-                break;
-            }
-            file.write_at(&buffer[..len], offset).map_err(to_io)?;
-            offset += len as u64;
+        while let len @ 1.. = content.read(&mut buffer)? {
+            file.append(&buffer[..len]).map_err(to_io)?;
         }
-        file.sync_data().map_err(to_io)
+        file.sync().map_err(to_io)
     }
 }
 

@@ -3,11 +3,12 @@
 use std::{io::Read as _, path::Path, sync::Arc};
 
 use super::{BackupError, BackupTarget, FileName, archive::decode_full};
-use crate::storage::{disk::Disk, snapshot::SnapshotReader};
+use crate::storage::{
+    disk::{Appender, Disk},
+    snapshot::SnapshotReader,
+};
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// Pages count toward the memory of a container until they are written to the disk.
-const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
 /// Calls `read` with the snapshot of a full backup. Its file in `scratch` is removed afterward.
 pub(super) fn with_snapshot<T>(
@@ -33,20 +34,14 @@ fn download(
     if disk.exists(path)? {
         disk.remove(path)?;
     }
-    let mut file = disk.create(path)?;
+    let mut file = Appender::new(disk.create(path)?);
     let mut content = target.get(name).and_then(decode_full).map_err(BackupError::of(name))?;
     let mut buffer = vec![0; BUFFER_BYTES];
-    let (mut offset, mut synced) = (0, 0);
     loop {
         let len = content.read(&mut buffer).map_err(BackupError::of(name))?;
         if len == 0 {
             return Ok(());
         }
-        file.write_at(&buffer[..len], offset)?;
-        offset += len as u64;
-        if offset - synced >= UNSYNCED_BYTES_MAX {
-            file.sync_data()?;
-            synced = offset;
-        }
+        file.append(&buffer[..len])?;
     }
 }

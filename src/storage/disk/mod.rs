@@ -7,6 +7,7 @@
 //! is retried. In particular, a failed sync is final, because the kernel may have dropped the
 //! pages.
 
+mod appender;
 mod pinned_disk;
 mod read_ahead;
 mod real_disk;
@@ -17,7 +18,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(super) use self::read_ahead::{READ_AHEAD_MAX, read_ahead};
-pub use self::{pinned_disk::PinnedDisk, real_disk::RealDisk};
+pub use self::{appender::Appender, pinned_disk::PinnedDisk, real_disk::RealDisk};
 
 /// The mode of new directories. Only the owner may read the data.
 pub const DIR_MODE: u32 = 0o700;

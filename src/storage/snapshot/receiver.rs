@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::writer::create_temporary;
 use super::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader};
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Appender, Disk};
 
 /// A snapshot file that is being received. Its temporary file is removed if this is dropped before
 /// [`SnapshotReceiver::commit`].
@@ -14,8 +14,7 @@ pub struct SnapshotReceiver {
     dir: PathBuf,
     name: SnapshotName,
     temporary: PathBuf,
-    file: Box<dyn DiskFile>,
-    len: u64,
+    file: Appender,
     finished: bool,
 }
 
@@ -26,39 +25,36 @@ impl SnapshotReceiver {
         name: SnapshotName,
     ) -> Result<SnapshotReceiver, SnapshotError> {
         let temporary = name.received_path(dir.path());
-        let file = create_temporary(&**dir.disk(), &temporary)?;
+        let file = Appender::new(create_temporary(&**dir.disk(), &temporary)?);
         Ok(SnapshotReceiver {
             disk: Arc::clone(dir.disk()),
             dir: dir.path().to_owned(),
             name,
             temporary,
             file,
-            len: 0,
             finished: false,
         })
     }
 
     /// Returns the number of bytes received so far. An interrupted transfer resumes at this offset.
     pub fn len(&self) -> u64 {
-        self.len
+        self.file.written()
     }
 
     /// Returns whether nothing has been received yet.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     /// Appends the next bytes of the file. They do not have to end at a frame boundary.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        self.file.write_at(bytes, self.len)?;
-        self.len += bytes.len() as u64;
-        Ok(())
+        Ok(self.file.append(bytes)?)
     }
 
     /// Makes the received bytes durable and returns a reader that verifies and loads them in one
     /// pass. The file is known to be complete only after the reader reaches the end.
     pub fn reader(&mut self) -> Result<SnapshotReader, SnapshotError> {
-        self.file.sync_data()?;
+        self.file.sync()?;
         SnapshotReader::open_as(&*self.disk, &self.temporary, self.name)
     }
 

@@ -1,0 +1,60 @@
+//! [`Appender`]: writes a large file from start to end.
+
+use super::{DiskError, DiskFile};
+
+/// Pages count toward the memory of a container until they are written to the disk, and the kernel
+/// cannot take them back before.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
+
+/// Appends to a file, and syncs it often enough that it takes little memory. After an error, the
+/// file's contents are unknown, so it must be discarded.
+pub struct Appender {
+    file: Box<dyn DiskFile>,
+    written: u64,
+    synced: u64,
+}
+
+impl Appender {
+    /// Creates an appender for an empty file.
+    pub fn new(file: Box<dyn DiskFile>) -> Appender {
+        Appender { file, written: 0, synced: 0 }
+    }
+
+    /// Returns the number of bytes appended so far.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
+        self.file.write_at(bytes, self.written)?;
+        self.written += bytes.len() as u64;
+        if self.written - self.synced >= UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
+    }
+
+    /// Makes all appended bytes durable.
+    pub fn sync(&mut self) -> Result<(), DiskError> {
+        self.file.sync_data()?;
+        self.synced = self.written;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::storage::{disk::Disk as _, sim_disk::SimDisk};
+
+    #[test]
+    fn a_long_file_is_synced_while_it_grows() {
+        let (disk, path) = (SimDisk::new(), Path::new("/file"));
+        let mut file = Appender::new(disk.create(path).unwrap());
+        let half = vec![7; UNSYNCED_BYTES_MAX as usize / 2];
+        for is_synced in [false, true, false, true] {
+            file.append(&half).unwrap();
+            assert_eq!(disk.is_synced(path), is_synced);
+        }
+        assert_eq!(disk.contents(path).unwrap().len() as u64, file.written());
+    }
+}
