@@ -33,6 +33,7 @@ use crate::{
 mod availability;
 mod catalog;
 mod disk;
+pub mod headroom;
 mod history;
 mod leader_absence;
 mod memory;

@@ -12,7 +12,8 @@ use callboard::{
     storage::{
         backup::{
             BackupCatalog, BackupTarget as _, DirectoryTarget, FileName, Listing, RestorePoint,
-            archive::{LogEncoder, decode_full, decode_log, encode_full},
+            archive::{decode_full, decode_log, encode_full},
+            log_file::LogEncoder,
             restore,
         },
         disk::Disk,
@@ -59,7 +60,7 @@ pub fn run(data: &[u8]) {
                 entries.push(Entry { term: Term(2), index, data, ..Entry::default() });
                 encoder.add(&entries[entries.len() - 1]);
             }
-            let log = encoder.finish();
+            let log = encoder.finish().to_vec();
             assert_eq!(read_log(&log).unwrap(), entries);
             restore_from(FULL, &log);
         }

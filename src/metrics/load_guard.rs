@@ -46,11 +46,16 @@ pub struct LoadGuard {
 
 impl Default for LoadGuard {
     fn default() -> LoadGuard {
-        LoadGuard { memory: fatal_limit().unwrap_or(u64::MAX) }
+        LoadGuard::new(fatal_limit().unwrap_or(u64::MAX))
     }
 }
 
 impl LoadGuard {
+    /// Creates a guard for a process that is limited to `memory`.
+    pub fn new(memory: u64) -> LoadGuard {
+        LoadGuard { memory }
+    }
+
     /// Fails if loading must stop after `done` of `total` bytes of input. Before that, it blocks until
     /// freed memory has been returned.
     #[expect(clippy::disallowed_methods, reason = "the allocator's delay ends without an event")]
@@ -65,9 +70,9 @@ impl LoadGuard {
         self.check_now(done, total)
     }
 
-    /// Returns whether the process can take `bytes` more.
-    pub fn has_room(self, bytes: u64) -> bool {
-        resident_and_swapped_bytes().is_none_or(|used| used + bytes <= self.used_max())
+    /// Returns how much more than `used` bytes the process can take.
+    pub fn headroom(self, used: u64) -> u64 {
+        self.used_max().saturating_sub(used)
     }
 
     /// The rest is for the kernel and the program's code.

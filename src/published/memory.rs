@@ -8,6 +8,7 @@ use std::{
 use arc_swap::ArcSwap;
 use callboard_common::capacity::capacity;
 
+use super::headroom::Headroom;
 use crate::{storage::mvcc::State, types::MemberId};
 
 /// See the module documentation.
@@ -24,6 +25,8 @@ pub struct MemoryStatus {
     pub is_exhausted: AtomicBool,
     /// Whether writes must slow down until memory has been freed.
     pub is_short: AtomicBool,
+    /// The memory for large writes, large entries and the backlog of the backup.
+    pub headroom: Headroom,
     is_limiting_clients: AtomicBool,
     is_paced: AtomicBool,
     /// The bytes that peers may still send while they are paced.
@@ -89,12 +92,14 @@ impl MemoryStatus {
     }
 
     /// Returns whether to accept `bytes` of entries or proposals from a peer, which resends them
-    /// otherwise. A message of any size can pass, and counts against later allowances.
-    pub fn admits(&self, bytes: usize) -> bool {
+    /// otherwise. A message of any size can pass if there is headroom for `copies` of it, and counts
+    /// against later allowances.
+    pub fn admits(&self, bytes: usize, copies: u64) -> bool {
         let take = |left: i64| (left > 0).then(|| left - bytes as i64);
-        bytes == 0
+        let is_allowed = bytes == 0
             || !self.is_paced.load(Relaxed)
-            || self.allowance.fetch_update(Relaxed, Relaxed, take).is_ok()
+            || self.allowance.fetch_update(Relaxed, Relaxed, take).is_ok();
+        is_allowed && self.headroom.try_reserve(bytes as u64 * copies)
     }
 }
 
@@ -118,8 +123,8 @@ mod tests {
         let status = MemoryStatus::default();
         let admitted = [true, true, true, true, false].map(|is_short| {
             status.pace_peers(is_short.then_some(100));
-            assert!(status.admits(0));
-            status.admits(300)
+            assert!(status.admits(0, 1));
+            status.admits(300, 1)
         });
         assert_eq!(admitted, [true, false, false, true, true]);
     }

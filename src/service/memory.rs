@@ -106,6 +106,20 @@ pub async fn throttle(api: &ApiContext, bytes: u64) -> bool {
     true
 }
 
+/// Waits until the process has room for `bytes` more, and reserves it. Returns false if that takes
+/// too long.
+pub(super) async fn reserve(api: &ApiContext, bytes: u64) -> bool {
+    let mut deadline = None;
+    while !api.published.memory.headroom.try_reserve(bytes) {
+        let now = Instant::now();
+        if now >= *deadline.get_or_insert(now + api.settings.request_timeout / 2) {
+            return false;
+        }
+        Box::pin(sleep(POLL_INTERVAL)).await;
+    }
+    true
+}
+
 /// Watches the member's memory while it runs; see the module documentation.
 pub async fn guard(api: Arc<ApiContext>) {
     let memory = api.published.memory.limit(api.published.identity.member_id).unwrap_or(u64::MAX);
@@ -132,6 +146,10 @@ pub async fn guard(api: Arc<ApiContext>) {
         let resident = resident_and_swapped_bytes().unwrap_or(0);
         let interval =
             if resident > guard.memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        let headroom = LoadGuard::new(guard.memory).headroom(resident);
+        if guard.api.published.memory.headroom.measured(headroom, interval) {
+            return_freed_memory(); // work waits for it
+        }
         guard.check(resident, SHORT_BYTES_PER_MILLI * interval.as_millis() as u64);
         sleep(interval).await;
     }

@@ -22,7 +22,7 @@ use crate::{
     service::{
         ApiContext,
         activity::{clients::Counter, trace, usage},
-        capacity::MemoryUsage,
+        capacity::{MemoryUsage, needed_for},
         jobs::JOBS,
     },
     storage::mvcc::State,
@@ -181,18 +181,32 @@ fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     // The second case is rare; boxing keeps write futures small.
-    decide(api, bytes, limit) == Some(true) || Box::pin(wait_for_room(api, bytes, limit)).await
+    decide(api, Cost::of_write(bytes), limit) == Some(true)
+        || Box::pin(wait_for_room(api, bytes, limit)).await
 }
 
-/// Returns whether `bytes` fit, or `None` if they may fit once memory has been freed.
-fn decide(api: &ApiContext, bytes: u64, limit: u64) -> Option<bool> {
+/// The bytes that a write needs of the quota and of the capacity.
+#[derive(Clone, Copy)]
+struct Cost {
+    quota: u64,
+    memory: u64,
+}
+
+impl Cost {
+    fn of_write(bytes: u64) -> Cost {
+        Cost { quota: bytes, memory: needed_for(bytes) }
+    }
+}
+
+/// Returns whether a write fits, or `None` if it may fit once memory has been freed.
+fn decide(api: &ApiContext, cost: Cost, limit: u64) -> Option<bool> {
     let state = api.published.state.load();
-    let (size, memory) = (state.size_bytes() + bytes, MemoryUsage::of(&api.published, &state));
-    if size < limit && memory.has_room(bytes) {
+    let (size, memory) = (state.size_bytes() + cost.quota, MemoryUsage::of(&api.published, &state));
+    if size < limit && memory.has_room(cost.memory) {
         return Some(true);
     }
     let fits_without_history = size - state.history_bytes() < limit
-        && memory.data + bytes - state.history_memory_bytes() < memory.capacity;
+        && memory.data + cost.memory - state.history_memory_bytes() < memory.capacity;
     let is_freeing = if memory.is_exhausted {
         !state.is_full()
     } else {
@@ -203,12 +217,13 @@ fn decide(api: &ApiContext, bytes: u64, limit: u64) -> Option<bool> {
 
 /// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.
 async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
-    if decide(api, bytes, limit) == Some(false) {
+    let cost = Cost::of_write(bytes);
+    if decide(api, cost, limit) == Some(false) {
         // A member that has not applied a deletion yet must not stop the cluster's writes. If it
         // cannot catch up, its own state decides.
         _ = api.read_index().await;
     }
-    let has_room = fits_eventually(api, bytes, limit).await;
+    let has_room = fits_eventually(api, cost, limit).await;
     if !has_room {
         trace::mark(Counter::Rejections);
         reject(api, bytes, limit).await;
@@ -219,15 +234,15 @@ async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
 /// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
 /// the whole store. Raises no alarm, because other writes may still fit.
 pub async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
-    bytes <= api.settings.max_request_bytes
-        || Box::pin(fits_eventually(api, bytes as u64, u64::MAX)).await
+    let cost = Cost { quota: bytes as u64, memory: bytes as u64 };
+    bytes <= api.settings.max_request_bytes || Box::pin(fits_eventually(api, cost, u64::MAX)).await
 }
 
-async fn fits_eventually(api: &ApiContext, bytes: u64, limit: u64) -> bool {
+async fn fits_eventually(api: &ApiContext, cost: Cost, limit: u64) -> bool {
     const RETRY_DELAY: Duration = Duration::from_millis(10);
     let compacted = async {
         loop {
-            if let Some(has_room) = decide(api, bytes, limit) {
+            if let Some(has_room) = decide(api, cost, limit) {
                 return has_room;
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -351,7 +366,8 @@ impl CapacityMonitor {
         let is_overfull = (usage.is_exhausted || needed > usage.capacity) && !state.is_full();
         self.overfull_polls = if is_overfull { self.overfull_polls + 1 } else { 0 };
         // The margin is smaller than the quota's, because memory is not as easily raised.
-        usage.is_exhausted || needed + rejected.max(usage.capacity / 50) >= usage.capacity
+        usage.is_exhausted
+            || needed + needed_for(rejected).max(usage.capacity / 50) >= usage.capacity
     }
 }
 

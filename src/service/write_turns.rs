@@ -20,9 +20,9 @@ use super::{
     activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, Turn, attach},
     error::RequestError,
-    memory::throttle,
+    memory::{reserve, throttle},
 };
-use crate::actors::mailbox::MailboxPermit;
+use crate::{actors::mailbox::MailboxPermit, published::headroom::COPIES_PER_WRITE};
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
@@ -80,6 +80,7 @@ impl ApiContext {
             let queued_bytes = unread.map_or(0, |unread| unread + REQUEST_BYTES);
             self.enter(budget, BudgetClient::connection(), bytes, queued_bytes).await?
         };
+        self.reserve_memory(bytes as u64).await?;
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         let slow_bodies = Arc::clone(&self.limits.slow_bodies);
         let count_as_slow = move || slow_bodies.try_acquire_bytes(bytes).ok();
@@ -113,6 +114,15 @@ impl ApiContext {
             }
         }
         if throttle(self, bytes as u64).await { Ok(turn) } else { Err(self.reject_write()) }
+    }
+
+    /// Waits until the process has room for the copies of a write of `bytes` that fits in the store.
+    pub async fn reserve_copies(&self, bytes: u64) -> Result<(), RequestError> {
+        self.reserve_memory(bytes * COPIES_PER_WRITE).await
+    }
+
+    async fn reserve_memory(&self, bytes: u64) -> Result<(), RequestError> {
+        if reserve(self, bytes).await { Ok(()) } else { Err(self.reject_write()) }
     }
 
     /// Waits for a turn, unless the leader is lost. Clients must then be able to try another member.

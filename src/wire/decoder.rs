@@ -1,8 +1,9 @@
 //! Decodes a byte stream into frames.
 //!
-//! Memory for a frame is allocated only after its length has been checked, and then incrementally
-//! as data arrives. The values decoded from a frame share its buffer. Each frame has a separate
-//! buffer, because log entries are long-lived and would otherwise pin all data from the same read.
+//! Memory for a frame is allocated only after its length has been checked, and in full only
+//! after 64 KiB have arrived. The values decoded from a frame share its buffer. Each frame has a
+//! separate buffer, because log entries are long-lived and would otherwise pin all data from the
+//! same read.
 
 use std::collections::VecDeque;
 
@@ -92,6 +93,9 @@ impl Decoder {
             };
             let wanted = HEADER_LEN + header.map_or(0, |header| header.len);
             let missing = wanted - self.partial.len();
+            if self.partial.len() >= COPY_BYTES_MAX {
+                self.partial.reserve(missing); // doubling could take twice the size of the frame
+            }
             let part = chunk.split_to(missing.min(chunk.len()));
             self.partial.extend_from_slice(&part);
             if chunk.is_empty() {

@@ -33,7 +33,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,smallest,raised,connections,watches";
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,raised,connections,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -46,6 +46,7 @@ fn rows() -> Vec<Row> {
     rows.push(("watches-on-many-streams".into(), Box::new(|| many_watches(1, 10))));
     for count in [1, 3] {
         rows.push((format!("upgrade-{count}"), Box::new(move || upgrade(count))));
+        rows.push((format!("oversized-{count}"), Box::new(move || oversized(count))));
         // The last number is the least percentage of the memory that medium values must fill.
         for (mib, percent) in [(256, 55), (512, 65), (2048, 75)] {
             for (size, len, percent) in
@@ -112,6 +113,26 @@ fn fill(count: usize, mib: u64, len: u64, percent_min: u64) {
     delete(&members[0], key(0)..key(2 * keys));
     restart(&mut members);
     assert!(members.iter().all(|member| count_keys(member) == 0));
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// Fills a cluster with values whose temporary copies exceed the reserve.
+fn oversized(count: usize) {
+    const LEN: u64 = 10 * LARGE;
+    let backup = tempfile::tempdir().unwrap();
+    let mut members = Container::cluster(&vec![256; count]);
+    for member in &mut members {
+        member.flags.push(format!("--max-request-bytes={}", 10 * MIB));
+        member.flags.push(format!("--backup-to={}", backup.path().display()));
+    }
+    restart(&mut members);
+    assert!(!write(&members, 0..256 * MIB / LEN, LEN, key));
+    let keys = count_keys(&members[0]);
+    note(format!("  {keys} values fit"));
+    assert!(keys >= 9);
+    delete(&members[0], key(0)..key(keys / 2));
+    wait_for_no_alarm(&members[0]);
+    assert!(write(&members, 0..2, LEN, key));
     members.iter_mut().for_each(Container::kill);
 }
 
@@ -351,7 +372,8 @@ fn write(
     key: impl Fn(u64) -> String + Sync,
 ) -> bool {
     let mut random = Random(len);
-    let noise: Bytes = (0..MIB / 4).flat_map(|_| random.next().to_le_bytes()).collect();
+    let noise: Bytes =
+        (0..(MIB + len).div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).collect();
     let put = |number| {
         let at = Random(number).index(MIB as usize);
         let (key, value) = (key(number).into(), noise.slice(at..at + len as usize));

@@ -17,8 +17,8 @@ use super::{
     jobs::JobRunner,
 };
 use crate::{
-    actors::background, clock::wall_clock, metrics::LoadGuard, published::PublishedState,
-    storage::wal::Entry, types::Index,
+    actors::background, clock::wall_clock, published::PublishedState, storage::wal::Entry,
+    types::Index,
 };
 
 /// How often new log entries are collected, so that RaftNode does not have to keep them.
@@ -27,6 +27,8 @@ const TICK: Duration = Duration::from_millis(100);
 const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A copy of this many bytes of entries fits even in a full member.
 const UNCHECKED_BYTES: u64 = 2 << 20;
+/// How many ticks a backlog waits for memory. The allocator returns freed memory after a second.
+const MEMORY_WAIT_TICKS: u32 = 20;
 /// How long to wait for RaftNode to return a batch of log entries.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,7 +62,7 @@ impl BackupWriter {
             self;
         let (finished, outcomes) = bounded(2);
         let mut output = Output {
-            read_bytes: 0,
+            published: Arc::clone(&published),
             raft_node,
             log_lane: spawn_lane("backup-log", log_lane, finished.clone())?,
             full_lane: spawn_lane("backup-full", full_lane, finished)?,
@@ -96,26 +98,42 @@ impl BackupWriter {
 }
 
 struct Output {
-    /// The size of the parts that have been read of the current range of entries.
-    read_bytes: u64,
+    published: Arc<PublishedState>,
     raft_node: Recipient<ReadLog>,
     log_lane: Sender<Job>,
     full_lane: Sender<Job>,
 }
 
-impl BackupOutput for Output {
-    fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
+impl Output {
+    fn request_entries(&self, from: Index, to: Index) -> Option<Vec<Entry>> {
         let (response, entries) = bounded(1);
         self.raft_node.do_send(ReadLog { from, to, response });
-        let before = std::mem::take(&mut self.read_bytes);
-        let entries: Vec<Entry> = entries.recv_timeout(LOG_TIMEOUT).ok()??;
-        let bytes = before + entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
-        // The engine copies a backlog in one step. If that cannot fit, a full backup replaces it.
-        if bytes > UNCHECKED_BYTES && !LoadGuard::default().has_room(bytes) {
-            return None;
+        entries.recv_timeout(LOG_TIMEOUT).ok()?
+    }
+
+    /// Blocks until the process has room for `bytes` more. Returns false if that takes too long.
+    #[expect(clippy::disallowed_methods, reason = "memory becomes free without an event")]
+    fn reserve(&self, bytes: u64) -> bool {
+        for _ in 0..MEMORY_WAIT_TICKS {
+            if self.published.memory.headroom.try_reserve(bytes) {
+                return true;
+            }
+            thread::sleep(TICK);
         }
-        if entries.last().is_some_and(|last| last.index < to) {
-            self.read_bytes = bytes;
+        false
+    }
+}
+
+impl BackupOutput for Output {
+    fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
+        let entries = self.request_entries(from, to)?;
+        let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        // Stopping the writes does not stop the copying of a backlog, so each part of one must fit.
+        // Otherwise, a full backup replaces the backlog.
+        let is_backlog = entries.last()?.index < to || bytes > UNCHECKED_BYTES;
+        if is_backlog && !self.reserve(bytes) {
+            self.request_entries(to.next(), to); // lets RaftNode free the backlog
+            return None;
         }
         Some(entries)
     }

@@ -25,7 +25,7 @@ use crate::{
 /// The driver's access to the rest of the member.
 pub trait BackupOutput {
     /// Returns at least one committed entry from `from` on, and none after `to`. Returns `None` if
-    /// the first is no longer in memory.
+    /// the first is no longer in memory, or if there is no memory to copy them.
     fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>>;
 
     /// Starts a job. Its outcome must be passed to [`BackupDriver::handle`] later.
@@ -93,7 +93,7 @@ impl BackupDriver {
         while let Some(effect) = effects.pop_front() {
             match effect {
                 BackupEffect::ReadLog { from, to } => {
-                    let entries = BackupInput::Entries(read_all(output, from, to));
+                    let entries = BackupInput::Entries(output.read_log(from, to));
                     effects.extend(self.engine.handle(now, entries));
                 }
                 BackupEffect::Start(job) => output.start(job),
@@ -130,15 +130,4 @@ impl BackupDriver {
             gauge.set(self.engine.has_problem(problem).into());
         }
     }
-}
-
-/// Reads an inclusive range of entries. Returns `None` if some are no longer in memory.
-fn read_all(output: &mut dyn BackupOutput, from: Index, to: Index) -> Option<Vec<Entry>> {
-    let (mut entries, mut next) = (Vec::new(), from);
-    while next <= to {
-        let part = output.read_log(next, to)?;
-        next = part.last()?.index.next();
-        entries.extend(part);
-    }
-    Some(entries)
 }

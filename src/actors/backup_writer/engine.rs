@@ -14,8 +14,6 @@ mod session;
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
 use self::{
     contract::{
         BackupEffect, BackupInput, BackupOptions, FullBackupError, FullStep, Job, JobOutcome,
@@ -28,7 +26,7 @@ use self::{
 };
 use crate::{
     storage::{
-        backup::{BackupError, FileName, Listing},
+        backup::{BackupError, FileName, Listing, log_file::LogFile},
         wal::Entry,
     },
     types::{Index, Term},
@@ -80,7 +78,7 @@ pub struct BackupEngine {
     full_job: Option<u64>,
     /// Finished log files in upload order. A member that loses leadership still uploads them,
     /// because RaftNode may no longer have those entries if it is elected again.
-    pending: VecDeque<(FileName, Bytes)>,
+    pending: VecDeque<(FileName, LogFile)>,
     /// When the next log file is finished, upload is attempted, check is made and listing is read.
     seal_at: Duration,
     upload_at: Duration,
@@ -236,7 +234,7 @@ impl BackupEngine {
     }
 
     fn add_entries(&mut self, now: &Observation, entries: Option<Vec<Entry>>) {
-        let pending_bytes: usize = self.pending.iter().map(|(_, file)| file.len()).sum();
+        let pending_bytes: usize = self.pending.iter().map(|(_, file)| file.size()).sum();
         match (&mut self.phase, entries) {
             (Phase::Comparing(listing), entries) => {
                 let (listing, state) = (Arc::clone(listing), Arc::clone(&now.state));

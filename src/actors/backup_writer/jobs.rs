@@ -66,7 +66,7 @@ impl JobRunner {
     pub fn run(&mut self, job: Job) -> JobOutcome {
         let finding = match job {
             Job::UploadLog(name, file) => {
-                return JobOutcome::LogUploaded(name, self.put(&name, &file[..]));
+                return JobOutcome::LogUploaded(name, self.put(&name, file));
             }
             Job::UploadFull(name, state) => {
                 return JobOutcome::Full(FullStep::Upload(name), self.upload_full(&name, state));

@@ -66,6 +66,20 @@ fn gap_triggers_a_new_full_backup() {
 }
 
 #[test]
+fn a_backlog_that_is_copied_in_part_leaves_the_earlier_entries_restorable() {
+    for (collected, ranges) in [(0, [(2, 2), (8, 9)]), (3, [(2, 5), (11, 12)])] {
+        let mut backup = Fixture::new();
+        assert!(backup.commit(1, 1));
+        (0..collected).for_each(|_| backup.cluster.put(2));
+        backup.tick(Duration::ZERO); // leaves them in the open file
+        backup.cluster.no_room_at = Some(collected + 6);
+        assert!(backup.commit(6, 3) && backup.commit(1, 4));
+        assert_eq!(backup.ranges(), ranges);
+        assert_eq!(backup.restore_points() as u64, collected + 3);
+    }
+}
+
+#[test]
 fn entries_are_collected_while_an_upload_hangs() {
     let mut backup = Fixture::new();
     backup.cluster.in_memory = 1;

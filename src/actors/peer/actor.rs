@@ -401,6 +401,7 @@ impl SendBuffer {
             self.bytes.drain(..self.done);
             self.done = 0;
         }
+        self.bytes.reserve(message.bytes()); // growing in steps would leave copies behind
         if let Some(frame) = message.into_frame() {
             wire::encode(&frame, &mut self.bytes);
         }

@@ -25,7 +25,10 @@ use crate::{
         peer::{InboundMessage, LinkEvent},
         raft_node::PeerMessageReceived,
     },
-    published::PeerStatus,
+    published::{
+        PeerStatus,
+        headroom::{COPIES_PER_ENTRY, COPIES_PER_WRITE},
+    },
     storage::roster::Roster,
     tls::MaybeTlsStream,
     types::MemberId,
@@ -193,7 +196,7 @@ impl PeerStreamReader<'_> {
                         self.api.rejections.peer(self.address, &reason);
                     }
                     let message = InboundMessage::Forward(checked);
-                    if self.api.published.memory.admits(message.bytes()) {
+                    if self.api.published.memory.admits(message.bytes(), COPIES_PER_WRITE) {
                         self.send_when_possible(message).await;
                     }
                 }
@@ -244,7 +247,10 @@ impl PeerStreamReader<'_> {
     /// entries that arrive too fast while memory is short; Raft retransmits them.
     fn send_raft_messages(&mut self) {
         let memory = &self.api.published.memory;
-        self.raft.retain(|it| memory.admits(it.entries.iter().map(|entry| entry.data.len()).sum()));
+        self.raft.retain(|it| {
+            let bytes = it.entries.iter().map(|entry| entry.data.len()).sum();
+            memory.admits(bytes, COPIES_PER_ENTRY)
+        });
         if self.raft.is_empty() {
             return;
         }

@@ -401,6 +401,7 @@ async fn write(
             check_depth_and_quota(api, &command).await?;
             check_target(api, &command).await?;
         }
+        api.reserve_copies(cost).await?;
         command.caller = grant.is_checked_in_log.then(|| grant.caller.clone());
         let result = match api.propose(Command::V2(command.clone())).await? {
             Applied::V2(result) => result,

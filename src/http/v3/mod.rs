@@ -115,6 +115,7 @@ impl Services {
         if !quota::has_memory_for_copies(&self.api, copied_bytes).await {
             return Err(COPIES_TOO_MUCH);
         }
+        self.api.reserve_copies(cost.unwrap_or(0)).await?;
         match self.api.propose(Command::V3(V3Command { caller, op })).await? {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
             other => unreachable!("a v3 command was applied as {other:?}"),

@@ -7,13 +7,13 @@
 
 use std::io::{self, Read, Write as _};
 
-use lz4_flex::frame::{BlockSize, Error as Lz4Error, FrameDecoder, FrameEncoder, FrameInfo};
+use lz4_flex::frame::{Error as Lz4Error, FrameDecoder, FrameEncoder};
 use sha2::{Digest as _, Sha256};
 
 use crate::storage::wal::Entry;
 
 const FULL: &[u8] = b"callboard backup 1, full\n";
-const LOG: &[u8] = b"callboard backup 1, log\n";
+pub(super) const LOG: &[u8] = b"callboard backup 1, log\n";
 /// The first line of an encrypted file.
 pub const ENCRYPTED: &[u8] = b"callboard encrypted 1\n";
 const HASH_LEN: usize = 32;
@@ -77,50 +77,6 @@ fn read_entries<E: From<io::Error>>(
 
 fn corrupt(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
-}
-
-/// Encodes a log file incrementally in memory.
-pub struct LogEncoder {
-    frame: FrameEncoder<Vec<u8>>,
-    /// A reusable buffer for one encoded entry.
-    buffer: Vec<u8>,
-}
-
-impl Default for LogEncoder {
-    fn default() -> LogEncoder {
-        // By default, a large first entry would select buffers of 8 MiB.
-        let info = FrameInfo::new().block_size(BlockSize::Max64KB);
-        LogEncoder { frame: FrameEncoder::with_frame_info(info, LOG.to_vec()), buffer: Vec::new() }
-    }
-}
-
-impl LogEncoder {
-    /// Makes room for `entries`. Growing in steps would leave copies of the file in memory for a while.
-    pub fn reserve(&mut self, entries: &[Entry]) {
-        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-        self.frame.get_mut().reserve(bytes + bytes / 8);
-    }
-
-    pub fn add(&mut self, entry: &Entry) {
-        self.buffer.clear();
-        self.buffer.extend_from_slice(&[0; 4]);
-        rmp_serde::encode::write(&mut self.buffer, entry).expect("writing to memory cannot fail");
-        let len = u32::try_from(self.buffer.len() - 4).expect("an entry is smaller than 4 GiB");
-        self.buffer[..4].copy_from_slice(&len.to_le_bytes());
-        self.frame.write_all(&self.buffer).expect("writing to memory cannot fail");
-    }
-
-    /// Returns the compressed size so far.
-    pub fn size(&self) -> usize {
-        self.frame.get_ref().len()
-    }
-
-    pub fn finish(self) -> Vec<u8> {
-        let mut file = self.frame.finish().expect("writing to memory cannot fail");
-        let hash = Sha256::digest(&file);
-        file.extend_from_slice(&hash);
-        file
-    }
 }
 
 /// A reader that compresses and hashes its input.
@@ -258,7 +214,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::types::{Index, Term};
+    use crate::{
+        storage::backup::log_file::LogEncoder,
+        types::{Index, Term},
+    };
 
     fn entries() -> Vec<Entry> {
         let entry = |index, data: &[u8]| Entry {
@@ -275,7 +234,7 @@ mod tests {
         for entry in &entries {
             encoder.add(entry);
         }
-        encoder.finish()
+        encoder.finish().to_vec()
     }
 
     fn read_log(file: &[u8]) -> io::Result<Vec<Entry>> {

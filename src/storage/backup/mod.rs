@@ -15,6 +15,7 @@ mod directory;
 mod download;
 pub mod lineage;
 mod listing;
+pub mod log_file;
 mod name;
 pub mod restore;
 pub mod retention;

@@ -262,8 +262,7 @@ mod tests {
         command::{Command, ProposalId, V3Command, V3Op},
         storage::{
             backup::{
-                DirectoryTarget,
-                archive::{LogEncoder, encode_full},
+                DirectoryTarget, archive::encode_full, log_file::LogEncoder,
                 scan::verify_by_streaming,
             },
             sim_disk::SimDisk,
@@ -319,7 +318,7 @@ mod tests {
         let mut encoder = LogEncoder::default();
         let data = rmp_serde::to_vec(&put(logged)).unwrap().into();
         encoder.add(&Entry { term: Term(1), index: Index(index), data, ..Entry::default() });
-        target.put(&log.to_string(), &mut &encoder.finish()[..]).unwrap();
+        target.put(&log.to_string(), &mut encoder.finish()).unwrap();
         let catalog = BackupCatalog::new(vec![earlier, log, full]);
         for name in [log.to_string(), full.to_string()] {
             if truncated.is_some_and(|suffix| name.ends_with(suffix)) {

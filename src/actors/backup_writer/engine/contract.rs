@@ -2,11 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
 use crate::{
     storage::{
-        backup::{BackupError, FileName, Listing, lineage::Lineage},
+        backup::{BackupError, FileName, Listing, lineage::Lineage, log_file::LogFile},
         mvcc::State,
         wal::Entry,
     },
@@ -66,7 +64,8 @@ pub enum BackupInput {
     TakeFullBackup(RequestId),
     /// The member is shutting down.
     Flush,
-    /// The response to [`BackupEffect::ReadLog`].
+    /// The response to [`BackupEffect::ReadLog`]: the first entries of its range, or `None` if they
+    /// are not available.
     Entries(Option<Vec<Entry>>),
     Finished(JobOutcome),
     /// The result of a check of the member's configuration, with a description if it has failed.
@@ -131,7 +130,7 @@ pub enum Job {
     Probe(Vec<FileName>),
     /// Checks that a file has this member's key.
     CheckKey(FileName),
-    UploadLog(FileName, Bytes),
+    UploadLog(FileName, LogFile),
     /// Uploads a state as a full backup.
     UploadFull(FileName, Arc<State>),
     /// Verifies a full backup and marks it as verified.

@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
 use super::contract::{BackupOptions, FullStep, Job, Observation};
 use crate::{
     storage::{
-        backup::{BackupCatalog, FileName, Listing, archive::LogEncoder},
+        backup::{
+            BackupCatalog, FileName, Listing,
+            log_file::{LogEncoder, LogFile},
+        },
         wal::Entry,
     },
     types::Index,
@@ -30,8 +31,7 @@ pub(super) struct Session {
     last_log: Option<FileName>,
     /// The last entry that has been added to a file.
     collected: Index,
-    /// The file being written, with its provisional name.
-    open: Option<(FileName, LogEncoder)>,
+    open: Option<OpenFile>,
     /// The latest full backup.
     full: Option<(FileName, Stage)>,
     /// The latest verified full backup, unless a later one has failed verification.
@@ -42,6 +42,15 @@ pub(super) struct Session {
     /// The number of consecutive failures of full backups, and the time of the next attempt.
     backoff: (u32, Duration),
     cleanup: Cleanup,
+}
+
+/// The log file that is being written.
+struct OpenFile {
+    first: Index,
+    encoder: LogEncoder,
+    /// The name for the entries up to the last observed state. A name includes a revision, which only
+    /// a state provides, so the file cannot end anywhere else.
+    name: Option<FileName>,
 }
 
 /// Schedules the deletion of expired files while uploads fail. It otherwise follows a full backup,
@@ -111,18 +120,23 @@ impl Session {
         self.collected
     }
 
-    /// Adds the entries up to the observed state to the open file.
+    /// Adds the next entries, up to the observed state at most, to the open file.
     pub(super) fn add(&mut self, entries: &[Entry], now: &Observation) {
-        let (first, mut encoder) = match self.open.take() {
-            Some((name, encoder)) => (name.first, encoder),
-            None => (Some(self.collected.next()), LogEncoder::default()),
-        };
-        encoder.reserve(entries);
+        let (first, name) = (self.collected.next(), self.name_at(now));
+        let file = self.open.get_or_insert_with(|| OpenFile {
+            first,
+            encoder: LogEncoder::default(),
+            name: None,
+        });
+        self.collected = entries.last().map_or(self.collected, |entry| entry.index);
+        let is_complete = self.collected == name.last;
+        let add = if is_complete { LogEncoder::add } else { LogEncoder::add_tentatively };
         for entry in entries {
-            encoder.add(entry);
+            add(&mut file.encoder, entry);
         }
-        self.open = Some((FileName { first, ..self.name_at(now) }, encoder));
-        self.collected = now.state.applied_index;
+        if is_complete {
+            file.name = Some(FileName { first: Some(file.first), ..name });
+        }
     }
 
     /// Continues the log after `index`, leaving a gap. That makes a new full backup due.
@@ -136,16 +150,17 @@ impl Session {
 
     /// Returns whether the open file should be uploaded before the interval has passed.
     pub(super) fn is_file_urgent(&self) -> bool {
-        self.open.as_ref().is_some_and(|(name, encoder)| {
+        self.open.as_ref().is_some_and(|file| {
             // Verification replays the preceding files, so they must reach the full backup.
-            let is_awaited = |(full, _): (FileName, Stage)| name.first <= Some(full.last);
-            encoder.size() >= FILE_BYTES || self.full.is_some_and(is_awaited)
+            let is_awaited = |(full, _): (FileName, Stage)| file.first <= full.last;
+            file.encoder.size() >= FILE_BYTES || self.full.is_some_and(is_awaited)
         })
     }
 
-    /// Finishes the open file.
-    pub(super) fn seal(&mut self) -> Option<(FileName, Bytes)> {
-        self.open.take().map(|(name, encoder)| (name, encoder.finish().into()))
+    /// Finishes the open file, without the entries after the last state that it has reached.
+    pub(super) fn seal(&mut self) -> Option<(FileName, LogFile)> {
+        let file = self.open.take()?;
+        Some((file.name?, file.encoder.finish()))
     }
 
     /// Records that a log file is stored. It may be from an earlier session.

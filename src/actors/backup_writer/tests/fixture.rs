@@ -53,12 +53,20 @@ pub struct Cluster {
     pub state: Arc<State>,
     /// How many of the most recent entries are still in memory.
     pub in_memory: usize,
+    /// The index of an entry that there is no memory to copy.
+    pub no_room_at: Option<u64>,
 }
 
 impl Cluster {
     pub fn new() -> Cluster {
         let state = Arc::new(State::new(Vec::new()));
-        Cluster { entries: Vec::new(), digests: BTreeMap::new(), state, in_memory: 99 }
+        Cluster {
+            entries: Vec::new(),
+            digests: BTreeMap::new(),
+            state,
+            in_memory: 99,
+            no_room_at: None,
+        }
     }
 
     /// Commits a put at `second`.
@@ -98,9 +106,11 @@ struct Output<'a>(&'a Cluster, &'a mut VecDeque<Job>);
 
 impl BackupOutput for Output<'_> {
     fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
-        let Cluster { entries, in_memory, .. } = self.0;
+        let Cluster { entries, in_memory, no_room_at, .. } = self.0;
         let first_kept = entries.len().saturating_sub(*in_memory) as u64 + 1;
-        (from.0 >= first_kept).then(|| entries[from.0 as usize - 1..to.0 as usize].to_vec())
+        let part = from.0..=to.0.min(from.0 + 1);
+        let is_readable = from.0 >= first_kept && no_room_at.is_none_or(|at| !part.contains(&at));
+        is_readable.then(|| part.map(|index| entries[index as usize - 1].clone()).collect())
     }
 
     fn start(&mut self, job: Job) {
