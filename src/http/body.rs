@@ -125,6 +125,7 @@ async fn read_rest(
             while !turn.as_ref().is_some_and(|turn: &BodyTurn| turn.grow_to(received)) {
                 let started = Instant::now();
                 turn = Some(api.body_turn(len).await?);
+                api.reserve_body(declared.unwrap_or(0)).await?;
                 waited += started.elapsed();
                 body.reserve(declared.unwrap_or(0).saturating_sub(body.len()));
             }

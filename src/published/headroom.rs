@@ -1,7 +1,7 @@
 //! [`Headroom`]: the memory that work may still take before the process is measured again.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -10,7 +10,9 @@ use std::{
 pub const COPIES_PER_WRITE: u64 = 8;
 /// The same for an entry on a follower.
 pub const COPIES_PER_ENTRY: u64 = 3;
-/// Work that takes no more than this always fits, so that deletions and alarms are never held up.
+/// The reserve has room for the copies of a write of this size, which exceeds the default maximum.
+pub const COVERED_WRITE_BYTES: u64 = 2 << 20;
+/// Work that takes no more than this always fits, so that deletions and alarms do not wait for memory.
 const UNRESERVED_BYTES: u64 = 512 << 10;
 /// About how long it takes until reserved memory is in use, and therefore measured.
 const RESERVATION_TIME: Duration = Duration::from_millis(160);
@@ -20,12 +22,13 @@ const RESERVATION_TIME: Duration = Duration::from_millis(160);
 pub struct Headroom {
     free: AtomicU64,
     reserved: AtomicU64,
-    has_refused: AtomicBool,
+    /// The smallest reservation that has failed since the last measurement, or `u64::MAX`.
+    refused: AtomicU64,
 }
 
 impl Default for Headroom {
     fn default() -> Headroom {
-        Headroom { free: u64::MAX.into(), reserved: 0.into(), has_refused: false.into() }
+        Headroom { free: u64::MAX.into(), reserved: 0.into(), refused: u64::MAX.into() }
     }
 }
 
@@ -39,19 +42,19 @@ impl Headroom {
         let add = |reserved: u64| reserved.checked_add(bytes).filter(|&sum| sum <= free);
         let fits = self.reserved.fetch_update(Relaxed, Relaxed, add).is_ok();
         if !fits {
-            self.has_refused.store(true, Relaxed);
+            self.refused.fetch_min(bytes, Relaxed);
         }
         fits
     }
 
     /// Records a measurement, and lets reservations fade by the `interval` between measurements.
-    /// Returns whether a reservation has failed since the last call.
-    pub fn measured(&self, free: u64, interval: Duration) -> bool {
+    /// Returns the smallest reservation that has failed since the last call.
+    pub fn measured(&self, free: u64, interval: Duration) -> Option<u64> {
         self.free.store(free, Relaxed);
         let kept = 1.0 - interval.div_duration_f64(RESERVATION_TIME).min(1.0);
         let fade = |reserved| Some((reserved as f64 * kept) as u64);
         _ = self.reserved.fetch_update(Relaxed, Relaxed, fade);
-        self.has_refused.swap(false, Relaxed)
+        Some(self.refused.swap(u64::MAX, Relaxed)).filter(|&bytes| bytes < u64::MAX)
     }
 }
 
@@ -64,10 +67,10 @@ mod tests {
     #[test]
     fn a_reservation_counts_until_measurements_can_include_it() {
         let headroom = Headroom::default();
-        assert!(!headroom.measured(100 * MIB, RESERVATION_TIME));
+        assert_eq!(headroom.measured(100 * MIB, RESERVATION_TIME), None);
         assert!(!headroom.try_reserve(101 * MIB));
         assert!(headroom.try_reserve(80 * MIB) && !headroom.try_reserve(30 * MIB));
-        assert!(headroom.measured(100 * MIB, RESERVATION_TIME / 2));
+        assert_eq!(headroom.measured(100 * MIB, RESERVATION_TIME / 2), Some(30 * MIB));
         assert!(!headroom.try_reserve(61 * MIB) && headroom.try_reserve(60 * MIB));
     }
 

@@ -5,18 +5,19 @@ use std::{fmt, sync::atomic::Ordering};
 use callboard_common::{capacity::capacity, sizes::format_size};
 
 use crate::{
-    published::{PublishedState, headroom::COPIES_PER_WRITE},
+    published::{
+        PublishedState,
+        headroom::{COPIES_PER_WRITE, COVERED_WRITE_BYTES},
+    },
     storage::mvcc::State,
     types::MemberId,
 };
 
-/// Returns the capacity that a write of `bytes` needs. The reserve has room for the temporary copies
-/// of a write of the default maximum size, but not for those of a much larger one.
+/// Returns the capacity that a write of `bytes` needs, with the copies that do not fit in the reserve.
 pub(super) fn needed_for(bytes: u64) -> u64 {
-    const COVERED_BYTES: u64 = 2 << 20;
     /// The request, the Raft log and the backup can hold the preceding writes.
     const PRECEDING_COPIES: u64 = 3;
-    let uncovered = bytes.saturating_sub(COVERED_BYTES);
+    let uncovered = bytes.saturating_sub(COVERED_WRITE_BYTES);
     bytes.saturating_add(uncovered.saturating_mul(COPIES_PER_WRITE + PRECEDING_COPIES))
 }
 

@@ -28,6 +28,7 @@ use crate::{
         InsufficientMemory, LoadGuard, fatal_limit, memory_limit, resident_and_swapped_bytes,
         return_freed_memory,
     },
+    published::headroom::{COPIES_PER_ENTRY, COVERED_WRITE_BYTES},
     storage::mvcc::{State, record::KeyRecord},
     types::Revision,
 };
@@ -52,6 +53,8 @@ const STALL_FOR_VERSIONS: Duration = Duration::from_secs(1);
 /// Once there have been too many versions for this long, clients that read slowly are disconnected
 /// too.
 const PRESSURE_MAX: Duration = Duration::from_secs(3);
+/// The kernel's memory for an idle connection, which counts toward the limit of a container.
+const SOCKET_BYTES: u64 = 4 << 10;
 /// The minimum amount of freed data after which the member defragments by itself.
 const FREED_BYTES_MIN: u64 = 64 << 20;
 
@@ -143,14 +146,11 @@ pub async fn guard(api: Arc<ApiContext>) {
             limits_read_at = Instant::now();
             guard.read_limits();
         }
-        let resident = resident_and_swapped_bytes().unwrap_or(0);
+        let sockets = guard.api.limits.connections.open.load(Ordering::Relaxed) as u64;
+        let resident = resident_and_swapped_bytes().unwrap_or(0) + sockets * SOCKET_BYTES;
         let interval =
             if resident > guard.memory / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
-        let headroom = LoadGuard::new(guard.memory).headroom(resident);
-        if guard.api.published.memory.headroom.measured(headroom, interval) {
-            return_freed_memory(); // work waits for it
-        }
-        guard.check(resident, SHORT_BYTES_PER_MILLI * interval.as_millis() as u64);
+        guard.check(resident, interval);
         sleep(interval).await;
     }
 }
@@ -225,8 +225,9 @@ impl MemoryGuard {
         }
     }
 
-    /// Acts on a measurement. If memory is short, it may grow by `growth` until the next one.
-    fn check(&mut self, resident: u64, growth: u64) {
+    /// Acts on a measurement. The next one follows after `interval`.
+    fn check(&mut self, resident: u64, interval: Duration) {
+        let growth = SHORT_BYTES_PER_MILLI * interval.as_millis() as u64;
         let api = Arc::clone(&self.api);
         let (state, status) = (api.published.state.load(), &api.published.memory);
         api.page_cache.expire(state.compacted);
@@ -249,8 +250,16 @@ impl MemoryGuard {
         let free = capacity(self.memory).saturating_sub(resident);
         RELOCATED_BYTES_MAX.store(self.kept.1 + free + self.gauge.tolerance(), Ordering::Relaxed);
         status.is_near_limit.store(pressure > Pressure::Low, Ordering::Relaxed);
-        status.is_exhausted.store(is_exhausted && !is_awaiting_release, Ordering::Relaxed);
-        status.limit_clients(is_exhausted);
+        let headroom = LoadGuard::new(self.memory).headroom(resident);
+        let refused = status.headroom.measured(headroom, interval);
+        if refused.is_some() {
+            return_freed_memory();
+        }
+        let is_starved = self.gauge.is_starved(sample, headroom, refused, self.started.elapsed());
+        let must_reject = is_starved || (is_exhausted && !is_awaiting_release);
+        status.is_exhausted.store(must_reject, Ordering::Relaxed);
+        // A follower without room for an entry could not accept any later one, such as a deletion.
+        status.limit_clients(is_exhausted || headroom < COVERED_WRITE_BYTES * COPIES_PER_ENTRY);
         api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
         let is_short = is_pinned || pressure >= Pressure::Growing;
         status.is_short.store(is_short, Ordering::Relaxed);

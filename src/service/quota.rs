@@ -177,7 +177,8 @@ fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
 }
 
 /// Returns whether `bytes` fit within the quota and the capacity. If not, waits until the alarm is
-/// raised or the request times out.
+/// raised or the request times out. A write that lacks only the memory for its copies raises no alarm,
+/// because smaller writes still fit.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     // The second case is rare; boxing keeps write futures small.
@@ -195,6 +196,10 @@ struct Cost {
 impl Cost {
     fn of_write(bytes: u64) -> Cost {
         Cost { quota: bytes, memory: needed_for(bytes) }
+    }
+
+    fn without_copies(bytes: u64) -> Cost {
+        Cost { quota: bytes, memory: bytes }
     }
 }
 
@@ -226,7 +231,16 @@ async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
     let has_room = fits_eventually(api, cost, limit).await;
     if !has_room {
         trace::mark(Counter::Rejections);
-        reject(api, bytes, limit).await;
+        if cost.memory > bytes && decide(api, Cost::without_copies(bytes), limit) != Some(false) {
+            tracing::warn!(
+                refused_bytes = bytes,
+                needed_bytes = cost.memory,
+                "rejecting a large write whose temporary copies do not fit in memory: {}",
+                MemoryUsage::of(&api.published, &api.published.state.load())
+            );
+        } else {
+            reject(api, bytes, limit).await;
+        }
     }
     has_room
 }
@@ -234,7 +248,7 @@ async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
 /// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
 /// the whole store. Raises no alarm, because other writes may still fit.
 pub async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
-    let cost = Cost { quota: bytes as u64, memory: bytes as u64 };
+    let cost = Cost::without_copies(bytes as u64);
     bytes <= api.settings.max_request_bytes || Box::pin(fits_eventually(api, cost, u64::MAX)).await
 }
 
@@ -366,8 +380,7 @@ impl CapacityMonitor {
         let is_overfull = (usage.is_exhausted || needed > usage.capacity) && !state.is_full();
         self.overfull_polls = if is_overfull { self.overfull_polls + 1 } else { 0 };
         // The margin is smaller than the quota's, because memory is not as easily raised.
-        usage.is_exhausted
-            || needed + needed_for(rejected).max(usage.capacity / 50) >= usage.capacity
+        usage.is_exhausted || needed + rejected.max(usage.capacity / 50) >= usage.capacity
     }
 }
 

@@ -22,7 +22,10 @@ use super::{
     error::RequestError,
     memory::{reserve, throttle},
 };
-use crate::{actors::mailbox::MailboxPermit, published::headroom::COPIES_PER_WRITE};
+use crate::{
+    actors::mailbox::MailboxPermit,
+    published::headroom::{COPIES_PER_WRITE, COVERED_WRITE_BYTES},
+};
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
@@ -80,7 +83,6 @@ impl ApiContext {
             let queued_bytes = unread.map_or(0, |unread| unread + REQUEST_BYTES);
             self.enter(budget, BudgetClient::connection(), bytes, queued_bytes).await?
         };
-        self.reserve_memory(bytes as u64).await?;
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         let slow_bodies = Arc::clone(&self.limits.slow_bodies);
         let count_as_slow = move || slow_bodies.try_acquire_bytes(bytes).ok();
@@ -119,6 +121,13 @@ impl ApiContext {
     /// Waits until the process has room for the copies of a write of `bytes` that fits in the store.
     pub async fn reserve_copies(&self, bytes: u64) -> Result<(), RequestError> {
         self.reserve_memory(bytes * COPIES_PER_WRITE).await
+    }
+
+    /// Waits until the process has room to receive and decode a body of the declared length `len`.
+    pub async fn reserve_body(&self, len: usize) -> Result<(), RequestError> {
+        const COPIES: u64 = 3;
+        let len = len as u64;
+        self.reserve_memory(if len > COVERED_WRITE_BYTES { len * COPIES } else { 0 }).await
     }
 
     async fn reserve_memory(&self, bytes: u64) -> Result<(), RequestError> {

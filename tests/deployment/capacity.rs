@@ -42,6 +42,7 @@ fn rows() -> Vec<Row> {
     rows.push(("fragmented".into(), Box::new(fragmented)));
     rows.push(("raised".into(), Box::new(raised_limit)));
     rows.push(("connections".into(), Box::new(many_connections)));
+    rows.push(("crowded-followers".into(), Box::new(crowded_followers)));
     rows.push(("watches-on-one-stream".into(), Box::new(|| many_watches(usize::MAX, 8000))));
     rows.push(("watches-on-many-streams".into(), Box::new(|| many_watches(1, 10))));
     for count in [1, 3] {
@@ -130,21 +131,18 @@ fn oversized(count: usize) {
     let keys = count_keys(&members[0]);
     note(format!("  {keys} values fit"));
     assert!(keys >= 9);
+    assert!(write(&members, keys..keys + 1, LARGE, key), "a smaller write raises no alarm");
     delete(&members[0], key(0)..key(keys / 2));
-    wait_for_no_alarm(&members[0]);
     assert!(write(&members, 0..2, LEN, key));
     members.iter_mut().for_each(Container::kill);
 }
 
-/// Opens long polls until the member's memory is exhausted. It must reject further ones, and recover.
-fn many_connections() {
+/// Opens long polls until the member rejects one for lack of memory.
+fn open_polls(member: &Container) -> Vec<TcpStream> {
     const POLLS_MAX: usize = 9000;
     assert!(callboard::http::server::files_max() > POLLS_MAX as u64 + 1000, "raise ulimit -n");
-    let mut members = Container::cluster(&[128]);
-    restart(&mut members);
-    assert!(write(&members, 0..50, LARGE, key));
     let open = || -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(members[0].client)?;
+        let mut stream = TcpStream::connect(member.client)?;
         stream.write_all(b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
         stream.read_exact(&mut [0])?;
         Ok(stream)
@@ -152,6 +150,34 @@ fn many_connections() {
     let polls: Vec<_> = (0..POLLS_MAX).map_while(|_| open().ok()).collect();
     note(format!("  {} long polls fit", polls.len()));
     assert!((500..POLLS_MAX).contains(&polls.len()));
+    polls
+}
+
+/// Followers that are full of clients still accept a large entry, and the deletion that follows it.
+fn crowded_followers() {
+    let mut members = Container::cluster(&[512, 128, 128]);
+    restart(&mut members);
+    let status: pb::StatusResponse = call(&members[0], "Maintenance/Status", &pb::StatusRequest {});
+    let id = format!("{:x}", status.header.unwrap().member_id);
+    let is_leader = || {
+        members.iter().for_each(|member| _ = member.ctl(&["move-leader", &id]));
+        (members[0].metric("etcd_server_is_leader") == 1).then_some(())
+    };
+    poll(WAIT / 5, is_leader).expect("the largest member is the leader");
+    assert!(write(&members[..1], 0..40, LARGE, key));
+    let polls: Vec<_> = members[1..].iter().map(open_polls).collect();
+    assert!(write(&members[..1], 40..41, LARGE, key));
+    delete(&members[0], key(0)..key(41));
+    drop(polls);
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// A member that is full of clients rejects further ones, and recovers.
+fn many_connections() {
+    let mut members = Container::cluster(&[128]);
+    restart(&mut members);
+    assert!(write(&members, 0..50, LARGE, key));
+    let polls = open_polls(&members[0]);
     drop(polls);
     members[0].wait_ready();
     wait_for_no_alarm(&members[0]);

@@ -131,7 +131,10 @@ impl GrpcRequestStream {
     fn poll_turn(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
         if len > BUFFERED_BODY_BYTES && matches!(self.turn, MessageTurn::NotNeeded) {
             let context = Rc::clone(&self.context);
-            let turn = async move { context.api.body_turn(len).await };
+            let turn = async move {
+                let turn = context.api.body_turn(len).await?;
+                context.api.reserve_body(len).await.map(|()| turn)
+            };
             self.turn = MessageTurn::Waiting(Box::pin(turn));
         }
         if let MessageTurn::Waiting(turn) = &mut self.turn {

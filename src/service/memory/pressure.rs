@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use callboard_common::capacity::capacity;
 
+use crate::published::headroom::{COPIES_PER_WRITE, COVERED_WRITE_BYTES};
+
 /// How long writes may wait for the release of compacted versions without an alarm.
 const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 /// How long exhausted memory may take to recover without an alarm, once writes have stopped.
@@ -43,12 +45,30 @@ pub(super) struct PressureGauge {
     pressure: Pressure,
     /// When writes stopped, and since when compacted versions have not been the cause.
     stopped: Option<(Duration, Duration)>,
+    shortage: Option<Shortage>,
+}
+
+/// A reservation that has failed, and for which there has been no room since.
+#[derive(Clone, Copy, Debug)]
+struct Shortage {
+    bytes: u64,
+    /// Since when compacted versions have not been the cause.
+    since: Duration,
+    /// When a reservation last failed.
+    refused_at: Duration,
 }
 
 impl PressureGauge {
     pub fn new(memory: u64) -> PressureGauge {
         let reserve = memory - capacity(memory);
-        PressureGauge { memory, reserve, accepted: 0, pressure: Pressure::Low, stopped: None }
+        PressureGauge {
+            memory,
+            reserve,
+            accepted: 0,
+            pressure: Pressure::Low,
+            stopped: None,
+            shortage: None,
+        }
     }
 
     /// Handles a measurement. Near the limit, the process may grow by `growth` since the last one.
@@ -96,6 +116,26 @@ impl PressureGauge {
         self.stopped.is_some_and(|(first, last)| {
             now < (first + RELEASE_WAIT_MAX).min(last + RECOVERY_WAIT_MAX)
         })
+    }
+
+    /// Returns whether writes of an ordinary size have found no room for so long that the memory counts
+    /// as exhausted. They would otherwise be rejected for ever without an alarm. `refused` is a
+    /// reservation that has just failed, and `free` is the memory for reservations.
+    pub fn is_starved(
+        &mut self,
+        sample: MemorySample,
+        free: u64,
+        refused: Option<u64>,
+        now: Duration,
+    ) -> bool {
+        if let Some(bytes) = refused.filter(|&it| it <= COVERED_WRITE_BYTES * COPIES_PER_WRITE) {
+            let is_pinned = sample.pinned > self.tolerance();
+            let since = self.shortage.filter(|_| !is_pinned).map_or(now, |it| it.since);
+            let bytes = self.shortage.map_or(bytes, |it| it.bytes.max(bytes));
+            self.shortage = Some(Shortage { bytes, since, refused_at: now });
+        }
+        self.shortage.take_if(|it| it.bytes <= free);
+        self.shortage.is_some_and(|it| it.refused_at > it.since + RECOVERY_WAIT_MAX)
     }
 
     /// Returns how much peers may send between two measurements once the process uses its reserve.
@@ -156,6 +196,28 @@ mod tests {
             gauge.update(sample.resident, 0);
             let found = gauge.awaits_release(sample, Duration::from_secs(second));
             assert_eq!(found, expected, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn a_write_that_never_finds_room_counts_as_exhaustion() {
+        let mut gauge = PressureGauge::new(512 << 20);
+        for (second, free, refused, pinned, expected) in [
+            (0, 5, Some(8), 0, false),
+            (40, 5, None, 0, false), // the client has given up
+            (41, 8, None, 0, false),
+            (50, 5, Some(8), 0, false),
+            (70, 5, Some(8), 45, false),
+            (90, 5, Some(8), 0, false),
+            (101, 5, Some(8), 0, true),
+            (200, 7, None, 0, true),
+            (201, 8, None, 0, false),
+            (210, 50, Some(80), 0, false), // left to the check of the capacity
+            (250, 50, Some(80), 0, false),
+        ] {
+            let sample = MemorySample { resident: 0, data: 0, pinned: pinned << 20 };
+            let (refused, now) = (refused.map(|mib| mib << 20), Duration::from_secs(second));
+            assert_eq!(gauge.is_starved(sample, free << 20, refused, now), expected, "{second} s");
         }
     }
 
