@@ -378,7 +378,7 @@ async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
         KeyRecord::allocated_bytes().saturating_sub(in_state)
             > RELOCATED_BYTES_MAX.load(Ordering::Relaxed)
     };
-    let (mut after, limit) = (None, LoadGuard::default());
+    let (mut before, limit) = (None, LoadGuard::default());
     loop {
         // A snapshot that is being written keeps the originals.
         while has_no_room() || has_too_many_versions(api) {
@@ -386,9 +386,9 @@ async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
         }
         // The copies can take new pages before old ones become free.
         limit.check_now(0, 0).map_err(|_| RequestError::LimitExceeded)?;
-        let step = api.store.relocate_keys.send(RelocateKeys(after)).await;
-        after = step.map_err(|_| RequestError::Stopped)?;
-        if after.is_none() {
+        let step = api.store.relocate_keys.send(RelocateKeys(before)).await;
+        before = step.map_err(|_| RequestError::Stopped)?;
+        if before.is_none() {
             return Ok(());
         }
         tokio::task::yield_now().await;

@@ -471,9 +471,9 @@ impl<'a> Applier<'a> {
         let bytes = self.state.memory_bytes();
         if self.peak_bytes - bytes > FREED_BYTES_MIN.max(bytes / 4) {
             self.peak_bytes = bytes;
-            let mut after = self.state.relocate_keys(None);
-            while let Some(key) = after {
-                after = self.state.relocate_keys(Some(&key));
+            let mut before = self.state.relocate_keys(None);
+            while let Some(key) = before {
+                before = self.state.relocate_keys(Some(&key));
             }
         }
     }

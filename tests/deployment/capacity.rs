@@ -311,7 +311,8 @@ fn fragmented() {
     delete(&members[0], key(0)..key(LARGE));
     wait_for_no_alarm(&members[0]);
     assert!(!write(&members, 0..256, LARGE, key));
-    note(format!("  {} MiB of data", members[0].metric("callboard_memory_data_bytes") / MIB));
+    let mib = members[0].metric("callboard_memory_data_bytes") / MIB;
+    assert!(mib >= 185, "only {mib} MiB of data fit, so the gaps have not been closed");
     restart(&mut members);
     members[0].kill();
 }

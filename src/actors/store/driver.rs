@@ -196,8 +196,8 @@ impl StoreDriver {
     }
 
     /// See [`StoreEngine::relocate_keys`].
-    pub fn relocate_keys(&mut self, after: Option<Bytes>) -> Option<Bytes> {
-        let next = self.engine.relocate_keys(after);
+    pub fn relocate_keys(&mut self, before: Option<Bytes>) -> Option<Bytes> {
+        let next = self.engine.relocate_keys(before);
         self.publish(); // the published state would keep the originals in memory
         next
     }

@@ -226,12 +226,12 @@ impl StoreEngine {
 
     /// Performs a step of defragmentation: frees compacted revisions if there are any, and otherwise
     /// calls [`State::relocate_keys`]. Returns the argument of the next step.
-    pub fn relocate_keys(&mut self, after: Option<Bytes>) -> Option<Bytes> {
+    pub fn relocate_keys(&mut self, before: Option<Bytes>) -> Option<Bytes> {
         if !self.state.has_revisions_to_free() {
-            return self.state.relocate_keys(after.as_deref());
+            return self.state.relocate_keys(before.as_deref());
         }
         self.state.free_compacted(FREE_PER_TICK);
-        Some(after.unwrap_or_default()) // no key is empty
+        Some(before.unwrap_or_default()) // no key is empty
     }
 
     pub fn handle(&mut self, input: StoreInput) -> Vec<StoreEffect> {

@@ -89,7 +89,7 @@ pub struct ProposeInternal(pub Command);
 #[rtype(result = "()")]
 pub struct AppliedUpTo(pub Index);
 
-/// Performs one step of defragmentation, starting after this key. The response is the key for the
+/// Performs one step of defragmentation, starting below this key. The response is the key for the
 /// next step, or `None` at the end. One is sent at a time, so it needs no permit.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "Option<bytes::Bytes>")]

@@ -38,23 +38,3 @@ impl Appender {
         Ok(())
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-    use crate::storage::{disk::Disk as _, sim_disk::SimDisk};
-
-    #[test]
-    fn a_long_file_is_synced_while_it_grows() {
-        let (disk, path) = (SimDisk::new(), Path::new("/file"));
-        let mut file = Appender::new(disk.create(path).unwrap());
-        let half = vec![7; UNSYNCED_BYTES_MAX as usize / 2];
-        for is_synced in [false, true, false, true] {
-            file.append(&half).unwrap();
-            assert_eq!(disk.is_synced(path), is_synced);
-        }
-        assert_eq!(disk.contents(path).unwrap().len() as u64, file.written());
-    }
-}

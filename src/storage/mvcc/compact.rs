@@ -50,16 +50,20 @@ impl State {
         Ok(revision)
     }
 
-    /// Copies some of the keys after `after` to new memory, and returns the last key that it has
+    /// Copies some of the keys below `before` to new memory, and returns the last key that it has
     /// visited, or `None` at the end. The allocator puts the copies into the gaps that deleted
     /// versions have left, so that it can release other pages. The state's contents do not change.
-    pub fn relocate_keys(&mut self, after: Option<&[u8]>) -> Option<Bytes> {
+    ///
+    /// The keys are visited in descending order. They are mostly loaded and deleted in ascending order,
+    /// in which each copy would land in the page of its original, and no page would become empty.
+    /// Like `None`, an empty `before` starts with the highest key.
+    pub fn relocate_keys(&mut self, before: Option<&[u8]>) -> Option<Bytes> {
         /// These limits keep a step below a millisecond.
         const KEYS_MAX: usize = 1000;
         const BYTES_MAX: usize = 1 << 20;
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let end = before.filter(|key| !key.is_empty()).map_or(Bound::Unbounded, Bound::Excluded);
         let mut bytes = 0;
-        let keys = self.keys.range(from, Bound::Unbounded).take(KEYS_MAX).take_while(|key| {
+        let keys = self.keys.range(Bound::Unbounded, end).rev().take(KEYS_MAX).take_while(|key| {
             let has_room = bytes < BYTES_MAX;
             bytes += key.len();
             has_room

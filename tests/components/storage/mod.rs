@@ -3,6 +3,7 @@
 #[allow(dead_code, reason = "the stress tests use the rest")]
 mod common;
 mod data_dir;
+mod dirty_pages;
 mod formats;
 mod install;
 mod salvage;

@@ -179,5 +179,6 @@ fn a_loaded_state_shares_versions_until_they_are_relocated() {
     let before = digest(&loaded);
     assert_eq!(loaded.relocate_keys(None).as_deref(), Some(&b"z"[..]));
     assert_eq!(loaded.relocate_keys(Some(b"z")), None);
+    assert_eq!(loaded.clone().relocate_keys(Some(b"")).as_deref(), Some(&b"z"[..]));
     assert!(address(&loaded) != address(&state) && digest(&loaded) == before);
 }
