@@ -33,7 +33,8 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,raised,connections,watches";
+const DEFAULT_ROWS: &str =
+    "fill-1-256-large,oversized-1,fragmented,smallest,raised,connections,crowded,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -160,7 +161,9 @@ fn crowded_followers() {
     let status: pb::StatusResponse = call(&members[0], "Maintenance/Status", &pb::StatusRequest {});
     let id = format!("{:x}", status.header.unwrap().member_id);
     let is_leader = || {
-        members.iter().for_each(|member| _ = member.ctl(&["move-leader", &id]));
+        for member in &members {
+            member.ctl(&["move-leader", &id]);
+        }
         (members[0].metric("etcd_server_is_leader") == 1).then_some(())
     };
     poll(WAIT / 5, is_leader).expect("the largest member is the leader");
