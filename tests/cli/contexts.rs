@@ -2,7 +2,12 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use test_support::{gate, server::Server};
+use test_support::{
+    certs::{CertificateSpec, TestCa, VALID},
+    gate,
+    process::free_addr,
+    server::Server,
+};
 
 use crate::harness::{command, command_as_etcdctl, output_of, run};
 
@@ -124,4 +129,63 @@ fn a_variable_cannot_direct_a_change_out_of_the_named_cluster() {
     }
     assert_eq!(run("ls /").stdout, "alias\nflag\nsame\n");
     assert_eq!(run("lease list").stdout, "found 0 leases\n");
+}
+
+#[test]
+fn a_full_cluster_accepts_deletions_at_another_address() {
+    let url = "http://127.0.0.1:1";
+    let [server, twin] = [(); 2].map(|()| {
+        Server::start(&[
+            &format!("--initial-advertise-peer-urls={url}"),
+            &format!("--initial-cluster=n1={url}"),
+            "--quota-backend-bytes=10000",
+        ])
+    });
+    let fill = |server| {
+        assert_ne!(run(server, &["put", "large", &"x".repeat(20_000)]).status, 0);
+        assert!(run(server, &["alarm", "list"]).stdout.contains("NOSPACE"));
+    };
+    let delete_in = |endpoint: &str| {
+        assert_eq!(run(&server, &["context", "save", "c", "--endpoints", endpoint]).status, 0);
+        run(&server, &["--context=c", "del", "key"])
+    };
+    fill(&twin);
+    assert_eq!(delete_in(&twin.endpoint()).status, 128, "only the twin is full");
+    assert_eq!(run(&server, &["put", "key", "value"]).status, 0);
+    fill(&server);
+    assert_eq!(delete_in(&twin.endpoint()).status, 128, "the revisions differ");
+    assert_eq!(delete_in(&gate::start(server.client_addr().to_string(), |_| false)).stdout, "1\n");
+}
+
+#[test]
+fn the_ca_of_an_unreachable_context_identifies_its_cluster() {
+    let files = tempfile::tempdir().unwrap();
+    let path = |name: &str| files.path().join(name).display().to_string();
+    let ca = TestCa::new("ca");
+    ca.write_ca_pair(files.path(), "ca");
+    ca.sign(files.path(), "member", CertificateSpec { hosts: &["127.0.0.1"], ..VALID });
+    TestCa::new("other").write_ca_pair(files.path(), "other");
+    let server = Server::start(&[]);
+    let plain = format!("http://{}", server.endpoint());
+    let tunnel = format!("https://{}", free_addr());
+    let mut server = server.with([
+        &format!("--listen-client-urls={plain},{tunnel}"),
+        &format!("--cert-file={}", path("member.crt")),
+        &format!("--key-file={}", path("member.key")),
+    ]);
+    server.restart();
+    for (saved_ca, endpoint, variable, is_accepted) in [
+        ("ca.crt", &tunnel, None, true),
+        ("ca.crt", &plain, None, false),
+        ("other.crt", &tunnel, None, false),
+        ("other.crt", &tunnel, Some(("ETCDCTL_CACERT", path("ca.crt"))), false),
+        ("other.crt", &tunnel, Some(("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true".into())), false),
+    ] {
+        let cacert = format!("--cacert={}", path(saved_ca));
+        let save = ["context", "save", "c", "--endpoints=https://127.0.0.1:1", &cacert];
+        assert_eq!(run(&server, &save).status, 0);
+        let mut put = command(&server, &["--context=c", "put", "key", "value"]);
+        let output = output_of(put.env("ETCDCTL_ENDPOINTS", endpoint).envs(variable), b"");
+        assert_eq!(output.status == 0, is_accepted, "{saved_ca} {endpoint}: {output:?}");
+    }
 }

@@ -7,15 +7,19 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
+        RpcError,
         api::etcdserverpb::{
             LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, StatusRequest,
+            StatusResponse,
         },
         endpoints::address_of,
+        server_error::ServerErrorKind,
         tls::is_secure_by_default,
     },
     saved_contexts::{ContextFiles, SavedContext},
     settings::{GlobalArgs, variables},
 };
+use callboard_common::tls::PeerAddress;
 use clap::ArgMatches;
 
 /// The commands that change nothing in a cluster's data. A group stands for all of its subcommands.
@@ -125,14 +129,55 @@ async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool
     }
     let (used, limit) = (context.client().await?, context.global.command_timeout());
     let named = used.with_endpoints(named);
-    let named_id = named.call(StatusRequest {}, limit).await?.header.map(|it| it.cluster_id);
-    if used.call(StatusRequest {}, limit).await?.header.map(|it| it.cluster_id) != named_id {
+    let named_status = match named.call(StatusRequest {}, limit).await {
+        // A variable can name a tunnel to a cluster whose own addresses are out of reach.
+        Err(RpcError::Timeout { .. } | RpcError::Unreachable { .. })
+            if is_verified_by_context(&context.global, used.endpoints()) =>
+        {
+            context.note(format_args!(
+                "warning: the context's endpoints do not respond; using {} with the context's CA",
+                used.endpoints().join(",")
+            ));
+            return Ok(true);
+        }
+        status => status?,
+    };
+    let used_status = used.call(StatusRequest {}, limit).await?;
+    let named_id = named_status.header.map(|it| it.cluster_id);
+    if used_status.header.map(|it| it.cluster_id) != named_id {
         return Ok(false);
     }
     // Clusters with the same configuration have the same ID, but do not see each other's leases.
     let id = (RandomState::new().hash_one(named_id) >> 3) as i64;
-    let id = named.call(LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, limit).await?.id;
+    let id = match named.call(LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, limit).await {
+        // A full cluster grants no lease, and needs deletions to recover.
+        Err(error)
+            if error.is(ServerErrorKind::NoSpace)
+                && has_same_alarms(&named_status, &used_status) =>
+        {
+            return Ok(true);
+        }
+        lease => lease?.id,
+    };
     let seen = used.call(LeaseTimeToLiveRequest { id, keys: false }, limit).await;
     _ = named.call(LeaseRevokeRequest { id }, limit).await;
     Ok(seen?.ttl > 0)
+}
+
+/// Whether each of the `endpoints` must present a certificate from the CA of the saved context.
+fn is_verified_by_context(global: &GlobalArgs, endpoints: &[String]) -> bool {
+    let uses_tls = |endpoint: &String| {
+        let address = address_of(endpoint, is_secure_by_default(global));
+        matches!(address, Some(PeerAddress::Tcp(destination)) if destination.is_secure)
+    };
+    global.cacert.is_some()
+        && !global.given.contains("cacert")
+        && !global.insecure_skip_tls_verify
+        && endpoints.iter().all(uses_tls)
+}
+
+/// Whether two members have the same active alarms at the same revision.
+fn has_same_alarms(a: &StatusResponse, b: &StatusResponse) -> bool {
+    let revision = |status: &StatusResponse| status.header.map(|it| it.revision);
+    !a.errors.is_empty() && a.errors == b.errors && revision(a) == revision(b)
 }

@@ -36,6 +36,8 @@ pub enum ServerErrorKind {
     NoRootRole,
     /// The user `root` does not exist.
     NoRootUser,
+    /// The NOSPACE alarm is active.
+    NoSpace,
     /// The role or permission to revoke is not granted.
     NotGranted,
     /// The member to promote is already a voter.
@@ -74,6 +76,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("etcdserver: no leader", ServerErrorKind::NoLeader),
     ("root user does not have root role", ServerErrorKind::NoRootRole),
     ("root user does not exist", ServerErrorKind::NoRootUser),
+    ("database space exceeded", ServerErrorKind::NoSpace),
     ("is not granted", ServerErrorKind::NotGranted),
     ("can only promote a learner member", ServerErrorKind::NotLearner),
     ("user name is empty", ServerErrorKind::NoUser),
