@@ -327,3 +327,16 @@ fn a_leader_has_a_successor_when_its_removal_succeeds() {
         cluster.put(1 - leader, "/alone", "yes");
     }
 }
+
+#[test]
+fn a_promoted_learner_is_no_longer_reported_as_receiving_a_snapshot() {
+    // With slow ticks, the snapshot and the promotion fall between two of them.
+    let mut cluster = Cluster::start(1, &["--heartbeat-interval=2000", "--election-timeout=10000"]);
+    let leader = Grpc::connect(cluster.client(0).addr());
+    cluster.join(0, r#","isLearner":true"#);
+    let id = list(&leader, false).unwrap().iter().find(|it| it.is_learner).unwrap().id;
+    poll(SETTLE, || promote(&leader, id).ok()).expect("the learner catches up");
+    let metrics = cluster.client(0).get("/metrics").unwrap().text();
+    assert!(!metrics.contains("callboard_peer_snapshot_size_bytes{"), "{metrics}");
+    cluster.member(0).wait_for_log("sent snapshot");
+}

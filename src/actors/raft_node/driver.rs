@@ -303,7 +303,11 @@ impl RaftDriver {
         let status = &self.config.published.raft;
         status.term.store(self.engine.term().0, Ordering::Release);
         status.commit.store(self.engine.commit().0, Ordering::Release);
-        status.membership_change.store(self.engine.last_membership_change().0, Ordering::Release);
+        let change = self.engine.last_membership_change().0;
+        if status.membership_change.swap(change, Ordering::AcqRel) != change {
+            // Until the next tick, a promoted learner would look like a voter that is behind.
+            self.publish_snapshot_transfers();
+        }
         let leader = self.engine.leader().map_or(0, |id| id.0);
         if status.leader.swap(leader, Ordering::AcqRel) == leader {
             return;
@@ -450,7 +454,11 @@ impl RaftDriver {
         if let bytes @ 1.. = published.memory.raft_log_bytes.load(Ordering::Relaxed) {
             self.engine.retention_mut().reduced_memory_bytes = bytes;
         }
-        for (&id, peer) in published.peers.load().iter() {
+        self.publish_snapshot_transfers();
+    }
+
+    fn publish_snapshot_transfers(&self) {
+        for (&id, peer) in self.config.published.peers.load().iter() {
             peer.set_receiving_snapshot(self.engine.is_sending_snapshot_to(id));
         }
     }

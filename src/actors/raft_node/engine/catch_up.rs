@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use raft::{
-    ProgressState,
+    Progress, ProgressState,
     eraftpb::{Entry, Message, MessageType},
 };
 
@@ -93,6 +93,10 @@ impl Followers {
     }
 }
 
+fn has_caught_up(progress: &Progress, index: Index) -> bool {
+    progress.state == ProgressState::Replicate && progress.matched >= index.0
+}
+
 impl RaftEngine {
     /// Records a follower's response to this member as the leader.
     pub(super) fn note_response(&mut self, message: &Message) {
@@ -129,7 +133,7 @@ impl RaftEngine {
 
         by_id.retain(|&id, follower| {
             let Some(progress) = self.node.progress(id).filter(|_| is_leader) else { return false };
-            if progress.state == ProgressState::Replicate && progress.matched >= caught_up_at.0 {
+            if has_caught_up(progress, *caught_up_at) {
                 (follower.is_catching_up, follower.needed_snapshot) = (false, false);
             }
             let timeouts = if follower.is_catching_up { catch_up_timeouts } else { 1 };
@@ -219,8 +223,10 @@ impl RaftEngine {
 
     /// Returns whether this member is the leader and is bringing `peer` up to date by a snapshot.
     pub fn is_sending_snapshot_to(&self, peer: MemberId) -> bool {
-        self.replication.followers.by_id.get(&peer.0).is_some_and(|follower| {
+        let Followers { by_id, caught_up_at } = &self.replication.followers;
+        by_id.get(&peer.0).is_some_and(|follower| {
             follower.needed_snapshot
+                && !self.node.progress(peer.0).is_some_and(|it| has_caught_up(it, *caught_up_at))
                 && self.now - follower.responded_at < self.config.election_ticks as u64
         })
     }
