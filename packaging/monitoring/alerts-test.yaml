@@ -171,7 +171,7 @@ tests:
       - {series: 'callboard_mailbox_capacity{job="callboard",instance="n2",mailbox="store"}', values: "100x10"}
       # A full watch mailbox rejects nothing.
       - {series: 'callboard_mailbox_overflows_total{job="callboard",instance="n1",mailbox="watch"}', values: "0x7 1x5"}
-      - {series: 'callboard_mailbox_depth{job="callboard",instance="n2",mailbox="watch"}', values: "128x10"}
+      - {series: 'callboard_mailbox_watch_depth{job="callboard",instance="n2",mailbox="watch"}', values: "128x10"}
       - {series: 'callboard_mailbox_capacity{job="callboard",instance="n2",mailbox="watch"}', values: "128x10"}
       - {series: 'callboard_requests_refused_total{job="callboard",instance="n1",class="reads"}', values: "0x7 1x5"}
       - {series: 'callboard_responses_refused_total{job="callboard",instance="n1"}', values: "0x7 1x5"}

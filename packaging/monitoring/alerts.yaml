@@ -193,11 +193,10 @@ groups:
           summary: "the disk of {{ $labels.instance }} is full"
           description: "The disk is full. Writes or snapshots fail until space is freed."
           command: "df -h /var/lib/callboard"
-      # A watcher that overflows its mailbox catches up from history, so no request fails.
       - alert: CallboardMailboxFull
         expr: |
           increase(callboard_mailbox_rejected_total[5m]) > 0
-          or callboard_mailbox_depth{mailbox!="watch"} / callboard_mailbox_capacity > 0.8
+          or callboard_mailbox_depth / callboard_mailbox_capacity > 0.8
         labels: {severity: warning}
         annotations:
           summary: "the mailbox {{ $labels.mailbox }} of {{ $labels.instance }} is full or nearly full"

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use actix_http::StatusCode;
+use callboard_common::mailboxes::{MAILBOX_DEPTH, WATCH_MAILBOX_DEPTH, depth_metric};
 use prometheus::core::Metric as _;
 
 mod always_zero;
@@ -228,8 +229,14 @@ fn certificates(page: &mut Page, api: &ApiContext) {
 
 fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
     let all = || mailboxes.iter();
-    page.family(Gauge, "callboard_mailbox_depth", "Messages queued in the mailbox.")
-        .by("mailbox", all().map(|it| (it.name(), it.depth() as u64)));
+    for (name, help) in [
+        (MAILBOX_DEPTH, "Messages queued in the mailbox."),
+        (WATCH_MAILBOX_DEPTH, "Revisions queued for the fullest watch stream."),
+    ] {
+        let included = all().filter(|it| depth_metric(it.name()) == name);
+        page.family(Gauge, name, help)
+            .by("mailbox", included.map(|it| (it.name(), it.depth() as u64)));
+    }
     page.family(Gauge, "callboard_mailbox_capacity", "Capacity of the mailbox, in messages.")
         .by("mailbox", all().map(|it| (it.name(), it.capacity() as u64)));
     let help = "Highest depth of the mailbox in the last one to two minutes.";

@@ -278,5 +278,8 @@ fn mailboxes_that_only_delay_report_their_peak_and_overflows() {
     assert_eq!(["capacity", "peak", "rejected_total"].map(|name| metric(name, "watch")), [1, 1, 0]);
     assert_eq!(metric("rejected_total", "wal-writer"), 0);
     assert!(metric("peak", "raft-node") > 0);
+    // The alerts and clients of 0.4.0 would take a slow watcher for overload.
+    assert!(!member.get("/metrics").contains(r#"callboard_mailbox_depth{mailbox="watch"}"#));
+    assert!(metric("watch_depth", "watch") <= 1);
     assert!(!member.server.log().contains("rejecting load"));
 }

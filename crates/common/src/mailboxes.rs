@@ -4,15 +4,23 @@ use serde::Serialize;
 
 use crate::cluster::MemberState;
 
-/// The mailbox of a watch stream. Its overflow is not overload: no request is rejected, and the
-/// watcher catches up from history.
-pub const WATCH_MAILBOX: &str = "watch";
+/// The gauge of queued messages. Alerts and diagnostics take a high value for overload.
+pub const MAILBOX_DEPTH: &str = "callboard_mailbox_depth";
+
+/// Replaces that gauge for the mailboxes of watch streams. A full one is not overload: no request
+/// is rejected, and the watcher catches up from history.
+pub const WATCH_MAILBOX_DEPTH: &str = "callboard_mailbox_watch_depth";
 
 /// The counter of messages that a full mailbox rejected.
 pub(crate) const MAILBOX_REJECTIONS: &str = "callboard_mailbox_rejected_total";
 
 /// The counter of messages that a full mailbox rejected or delayed. Members before 0.5.0 lack it.
 const MAILBOX_OVERFLOWS: &str = "callboard_mailbox_overflows_total";
+
+/// Returns the name of the gauge with the depth of `mailbox`.
+pub fn depth_metric(mailbox: &str) -> &'static str {
+    if mailbox == "watch" { WATCH_MAILBOX_DEPTH } else { MAILBOX_DEPTH }
+}
 
 /// The load on one mailbox of one member.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -39,17 +47,17 @@ impl MailboxLoad<'_> {
     /// Returns the load on each mailbox that a member reports.
     pub fn of(member: &MemberState) -> Vec<MailboxLoad<'_>> {
         let changes = member.changes.as_ref();
-        let depths = member.metrics.by_label("callboard_mailbox_depth", "mailbox");
-        let loads = depths.filter_map(|(mailbox, depth)| {
+        let capacities = member.metrics.by_label("callboard_mailbox_capacity", "mailbox");
+        let loads = capacities.filter_map(|(mailbox, capacity)| {
             let count = |name| Some(member.metrics.labelled(name, "mailbox", mailbox)? as u64);
             let rate = |name| {
                 Some(changes?.metrics.labelled(name, "mailbox", mailbox)? / changes?.seconds)
             };
             Some(MailboxLoad {
                 mailbox,
-                depth: depth as u64,
+                depth: count(depth_metric(mailbox))?,
                 peak: count("callboard_mailbox_peak"),
-                capacity: count("callboard_mailbox_capacity")?,
+                capacity: capacity as u64,
                 overflows: count(MAILBOX_OVERFLOWS).or_else(|| count(MAILBOX_REJECTIONS))?,
                 overflows_per_second: rate(MAILBOX_OVERFLOWS).or_else(|| rate(MAILBOX_REJECTIONS)),
                 rejections_per_second: rate(MAILBOX_REJECTIONS),

@@ -36,13 +36,18 @@ export function overflowCounter(metrics) {
   return metrics.has(name) ? name : "callboard_mailbox_rejected_total";
 }
 
+/** Returns the name of the gauge with the depth of a mailbox. */
+export function depthGauge(mailbox) {
+  return mailbox === "watch" ? "callboard_mailbox_watch_depth" : "callboard_mailbox_depth";
+}
+
 /** Returns the load on each mailbox of a scrape, in the form in which `/cluster` reports it. */
 export function mailboxesOf({ now, delta, seconds }) {
-  return [...now.byLabel("callboard_mailbox_depth", "mailbox")].map(([mailbox, depth]) => ({
+  return [...now.byLabel("callboard_mailbox_capacity", "mailbox")].map(([mailbox, capacity]) => ({
     mailbox,
-    depth,
+    depth: now.value(depthGauge(mailbox), { mailbox }),
     peak: now.value("callboard_mailbox_peak", { mailbox }),
-    capacity: now.value("callboard_mailbox_capacity", { mailbox }),
+    capacity,
     overflows: now.value(overflowCounter(now), { mailbox }),
     overflows_per_second: delta && delta.value(overflowCounter(now), { mailbox }) / seconds,
     waited_seconds: delta?.quantile("callboard_mailbox_queue_seconds", 0.99, { mailbox }),

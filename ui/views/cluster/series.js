@@ -9,7 +9,7 @@ import {
   formatRate,
   formatSize,
 } from "../../util/format.js";
-import { MAILBOXES, conditionOf, overflowCounter } from "./mailboxes.js";
+import { MAILBOXES, conditionOf, depthGauge, overflowCounter } from "./mailboxes.js";
 
 /** The request classes, which span all APIs, and what their latency covers. */
 const CLASSES = {
@@ -117,13 +117,13 @@ export function seriesOf(now) {
   const contents = Object.fromEntries(
     Object.entries(MAILBOXES).map(([name, { holds }]) => [name, holds]),
   );
-  const mailboxes = rows(contents, "callboard_mailbox_depth", "mailbox", (selector) => {
+  const mailboxes = rows(contents, "callboard_mailbox_capacity", "mailbox", (selector) => {
     const capacity = now.value("callboard_mailbox_capacity", selector);
     const format = (number) => `${formatNumber(number)} of ${formatNumber(capacity)}`;
     const levelOf = (load) => conditionOf({ ...selector, capacity, ...load })?.level ?? "";
     return {
       Depth: {
-        ...value("callboard_mailbox_depth", selector),
+        ...value(depthGauge(selector.mailbox), selector),
         format,
         scaleMin: Math.min(capacity, Math.max(capacity / 20, 8)),
         levelOf: (depth) => levelOf({ depth }),

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cluster::{ClusterState, MemberState},
-    mailboxes::{MAILBOX_REJECTIONS, WATCH_MAILBOX},
+    mailboxes::{MAILBOX_DEPTH, MAILBOX_REJECTIONS},
 };
 
 const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
@@ -91,7 +91,7 @@ pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
     let mut mailboxes: Vec<&str> = Vec::new();
     for member in &state.members {
         for (mailbox, _) in member.metrics.by_label("callboard_mailbox_capacity", "mailbox") {
-            if mailbox != WATCH_MAILBOX && !mailboxes.contains(&mailbox) {
+            if !mailboxes.contains(&mailbox) {
                 mailboxes.push(mailbox);
             }
         }
@@ -153,7 +153,7 @@ fn capacity(member: &MemberState, mailbox: &str) -> Option<f64> {
 
 /// Returns the fraction of a mailbox that is in use.
 fn usage(member: &MemberState, mailbox: &str) -> Option<f64> {
-    let depth = member.metrics.labelled("callboard_mailbox_depth", "mailbox", mailbox)?;
+    let depth = member.metrics.labelled(MAILBOX_DEPTH, "mailbox", mailbox)?;
     Some(depth / capacity(member, mailbox)?)
 }
 
