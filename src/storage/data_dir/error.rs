@@ -46,7 +46,8 @@ pub enum DataDirError {
     WalLocked(LockError),
     /// The directory has neither a format file nor a member's data.
     #[error(
-        "{} is not a Callboard data directory: it has no `format` file and no member data",
+        "{} is not a Callboard data directory: it has no `format` file and no member data; \
+         specify the directory that contains `member`, for etcd's data too",
         .0.display()
     )]
     Foreign(PathBuf),

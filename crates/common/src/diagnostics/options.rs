@@ -50,7 +50,12 @@ pub(super) fn change(
             Activation::Restart => "restart",
             Activation::Reload => "reload",
         };
-        return format!("$EDITOR {file} && systemctl {verb} {service}  # set {option} to {value}");
+        let command =
+            format!("$EDITOR {file} && systemctl {verb} {service}  # set {option} to {value}");
+        return match option.strip_prefix("mailbox-") {
+            Some(key) => format!("{command} (under [mailbox], the key is {key})"),
+            None => command,
+        };
     }
     // A variable for an option that a flag sets is an error.
     if !uses_variables(member) || sources(member, "flag").any(|flag| flag == option) {
@@ -108,5 +113,13 @@ mod tests {
             let command = change(&member, "callboard", ("cors", "none"), Activation::Restart);
             assert_eq!(command, expected, "{places:?}");
         }
+    }
+
+    #[test]
+    fn a_mailbox_is_also_named_as_in_its_table() {
+        let metrics = Metrics::parse(&format!(r#"{SOURCES}{{name="/c.toml",source="file"}} 1"#));
+        let member = MemberState { metrics, ..MemberState::default() };
+        let command = change(&member, "callboard", ("mailbox-store", "8"), Activation::Reload);
+        assert!(command.ends_with("mailbox-store to 8 (under [mailbox], the key is store)"));
     }
 }

@@ -395,6 +395,7 @@ impl Replacement<'_> {
                 if self.peer_urls.iter().any(|url| url.starts_with("https")) {
                     eprintln!("\nAdd the same TLS options as on the other members.");
                 }
+                eprintln!("\nFor the systemd service, follow docs/replace-member.md instead.");
             }
             sleep(POLL_INTERVAL).await;
         }
