@@ -27,6 +27,9 @@ pub struct MemoryStatus {
     pub is_short: AtomicBool,
     /// The memory for large writes, large entries and the backlog of the backup.
     pub headroom: Headroom,
+    /// The capacity that the largest waiting write needs. The default history gives way to it. Store
+    /// resets this at each tick.
+    pub wanted_bytes: AtomicU64,
     is_limiting_clients: AtomicBool,
     is_paced: AtomicBool,
     /// The bytes that peers may still send while they are paced.
@@ -66,10 +69,14 @@ impl MemoryStatus {
         state.memory_bytes() + self.derived_bytes.load(Relaxed)
     }
 
-    /// Returns the [`State::size_bytes`] at which the data fills the smallest voter.
-    pub fn size_at_capacity(&self, state: &State) -> Option<u64> {
+    /// Returns the [`State::size_bytes`] at which the data leaves only `free_bytes` of the smallest
+    /// voter's capacity.
+    pub fn size_at_capacity(&self, state: &State, free_bytes: u64) -> Option<u64> {
         let (_, memory) = self.smallest_voter(state)?;
-        Some((capacity(memory) + state.size_bytes()).saturating_sub(self.data_bytes(state)))
+        Some(
+            (capacity(memory) + state.size_bytes())
+                .saturating_sub(self.data_bytes(state) + free_bytes),
+        )
     }
 
     /// Returns how many connections a client listener may have, and how many streams and watches the

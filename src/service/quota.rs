@@ -8,7 +8,7 @@
 //! and the responses to writes consistent.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -77,11 +77,12 @@ impl Quota {
         self.history.outgrows_memory(history, state.size_bytes() - history)
     }
 
-    /// Returns whether history is about to be freed without any client's help.
-    fn is_making_room(&self, published: &PublishedState, state: &State) -> bool {
+    /// Returns whether history is about to be freed without any client's help, while a write waits
+    /// for `wanted` bytes of the capacity.
+    fn is_making_room(&self, published: &PublishedState, state: &State, wanted: u64) -> bool {
         let history = state.history_bytes();
-        let limit =
-            HistoryLimit { capacity: published.memory.size_at_capacity(state), ..self.history };
+        let capacity = published.memory.size_at_capacity(state, wanted);
+        let limit = HistoryLimit { capacity, ..self.history };
         state.has_revisions_to_free()
             || (limit.quota.or(limit.memory).is_some()
                 && limit.is_exceeded(history, state.size_bytes() - history))
@@ -215,7 +216,7 @@ fn decide(api: &ApiContext, cost: Cost, limit: u64) -> Option<bool> {
     let is_freeing = if memory.is_exhausted {
         !state.is_full()
     } else {
-        api.quota.is_making_room(&api.published, &state)
+        api.quota.is_making_room(&api.published, &state, cost.memory)
     };
     if fits_without_history && is_freeing { None } else { Some(false) }
 }
@@ -259,6 +260,7 @@ async fn fits_eventually(api: &ApiContext, cost: Cost, limit: u64) -> bool {
             if let Some(has_room) = decide(api, cost, limit) {
                 return has_room;
             }
+            api.published.memory.wanted_bytes.fetch_max(cost.memory, Ordering::Relaxed);
             tokio::time::sleep(RETRY_DELAY).await;
         }
     };

@@ -34,13 +34,14 @@ const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
 const DEFAULT_ROWS: &str =
-    "fill-1-256-large,oversized-1,fragmented,smallest,raised,connections,crowded,watches";
+    "fill-1-256-large,oversized-1,history,fragmented,smallest,raised,connections,crowded,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
+    rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
     rows.push(("connections".into(), Box::new(many_connections)));
     rows.push(("crowded-followers".into(), Box::new(crowded_followers)));
@@ -135,6 +136,22 @@ fn oversized(count: usize) {
     assert!(write(&members, keys..keys + 1, LARGE, key), "a smaller write raises no alarm");
     delete(&members[0], key(0)..key(keys / 2));
     assert!(write(&members, 0..2, LEN, key));
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// The default history makes room for the copies of a large write, through the leader or a follower.
+fn history_gives_way() {
+    let mut members = Container::cluster(&[256, 256]);
+    for member in &mut members {
+        member.flags.push(format!("--max-request-bytes={}", 10 * MIB));
+    }
+    restart(&mut members);
+    assert!(write(&members, 0..94, LARGE, key));
+    for member in members.chunks(1) {
+        assert!(write(member, 0..10, LARGE, key));
+        assert!(write(member, 100..101, 10 * LARGE, key));
+        delete(&member[0], key(100)..key(101));
+    }
     members.iter_mut().for_each(Container::kill);
 }
 

@@ -179,7 +179,8 @@ impl StoreDriver {
             && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);
         let term = self.published.raft.term();
         if let Some(bytes) = self.published.store_limit() {
-            let capacity = self.published.memory.size_at_capacity(self.engine.state());
+            let wanted = self.published.memory.wanted_bytes.swap(0, Ordering::Relaxed);
+            let capacity = self.published.memory.size_at_capacity(self.engine.state(), wanted);
             self.engine.set_store_limit(bytes, capacity);
         }
         self.handle(StoreInput::Tick { is_leader, term }, output);

@@ -147,7 +147,7 @@ async fn a_member_catches_up_before_it_rejects_a_write_for_lack_of_space() {
     let published = &member.api.published;
     published.memory.set_limit(published.identity.member_id, Some(1 << 20));
     let state = published.state.load_full();
-    assert!(published.memory.size_at_capacity(&state).unwrap() < state.size_bytes());
+    assert!(published.memory.size_at_capacity(&state, 0).unwrap() < state.size_bytes());
 
     member.overtake([Command::Compact { revision: state.revision }]);
     let mut client = Client::connect(member.clients).await;
