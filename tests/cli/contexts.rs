@@ -158,13 +158,16 @@ fn a_full_cluster_accepts_deletions_at_another_address() {
 }
 
 #[test]
-fn the_ca_of_an_unreachable_context_identifies_its_cluster() {
+fn a_certificate_identifies_the_cluster_of_an_unreachable_context() {
     let files = tempfile::tempdir().unwrap();
     let path = |name: &str| files.path().join(name).display().to_string();
     let ca = TestCa::new("ca");
     ca.write_ca_pair(files.path(), "ca");
-    ca.sign(files.path(), "member", CertificateSpec { hosts: &["127.0.0.1"], ..VALID });
-    TestCa::new("other").write_ca_pair(files.path(), "other");
+    ca.sign(
+        files.path(),
+        "member",
+        CertificateSpec { hosts: &["127.0.0.1", "127.0.0.2"], ..VALID },
+    );
     let server = Server::start(&[]);
     let plain = format!("http://{}", server.endpoint());
     let tunnel = format!("https://{}", free_addr());
@@ -174,18 +177,19 @@ fn the_ca_of_an_unreachable_context_identifies_its_cluster() {
         &format!("--key-file={}", path("member.key")),
     ]);
     server.restart();
-    for (saved_ca, endpoint, variable, is_accepted) in [
-        ("ca.crt", &tunnel, None, true),
-        ("ca.crt", &plain, None, false),
-        ("other.crt", &tunnel, None, false),
-        ("other.crt", &tunnel, Some(("ETCDCTL_CACERT", path("ca.crt"))), false),
-        ("other.crt", &tunnel, Some(("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true".into())), false),
+    let cacert = format!("--cacert={}", path("ca.crt"));
+    for (saved_host, endpoint, flag, status) in [
+        ("127.0.0.2", &tunnel, None, 0),
+        ("127.0.0.2", &plain, None, 128),
+        // Another cluster with the same CA.
+        ("127.0.0.3", &tunnel, None, 128),
+        ("127.0.0.3", &tunnel, Some("--insecure-skip-tls-verify"), 128),
+        ("127.0.0.1", &tunnel, None, 128),
     ] {
-        let cacert = format!("--cacert={}", path(saved_ca));
-        let save = ["context", "save", "c", "--endpoints=https://127.0.0.1:1", &cacert];
-        assert_eq!(run(&server, &save).status, 0);
+        let saved = format!("--endpoints=https://{saved_host}:1");
+        assert_eq!(run(&server, &["context", "save", "c", &saved, &cacert]).status, 0);
         let mut put = command(&server, &["--context=c", "put", "key", "value"]);
-        let output = output_of(put.env("ETCDCTL_ENDPOINTS", endpoint).envs(variable), b"");
-        assert_eq!(output.status == 0, is_accepted, "{saved_ca} {endpoint}: {output:?}");
+        let output = output_of(put.env("ETCDCTL_ENDPOINTS", endpoint).args(flag), b"");
+        assert_eq!(output.status, status, "{saved_host} {endpoint}: {output:?}");
     }
 }

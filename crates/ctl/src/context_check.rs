@@ -14,13 +14,15 @@ use callboard_client::{
         },
         endpoints::address_of,
         server_error::ServerErrorKind,
-        tls::is_secure_by_default,
+        tls::{is_secure_by_default, tls_config},
     },
     saved_contexts::{ContextFiles, SavedContext},
     settings::{GlobalArgs, variables},
 };
-use callboard_common::tls::PeerAddress;
+use callboard_common::tls::{Dialer, PeerAddress};
 use clap::ArgMatches;
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 /// The commands that change nothing in a cluster's data. A group stands for all of its subcommands.
 const READ_ONLY_COMMANDS: &[&str] = &[
@@ -62,6 +64,8 @@ const READ_ONLY_COMMANDS: &[&str] = &[
 const READ_ONLY_FLAGS: [&str; 3] = ["dry_run", "listen", "verify"];
 /// The TTL of the lease that identifies a cluster.
 const PROBE_TTL_SECONDS: i64 = 60;
+/// The hosts that the certificates of most members name, whatever their cluster.
+const COMMON_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Whether a command line can change keys, leases, users or members.
 pub fn changes_data(matches: &ArgMatches) -> bool {
@@ -132,12 +136,8 @@ async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool
     let named_status = match named.call(StatusRequest {}, limit).await {
         // A variable can name a tunnel to a cluster whose own addresses are out of reach.
         Err(RpcError::Timeout { .. } | RpcError::Unreachable { .. })
-            if is_verified_by_context(&context.global, used.endpoints()) =>
+            if are_certified_as(&context.global, used.endpoints(), named.endpoints()).await =>
         {
-            context.note(format_args!(
-                "warning: the context's endpoints do not respond; using {} with the context's CA",
-                used.endpoints().join(",")
-            ));
             return Ok(true);
         }
         status => status?,
@@ -164,16 +164,28 @@ async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool
     Ok(seen?.ttl > 0)
 }
 
-/// Whether each of the `endpoints` must present a certificate from the CA of the saved context.
-fn is_verified_by_context(global: &GlobalArgs, endpoints: &[String]) -> bool {
-    let uses_tls = |endpoint: &String| {
-        let address = address_of(endpoint, is_secure_by_default(global));
-        matches!(address, Some(PeerAddress::Tcp(destination)) if destination.is_secure)
+/// Whether each of the `used` endpoints has a valid certificate for one of the `named` endpoints.
+async fn are_certified_as(global: &GlobalArgs, used: &[String], named: &[String]) -> bool {
+    let Some(tls) = tls_config(global).ok().filter(|tls| !tls.insecure_skip_verify) else {
+        return false;
     };
-    global.cacert.is_some()
-        && !global.given.contains("cacert")
-        && !global.insecure_skip_tls_verify
-        && endpoints.iter().all(uses_tls)
+    let destination = |endpoint: &String| match address_of(endpoint, is_secure_by_default(global)) {
+        Some(PeerAddress::Tcp(destination)) if destination.is_secure => Some(destination),
+        _ => None,
+    };
+    let hosts = named.iter().filter_map(destination).map(|it| it.host.to_ascii_lowercase());
+    let dialers: Vec<_> = hosts
+        .filter(|host| !COMMON_HOSTS.contains(&host.as_str()))
+        .filter_map(|host| Dialer::new(tls.clone(), Some(host)).ok())
+        .collect();
+    for endpoint in used {
+        let Some(destination) = destination(endpoint) else { return false };
+        let attempts = dialers.iter().map(|it| timeout(global.dial_timeout, it.dial(&destination)));
+        if !join_all(attempts).await.iter().any(|attempt| matches!(attempt, Ok(Ok(_)))) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Whether two members have the same active alarms at the same revision.
