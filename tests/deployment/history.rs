@@ -148,21 +148,37 @@ pub fn start() {
     });
 }
 
-/// `since` is when the current disagreement began, and whether the member was ready in it.
+/// Consecutive probes that each contradicted the write before them in the same way.
+#[derive(Clone, Copy)]
+struct Disagreement {
+    is_ready: bool,
+    first: Instant,
+    last: Instant,
+}
+
+impl Disagreement {
+    /// Whether it has lasted too long. A fault can start or end between a write and its probe, so the
+    /// write after the last probe must contradict that probe too.
+    fn is_confirmed(self, has_written: bool) -> bool {
+        self.is_ready != has_written && self.last - self.first > DISAGREEMENT_MAX
+    }
+}
+
 fn compare_readiness(
     member: usize,
     outcome: Result<(), String>,
-    since: &mut Option<(Instant, bool)>,
+    disagreement: &mut Option<Disagreement>,
 ) {
-    let (name, readiness) = (HOSTS[member], members::readiness(member));
-    observe(&format!("{name} readiness"), now(), &readiness);
-    // The start and the end of one fault can each fall between the write and the probe.
-    let is_ready = readiness.is_ok();
-    let began = since.filter(|&(_, was_ready)| was_ready == is_ready).map_or(now(), |it| it.0);
-    *since = (is_ready != outcome.is_ok()).then_some((began, is_ready));
-    if since.is_some() && began.elapsed() > DISAGREEMENT_MAX {
-        fail("readiness agrees with clients", format!("{name}: {readiness:?}, write: {outcome:?}"));
+    let name = HOSTS[member];
+    if disagreement.is_some_and(|it| it.is_confirmed(outcome.is_ok())) {
+        let state = if outcome.is_ok() { "not ready" } else { "ready" };
+        fail("readiness agrees with clients", format!("{name} is {state}, write: {outcome:?}"));
     }
+    let readiness = members::readiness(member);
+    let (is_ready, last) = (readiness.is_ok(), now());
+    observe(&format!("{name} readiness"), last, &readiness);
+    let first = disagreement.filter(|it| it.is_ready == is_ready).map_or(last, |it| it.first);
+    *disagreement = (is_ready != outcome.is_ok()).then_some(Disagreement { is_ready, first, last });
 }
 
 /// Lists the keys one per page, and requests each page from another member.
@@ -234,4 +250,18 @@ pub fn check(changes: &[Change]) {
     }
     assert!(!lists.is_empty());
     note(format!("{} operations, {} changes, {} lists", calls.len(), changes.len(), lists.len()));
+}
+
+#[test]
+fn a_probe_at_the_end_of_a_long_fault_is_no_disagreement() {
+    let first = now();
+    for (seconds, is_ready, has_written, expected) in [
+        (11, true, true, false),
+        (11, true, false, true),
+        (11, false, true, true),
+        (9, true, false, false),
+    ] {
+        let last = first + Duration::from_secs(seconds);
+        assert_eq!(Disagreement { is_ready, first, last }.is_confirmed(has_written), expected);
+    }
 }
