@@ -9,7 +9,7 @@ use crate::harness::{check_session, restore_from, run, run_as_etcdctl, run_with_
 
 #[test]
 fn output_matches_etcdctl() {
-    check_session(&Server::start(&[]), include_str!("users.txt"));
+    check_session(&Server::start(&["--bcrypt-cost=4"]), include_str!("users.txt"));
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn changes_are_printed_and_run_commands() {
 
 #[test]
 fn users_need_permissions_once_authentication_is_on() {
-    let server = Server::start(&[]);
+    let server = Server::start(&["--bcrypt-cost=4"]);
     check(
         &server,
         &[

@@ -84,7 +84,8 @@ impl Request {
         }
         let mut bytes = head.into_bytes();
         bytes.extend(b"\r\n");
-        bytes.extend(self.body.iter().flatten());
+        // In a debug build, hundreds of threads that copy byte by byte would starve other tests.
+        bytes.extend_from_slice(self.body.as_deref().unwrap_or_default());
         bytes
     }
 }
@@ -493,7 +494,7 @@ impl Connection {
     /// Returns the bytes before `end`, and consumes `end` too.
     fn take_until(&mut self, end: &[u8], deadline: Deadline) -> io::Result<Vec<u8>> {
         loop {
-            if let Some(at) = self.unread.windows(end.len()).position(|w| w == end) {
+            if let Some(at) = memchr::memmem::find(&self.unread, end) {
                 let mut taken: Vec<u8> = self.unread.drain(..at + end.len()).collect();
                 taken.truncate(at);
                 return Ok(taken);
