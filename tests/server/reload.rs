@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use test_support::{
     clock::poll,
     http::Client,
+    http::{Request, StreamingResponse},
     server::{Server, free_addrs},
 };
 
@@ -278,8 +279,28 @@ fn mailboxes_that_only_delay_report_their_peak_and_overflows() {
     assert_eq!(["capacity", "peak", "rejected_total"].map(|name| metric(name, "watch")), [1, 1, 0]);
     assert_eq!(metric("rejected_total", "wal-writer"), 0);
     assert!(metric("peak", "raft-node") > 0);
-    // The alerts and clients of 0.4.0 would take a slow watcher for overload.
-    assert!(!member.get("/metrics").contains(r#"callboard_mailbox_depth{mailbox="watch"}"#));
-    assert!(metric("watch_depth", "watch") <= 1);
     assert!(!member.server.log().contains("rejecting load"));
+}
+
+#[test]
+fn a_stalled_watcher_has_its_own_depth_metric() {
+    let member = Member::start("");
+    let depth = || -> u64 {
+        let (page, series) =
+            (member.get("/metrics"), r#"callboard_mailbox_watch_depth{mailbox="watch"} "#);
+        // The alerts and clients of 0.4.0 would take a slow watcher for overload.
+        assert!(!page.contains(r#"callboard_mailbox_depth{mailbox="watch"}"#));
+        page.lines().find_map(|line| line.strip_prefix(series)).unwrap().parse().unwrap()
+    };
+    let request = Request::new("GET", "/v2/keys/k?wait=true&stream=true");
+    let watch = StreamingResponse::open(member.server.client_addr(), &request, WAIT).unwrap();
+    assert_eq!(depth(), 0);
+    let put = Request::new("PUT", "/kv/k").body(vec![b'v'; 50_000]);
+    let write = || {
+        member.server.client().send(&put).unwrap();
+        (depth() > 1).then_some(())
+    };
+    poll(WAIT, write).expect("events wait once the socket is full");
+    watch.hangup();
+    poll(WAIT, || (depth() == 0).then_some(())).expect("the events are dropped with the watch");
 }
