@@ -178,8 +178,12 @@ fn a_certificate_identifies_the_cluster_of_an_unreachable_context() {
     ]);
     server.restart();
     let cacert = format!("--cacert={}", path("ca.crt"));
+    let other = Server::start(&[]);
     for (saved_host, endpoint, flag, status) in [
         ("127.0.0.2", &tunnel, None, 0),
+        // Only the endpoints with such a certificate are used.
+        ("127.0.0.2", &format!("https://{},{tunnel}", free_addr()), None, 0),
+        ("127.0.0.2", &format!("http://{},{tunnel}", other.endpoint()), None, 0),
         ("127.0.0.2", &plain, None, 128),
         // Another cluster with the same CA.
         ("127.0.0.3", &tunnel, None, 128),
@@ -191,5 +195,13 @@ fn a_certificate_identifies_the_cluster_of_an_unreachable_context() {
         let mut put = command(&server, &["--context=c", "put", "key", "value"]);
         let output = output_of(put.env("ETCDCTL_ENDPOINTS", endpoint).args(flag), b"");
         assert_eq!(output.status, status, "{saved_host} {endpoint}: {output:?}");
+        assert_eq!(
+            output.stderr.contains("no verified TLS certificate"),
+            status != 0,
+            "{output:?}"
+        );
+        let written = if status == 0 { "1\n" } else { "0\n" };
+        assert_eq!(run(&server, &["del", "key"]).stdout, written, "{endpoint}");
+        assert_eq!(run(&other, &["del", "key"]).stdout, "0\n", "{endpoint}");
     }
 }

@@ -82,7 +82,7 @@ pub fn changes_data(matches: &ArgMatches) -> bool {
 
 /// Fails if the command has `--context`, and a variable selects endpoints that cannot be shown to
 /// belong to the cluster of that context.
-pub async fn require_named_cluster(context: &Context) -> Result<(), CommandError> {
+pub async fn require_named_cluster(context: &mut Context) -> Result<(), CommandError> {
     let GlobalArgs { given, discovery_srv, .. } = &context.global;
     let option = match discovery_srv.as_deref() {
         None | Some("") => "endpoints",
@@ -92,14 +92,14 @@ pub async fn require_named_cluster(context: &Context) -> Result<(), CommandError
     let is_overridden =
         given.is_flag("context") && given.contains(option) && !given.is_flag(option);
     let (true, Some(name), Some(files)) =
-        (is_overridden, &context.global.context, ContextFiles::find(&context.environment))
+        (is_overridden, context.global.context.clone(), ContextFiles::find(&context.environment))
     else {
         return Ok(());
     };
     let saved = files.load()?;
     let mut names = variables(option).into_iter();
     let variable = names.find(|name| context.variable(name).is_some()).unwrap_or_default();
-    let error = match reaches_cluster(context, saved.get(name)?).await {
+    let error = match reaches_cluster(context, saved.get(&name)?).await {
         Ok(true) => return Ok(()),
         Ok(false) => CommandError::arguments(format!(
             "{variable} selects a different cluster than --context {name}"
@@ -114,8 +114,12 @@ pub async fn require_named_cluster(context: &Context) -> Result<(), CommandError
     )))
 }
 
-/// Whether the command's endpoints belong to the cluster of `saved`.
-async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool, CommandError> {
+/// Whether the command's endpoints belong to the cluster of `saved`. If only certificates can show
+/// that, the command keeps only the endpoints that have presented one.
+async fn reaches_cluster(
+    context: &mut Context,
+    saved: &SavedContext,
+) -> Result<bool, CommandError> {
     // A context with only credentials names no cluster.
     if saved.endpoints.is_empty() && saved.discovery_srv.is_none() {
         return Ok(true);
@@ -135,9 +139,22 @@ async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool
     let named = used.with_endpoints(named);
     let named_status = match named.call(StatusRequest {}, limit).await {
         // A variable can name a tunnel to a cluster whose own addresses are out of reach.
-        Err(RpcError::Timeout { .. } | RpcError::Unreachable { .. })
-            if are_certified_as(&context.global, used.endpoints(), named.endpoints()).await =>
-        {
+        Err(error @ (RpcError::Timeout { .. } | RpcError::Unreachable { .. })) => {
+            let certified =
+                certified_as(&context.global, used.endpoints(), named.endpoints()).await;
+            if certified.is_empty() {
+                return Err(CommandError::from(error).with_hint(format!(
+                    "{} may belong to another cluster: no verified TLS certificate there names a \
+                     host of the context, other than localhost",
+                    used.endpoints().join(",")
+                )));
+            }
+            for endpoint in used.endpoints().iter().filter(|it| !certified.contains(it)) {
+                context.note(format_args!(
+                    "not using {endpoint}: it is down, or has no certificate for the context's hosts"
+                ));
+            }
+            context.set_endpoints(certified);
             return Ok(true);
         }
         status => status?,
@@ -164,10 +181,10 @@ async fn reaches_cluster(context: &Context, saved: &SavedContext) -> Result<bool
     Ok(seen?.ttl > 0)
 }
 
-/// Whether each of the `used` endpoints has a valid certificate for one of the `named` endpoints.
-async fn are_certified_as(global: &GlobalArgs, used: &[String], named: &[String]) -> bool {
+/// Returns the `used` endpoints that present a valid certificate for one of the `named` endpoints.
+async fn certified_as(global: &GlobalArgs, used: &[String], named: &[String]) -> Vec<String> {
     let Some(tls) = tls_config(global).ok().filter(|tls| !tls.insecure_skip_verify) else {
-        return false;
+        return Vec::new();
     };
     let destination = |endpoint: &String| match address_of(endpoint, is_secure_by_default(global)) {
         Some(PeerAddress::Tcp(destination)) if destination.is_secure => Some(destination),
@@ -178,14 +195,13 @@ async fn are_certified_as(global: &GlobalArgs, used: &[String], named: &[String]
         .filter(|host| !COMMON_HOSTS.contains(&host.as_str()))
         .filter_map(|host| Dialer::new(tls.clone(), Some(host)).ok())
         .collect();
-    for endpoint in used {
-        let Some(destination) = destination(endpoint) else { return false };
+    let checks = used.iter().map(async |endpoint| {
+        let destination = destination(endpoint)?;
         let attempts = dialers.iter().map(|it| timeout(global.dial_timeout, it.dial(&destination)));
-        if !join_all(attempts).await.iter().any(|attempt| matches!(attempt, Ok(Ok(_)))) {
-            return false;
-        }
-    }
-    true
+        let is_certified = join_all(attempts).await.iter().any(|it| matches!(it, Ok(Ok(_))));
+        is_certified.then(|| endpoint.clone())
+    });
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// Whether two members have the same active alarms at the same revision.

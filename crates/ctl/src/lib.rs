@@ -121,14 +121,14 @@ fn execute(
         print_error(program, &error);
         return error.status as u8;
     }
-    let context = Context::new(global, program, environment, local_data);
+    let mut context = Context::new(global, program, environment, local_data);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result =
         runtime.map_err(|error| CommandError::io("cannot start", &error)).and_then(|runtime| {
             context.output.check_destination()?;
             runtime.block_on(async {
                 if uses_contexts && changes_data {
-                    Box::pin(context_check::require_named_cluster(&context)).await?;
+                    Box::pin(context_check::require_named_cluster(&mut context)).await?;
                 }
                 match command {
                     AnyCommand::Client(command) => commands::run(&context, command).await,
