@@ -14,8 +14,7 @@ use std::{
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    http::Client,
-    http::{Request, StreamingResponse},
+    http::{Client, Request, StreamingResponse},
     server::{Server, free_addrs},
 };
 
