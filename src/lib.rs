@@ -5,10 +5,8 @@
 //! `service` ← `http` ← `node` ← `cli`. ARCHITECTURE.md describes the modules.
 
 pub mod actors;
-pub mod admission;
 mod audit_log;
 pub mod backup_target;
-pub mod bootstrap;
 pub mod cli;
 pub mod clock;
 pub mod command;
@@ -21,6 +19,7 @@ mod node;
 mod proxy;
 pub mod published;
 pub mod service;
+pub mod startup;
 pub mod storage;
 mod systemd;
 mod telemetry;

@@ -42,12 +42,11 @@ use self::{
 };
 use crate::{
     actors::proposal::ProposeError,
-    admission::startup::Refusal,
-    bootstrap::BootstrapError,
     config::{Config, ConfigFile, ConfigSources, ProxyMode},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
+    startup::{Refusal, network::BootstrapError},
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{DiskError, RealDisk},

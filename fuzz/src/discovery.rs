@@ -1,7 +1,7 @@
 //! Fuzzes the parsers for the responses that a member receives during cluster discovery: member
 //! lists, discovery tokens and DNS.
 
-use callboard::bootstrap::parsers;
+use callboard::startup::network::parsers;
 
 use super::{Input, chunks};
 

@@ -1,4 +1,4 @@
-//! Adopts etcd's data directory at startup: gives the loop in [`crate::admission::adoption`] the
+//! Adopts etcd's data directory at startup: gives the loop in [`crate::startup::adoption`] the
 //! real files, peers and clock, and logs its progress.
 
 mod connections;
@@ -12,13 +12,15 @@ use tokio::time::{Instant, timeout_at};
 pub use self::{connections::verify_certificates, preflight::AdoptionError};
 use super::{RunError, backup, boot, dns::BoundDns, http_setup, ports::Ports, system};
 use crate::{
-    admission::adoption::{
-        Awaited, Peer, agreement,
-        driver::{self, AdoptionEvent, AdoptionHost, AdoptionOptions, EtcdData, Polling},
-    },
-    bootstrap::Poller,
     config::Config,
     metrics::Metrics,
+    startup::{
+        adoption::{
+            Awaited, Peer, agreement,
+            driver::{self, AdoptionEvent, AdoptionHost, AdoptionOptions, EtcdData, Polling},
+        },
+        network::Poller,
+    },
     storage::{
         adoption::{EtcdFiles, EtcdFilesError, kept_bytes},
         data_dir::{DataDir, DataDirError},

@@ -29,12 +29,12 @@ use crate::{
         },
         wal_writer::WalStatus,
     },
-    admission::startup::InitialMembership,
     clock::wall_clock,
     command::ProposalId,
     config::{AutoCompaction, Config, MemoryTable},
     metrics::{LoadGuard, Metrics, fatal_limit, memory_limit},
     published::{MemberIdentity, PublishedState},
+    startup::InitialMembership,
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{Disk, DiskError, PinnedDisk, RealDisk},

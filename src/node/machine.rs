@@ -15,20 +15,21 @@ use super::{
     ports::Ports,
 };
 use crate::{
-    admission::{
-        Applicant,
-        startup::{
-            self, Answer, Ask, Directory, Host, InitialMembership, Loaded, Progress,
-            StartupOptions, Wait,
-        },
-    },
-    bootstrap::{self, Bootstrap, Rounds},
     clock::wall_clock,
     config::Config,
     http::startup::Conflict,
     identity::successor_id,
     metrics::{Metrics, RejoinEvent},
     service::{ApiContext, membership::rejoin_log::RejoinLog},
+    startup::{
+        self, Answer, Ask, Directory, Host, InitialMembership, Loaded, Progress, StartupOptions,
+        Wait,
+        eligibility::Applicant,
+        network::{
+            Rounds,
+            discovery::{self, Bootstrap},
+        },
+    },
     storage::{
         adoption::EtcdFiles,
         mvcc::Member,
@@ -87,7 +88,7 @@ pub(super) async fn open_storage(
     store_thread: &Arbiter,
 ) -> Result<Box<OpenedStorage>, NoMember> {
     let options = StartupOptions {
-        own: bootstrap::configured_member(config),
+        own: discovery::configured_member(config),
         process: ports.status.borrow().process,
         may_rejoin: config.auto_rejoin,
         is_forced: config.force_new_cluster,
@@ -173,8 +174,8 @@ impl Host for Machine<'_> {
             self.ports.status.borrow_mut().conflict = None;
         }
         let applicant = match known {
-            Some(known) => bootstrap::former_member(self.config, known).await?,
-            None => match bootstrap::resolve(self.config).await? {
+            Some(known) => discovery::former_member(self.config, known).await?,
+            None => match discovery::resolve(self.config).await? {
                 Bootstrap::Member(applicant) => applicant,
                 Bootstrap::Proxy { members } => {
                     let urls = members.into_iter().flat_map(|member| member.peer_urls);

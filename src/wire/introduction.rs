@@ -7,7 +7,7 @@
 //!
 //! A member that has not published itself through the log is accepted only once a quorum has
 //! recorded it. A process without data can therefore learn from half of the voters whether its ID
-//! has ever voted; see [`crate::admission`].
+//! has ever voted; see [`crate::startup::eligibility`].
 
 use std::collections::BTreeSet;
 

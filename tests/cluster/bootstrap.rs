@@ -6,13 +6,17 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use callboard::admission::startup::{
-    Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, StartupStep, Wait,
-};
-use callboard::admission::{Admission, AdmissionError, Applicant};
-use callboard::bootstrap::{Bootstrap, BootstrapError, Rounds, from_dns, resolve, resolve_with};
 use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
+use callboard::startup::eligibility::{Applicant, Eligibility, EligibilityError};
+use callboard::startup::network::{
+    BootstrapError, Rounds,
+    discovery::{Bootstrap, resolve, resolve_with},
+    from_dns,
+};
+use callboard::startup::{
+    Ask, InitialMembership, Input, Refusal, Startup, StartupOptions, StartupStep, Wait,
+};
 use callboard::tls::Dialer;
 use callboard::types::{ClusterId, MemberId};
 use callboard_common::dns::Resolver;
@@ -52,7 +56,7 @@ fn applicant(bootstrap: Result<Bootstrap, BootstrapError>) -> Applicant {
     applicant
 }
 
-fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
+fn apply(applicant: Applicant) -> Result<InitialMembership, EligibilityError> {
     let (mut startup, initial) =
         (Startup::new(StartupOptions::default()), applicant.initial.clone());
     let mut rounds = Rounds::new(Dialer::with_system_roots());
@@ -61,7 +65,7 @@ fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
         loop {
             let answers = match step {
                 StartupStep::Ask(Ask { wait: Some(Wait::OtherCluster(error)), .. })
-                | StartupStep::Refuse(Refusal::Admission(error)) => return Err(error),
+                | StartupStep::Refuse(Refusal::Ineligible(error)) => return Err(error),
                 StartupStep::Ask(ask) => rounds.ask(&ask, &initial).await,
                 StartupStep::Load(Some(initial)) => return Ok(initial),
                 step => panic!("{step:?}"),
@@ -125,13 +129,13 @@ fn members_of_a_new_cluster_derive_their_ids_from_the_flags() {
     ]);
     let a = member_id(&["http://127.0.0.1:1".into(), "http://127.0.0.1:3".into()], "etcd-cluster");
     let b = member_id(&["http://127.0.0.1:2".into()], "etcd-cluster");
-    let admission = Admission::new(applicant(run(resolve(&config))));
-    let Applicant { own, initial, .. } = admission.applicant();
+    let eligibility = Eligibility::new(applicant(run(resolve(&config))));
+    let Applicant { own, initial, .. } = eligibility.applicant();
     assert_eq!(
         initial.iter().map(|m| (m.id, m.name.as_str())).collect::<Vec<_>>(),
         [(a, "a"), (b, "b")]
     );
-    assert_eq!((own.id, admission.new_cluster_id()), (b, cluster_id(&[a, b])));
+    assert_eq!((own.id, eligibility.new_cluster_id()), (b, cluster_id(&[a, b])));
 }
 
 #[test]
@@ -145,7 +149,7 @@ fn member_published_at_a_peer_of_the_last_release_is_rejected() {
             &format!("--initial-cluster=a={},b=http://127.0.0.1:2", start_peer("1f", members)),
             &format!("--initial-cluster-state={state}"),
         ]);
-        let expected = AdmissionError::AlreadyBootstrapped { id, name: "b".to_owned() };
+        let expected = EligibilityError::AlreadyBootstrapped { id, name: "b".to_owned() };
         assert_eq!(apply(applicant(run(resolve(&config)))), Err(expected), "{state}");
     }
 }
@@ -205,11 +209,11 @@ fn discover_three_members(discovery: &[&str]) -> Result<Bootstrap, BootstrapErro
     let mut own_ids = Vec::new();
     let mut results = Vec::new();
     for (result, config) in result.into_iter().zip(&configs) {
-        let admission = Admission::new(applicant(result));
-        let Applicant { own, initial, .. } = admission.applicant();
+        let eligibility = Eligibility::new(applicant(result));
+        let Applicant { own, initial, .. } = eligibility.applicant();
         assert!(initial.contains(own) && own.name == config.name);
         own_ids.push(own.id);
-        results.push((initial.clone(), admission.new_cluster_id()));
+        results.push((initial.clone(), eligibility.new_cluster_id()));
     }
     assert!(
         results.windows(2).all(|pair| pair[0] == pair[1]),
@@ -405,7 +409,7 @@ fn members_listed_in_dns_start_one_cluster() {
         let config = dns_config("me", port, "new");
         let applicant = applicant(run(resolve_with(&config, || Ok(resolver(dns_port)))));
         let (mut members, own) = (applicant.initial.clone(), applicant.own.id);
-        let cluster = Admission::new(applicant).new_cluster_id();
+        let cluster = Eligibility::new(applicant).new_cluster_id();
         // Each member knows only its own name; the others publish theirs when they have started.
         members.sort_by_key(|member| member.peer_urls.clone());
         assert_eq!([members[0].id, members[1].id], ids);

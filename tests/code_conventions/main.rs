@@ -15,7 +15,8 @@ use std::path::Path;
 const LINES_MAX: usize = 600;
 
 /// The modules that each module of the crate may import besides itself. `*` allows all. A new
-/// module needs a row. `tls` is in the package `callboard-common`.
+/// module needs a row. A submodule with a row counts as a separate module, also for its parent.
+/// `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
 const IMPORTS: [(&str, &str); 24] = [
     ("types", ""),
@@ -32,13 +33,13 @@ const IMPORTS: [(&str, &str); 24] = [
     ("backup_target", "types storage"),
     ("published", "types command storage wire identity"),
     ("wire", "types command storage"),
-    ("admission", "types command storage wire identity"),
-    ("bootstrap", "types storage wire admission clock identity net tls config"),
+    ("startup", "types command storage wire identity"),
+    ("startup::network", "types storage wire startup clock identity net tls config"),
     ("actors", "types command storage published wire clock identity metrics telemetry tls"),
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls config"),
-    ("http", "types command storage published wire admission actors service clock identity metrics audit_log telemetry tls config"),
-    ("proxy", "types http service bootstrap clock metrics net systemd tls config"),
-    ("node", "backup_target types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net systemd tls config"),
+    ("http", "types command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
+    ("proxy", "types http service clock metrics net systemd tls config"),
+    ("node", "backup_target types command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),
@@ -69,7 +70,8 @@ fn is_pure(path: &str) -> bool {
         "src/actors/store/range_hub.rs",
     ];
     match top_module(path) {
-        Some("types" | "command" | "wire" | "admission") => true,
+        Some("types" | "command" | "wire") => true,
+        Some("startup") => !path.starts_with("src/startup/network/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
         Some("actors") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
@@ -223,20 +225,34 @@ fn is_below(path: &str, stem: &str) -> bool {
     path.strip_prefix(stem).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
+/// Returns the name under which [`IMPORTS`] lists a path that starts at the root of the crate.
+fn row_name(path: &[&str]) -> String {
+    let nested = path[..path.len().min(2)].join("::");
+    if IMPORTS.iter().any(|row| row.0 == nested) { nested } else { path[0].to_owned() }
+}
+
 /// Modules only import what the table allows.
 fn check_imports(file: &File) -> Vec<Violation> {
-    let Some(module) = top_module(&file.path) else { return Vec::new() };
+    let (Some(top), Some(own)) = (top_module(&file.path), modules::module_path(file)) else {
+        return Vec::new();
+    };
+    let module = if own.len() > 1 { row_name(&own[1..]) } else { top.to_owned() };
     let allowed = IMPORTS.iter().find(|row| row.0 == module).map_or("", |row| row.1);
+    let lines_before_tests = file.without_tests().text.lines().count();
     let violation = |(line, path): (usize, String)| {
-        let inner = path
-            .strip_prefix("crate::")
-            .or_else(|| path.strip_prefix("callboard::").filter(|_| module == "main"))?;
-        let other = inner.split("::").next()?;
+        let path = if top == "main" { path.replacen("callboard::", "crate::", 1) } else { path };
+        let mut from = own.clone();
+        from.extend((line > lines_before_tests).then_some("tests"));
+        // Any other path can start with a submodule.
+        let relative = || from.iter().copied().chain(path.split("::")).collect();
+        let target = modules::absolute(&from, &path).or_else(|| (own.len() > 1).then(relative))?;
+        let other = (target.len() > 1).then(|| row_name(&target[1..]))?;
         let is_allowed =
             allowed == "*" || other == module || allowed.split(' ').any(|name| name == other);
         (!is_allowed).then(|| file.violation(line, format!("{module} may not use {other}")))
     };
-    file.named_paths().into_iter().filter_map(violation).collect()
+    let paths = file.named_paths().into_iter().filter(|(_, path)| path.contains("::"));
+    paths.filter_map(violation).collect()
 }
 
 /// Only `src/cli/` imports the client crates, and the crates under `crates/` do not import the
@@ -482,7 +498,7 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 22] = [
+    let cases: [(Rule, &str, &str, usize); 28] = [
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
         (check_crate_imports, "src/http/x.rs", "use callboard_client::rpc;", 1),
@@ -502,6 +518,12 @@ fn each_rule_finds_violations() {
             1,
         ),
         (check_imports, "src/http/x.rs", "fn f() {\n    crate::node::run();\n}", 2),
+        (check_imports, "src/startup/engine.rs", "use super::network::Rounds;", 1),
+        (check_imports, "src/startup/mod.rs", "pub use network::Rounds;", 1),
+        (check_imports, "src/startup/engine.rs", "use crate::config::Config;", 1),
+        (check_imports, "src/http/x.rs", "use crate::startup::{network, replacement};", 1),
+        (check_imports, "src/main.rs", "use callboard::{cli, storage};", 1),
+        (check_purity, "src/startup/adoption/x.rs", "use tokio::time::sleep;", 1),
         (check_imports, "src/new.rs", "use crate::types::Index;", 1),
         (check_no_actors, "src/http/x.rs", "use crate::actors::{mailbox, store::actor::Store};", 1),
         (check_no_actors, "src/actors/store/engine.rs", "use super::actor::Store;", 1),
@@ -533,6 +555,7 @@ fn each_rule_finds_violations() {
             "src/storage/x.rs",
             "//! No `HashMap`, no `std::fs`.\nlet rand = 1; // std::thread",
         ),
+        (check_imports, "src/startup/network/x.rs", "use crate::{config, startup::Ask};"),
         (check_imports, "src/cli/x.rs", "use crate::node;"),
         (check_crate_imports, "src/cli/x.rs", "use callboard_ctl::run;"),
         (check_crate_imports, "src/http/x.rs", "use callboard_common::cluster;"),

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use callboard::admission::startup::{
+use callboard::startup::eligibility::{Applicant, EligibilityError, EligibilityPolicy};
+use callboard::startup::{
     Answer, Ask, InitialMembership, NotReplaced, Progress, Refusal, StartupOptions, Wait,
 };
-use callboard::admission::{AdmissionError, AdmissionPolicy, Applicant};
 use callboard::storage::mvcc::Member as MemberRecord;
 use callboard::storage::sim_disk::SimDisk;
 use callboard::types::{ClusterId, MemberId};
@@ -136,9 +136,9 @@ impl World {
         // With a wiped disk, a founding quorum could start a second history: see `refounding`.
         let has_wipe = self.plan.0.iter().any(|it| matches!(it.fault, Fault::WipeDisk { .. }));
         let policy = match member.accepts_any_quorum {
-            true => AdmissionPolicy::AnyQuorum,
-            false if has_wipe => AdmissionPolicy::AllFounders,
-            false => AdmissionPolicy::FoundingQuorum,
+            true => EligibilityPolicy::AnyQuorum,
+            false if has_wipe => EligibilityPolicy::AllFounders,
+            false => EligibilityPolicy::FoundingQuorum,
         };
         let applicant = Applicant { own, initial, is_new: member.founder, policy };
         self.members[m].applicant = Some(applicant.clone());
@@ -223,7 +223,7 @@ impl World {
                     self.excuse_lost_member();
                 }
             }
-            Refusal::Admission(AdmissionError::AlreadyBootstrapped { .. }) => {
+            Refusal::Ineligible(EligibilityError::AlreadyBootstrapped { .. }) => {
                 let what = format!("member {} has never started: {refusal}", m + 1);
                 self.check(Err(Invariant::UnusedId.broken(what)));
             }

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard::actors::mailbox::ReplySender;
-use callboard::admission::rejoin::Reply;
-use callboard::admission::replacement::{LocalView, Replacements, Role, Verdict};
-use callboard::admission::startup::Answer;
 use callboard::command::{Command, MemberChange};
+use callboard::startup::Answer;
+use callboard::startup::rejoin::Reply;
+use callboard::startup::replacement::{LocalView, Replacements, Role, Verdict};
 use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::State;
 use callboard::storage::recovery;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use callboard::admission::Applicant;
-use callboard::admission::startup::{
+use callboard::startup::eligibility::Applicant;
+use callboard::startup::{
     self, Answer, Ask, Directory, Host, InitialMembership, Loaded, Progress, Refusal,
     StartupOptions,
 };

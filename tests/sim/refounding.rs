@@ -14,11 +14,11 @@ use bytes::Bytes;
 use callboard::actors::peer::UploadOutcome;
 use callboard::actors::raft_node::conf_change::conf_state;
 use callboard::actors::raft_node::engine::{RaftEffect, RaftEngine, RaftInput, RaftStartState};
-use callboard::admission::startup::{Answer, Ask, Input, Startup, StartupOptions, StartupStep};
-use callboard::admission::{AdmissionPolicy, Applicant, is_lone_founder};
 use callboard::command::{Command, MemberChange, Proposal, ProposalId};
 use callboard::identity::cluster_id;
 use callboard::published::{MemberIdentity, PublishedState};
+use callboard::startup::eligibility::{Applicant, EligibilityPolicy, is_lone_founder};
+use callboard::startup::{Answer, Ask, Input, Startup, StartupOptions, StartupStep};
 use callboard::storage::data_dir::DataDir;
 use callboard::storage::disk::Disk;
 use callboard::storage::known_peers::{KnownPeers, init_roster};
@@ -76,7 +76,7 @@ enum Process {
 
 struct Refounding {
     random: Random,
-    policy: AdmissionPolicy,
+    policy: EligibilityPolicy,
     /// The number of initial members. A lone founder is grown to three.
     founders: usize,
     cluster: ClusterId,
@@ -110,7 +110,7 @@ pub fn run(options: &Options, stats: &mut Stats) -> Result<(), Violation> {
     let mut world = Refounding {
         copies: Vec::new(),
         copied_at,
-        policy: random.pick(&[AdmissionPolicy::FoundingQuorum, AdmissionPolicy::AnyQuorum]),
+        policy: random.pick(&[EligibilityPolicy::FoundingQuorum, EligibilityPolicy::AnyQuorum]),
         random,
         founders,
         cluster: cluster_id(&(0..founders).map(|m| member(m).id).collect::<Vec<_>>()),
@@ -290,7 +290,7 @@ impl Refounding {
         }
     }
 
-    /// Runs one round of admission for a member without data.
+    /// Runs one round of startup for a member without data.
     fn query_peers(&mut self, m: usize) {
         let reachable = (0..self.size()).filter(|&other| self.can_talk(m, other));
         let reports: Vec<_> = reachable.filter_map(|it| Some((it, self.report(it)?))).collect();

@@ -14,8 +14,8 @@ use tokio::{
 use super::{PeerResponse, json};
 use crate::{
     actors::{mailbox::Mailbox, raft_node::ReadIndex},
-    admission::is_lone_founder,
     published::PublishedState,
+    startup::eligibility::is_lone_founder,
     storage::{
         disk::DiskError,
         known_peers::KnownPeers,

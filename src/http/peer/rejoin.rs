@@ -19,10 +19,10 @@ use tokio::{
 
 use super::{PeerApiContext, PeerResponse, json, pages, text};
 use crate::{
-    admission::replacement::{LocalView, Replacements, Role, Verdict},
     command::{Command, MemberChange},
     metrics::RejoinEvent,
     service::{ApiContext, membership::rejoin_log::RejoinLog},
+    startup::replacement::{LocalView, Replacements, Role, Verdict},
     storage::apply::Applied,
     tls::PeerAddress,
     types::MemberId,

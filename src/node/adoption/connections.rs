@@ -7,8 +7,8 @@ use tokio::time::timeout;
 
 use super::{late::known_peer_urls, preflight::AdoptionError};
 use crate::{
-    bootstrap::blocks_own_upgrade,
     config::{Config, Url},
+    startup::network::blocks_own_upgrade,
     storage::{
         disk::RealDisk,
         etcd_dir::{self, EtcdPaths},

@@ -13,11 +13,11 @@ use rustix::{
 };
 
 use crate::{
-    admission::adoption::JoinError,
     clock::wall_clock,
     command::PasswordHash,
     config::Config,
     metrics::{InsufficientMemory, fatal_limit},
+    startup::adoption::JoinError,
     storage::{
         adoption::EtcdFilesError,
         disk::{Disk as _, DiskError, RealDisk},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use callboard::{
-    admission::adoption::{
+    startup::adoption::{
         Awaited, JoinError, Peer,
         driver::{self, AdoptionEvent, AdoptionHost, AdoptionOptions, EtcdData, Polling},
     },

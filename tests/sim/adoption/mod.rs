@@ -15,7 +15,7 @@ use std::{
 };
 
 use callboard::{
-    admission::adoption::{
+    startup::adoption::{
         Awaited, CONFIRMATION_WAIT, Peer,
         driver::{AdoptionOptions, EtcdData},
         lacks_confirmation,

@@ -1,4 +1,4 @@
-//! Carries out the rounds of queries that [`crate::admission::startup`] asks for.
+//! Carries out the rounds of queries that [`crate::startup`] asks for.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use super::{
     remote::{self, Addresses, QueryError},
 };
 use crate::{
-    admission::startup::{Answer, Ask},
+    startup::{Answer, Ask},
     storage::mvcc::Member,
     tls::Dialer,
     wire::{rejoin::RejoinRequest, report::PeerReport},

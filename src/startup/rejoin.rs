@@ -5,12 +5,12 @@
 //! 2. The member repeats its request. The leader removes the old ID and adds the successor.
 //! 3. The member moves any old files aside, and starts as the successor.
 //!
-//! After a crash, [`Rejoin::resume`] continues from the record. [`super::startup`] calls these
+//! After a crash, [`Rejoin::resume`] continues from the record. [`super::Startup`] calls these
 //! steps.
 
 use std::collections::BTreeSet;
 
-use super::{Admission, AdmissionError};
+use super::eligibility::{Eligibility, EligibilityError};
 use crate::{
     storage::{
         aside::AsideNumber,
@@ -83,20 +83,20 @@ pub fn is_disk_failing(last: Option<&RejoinRecord>, now: UnixNanos) -> bool {
 }
 
 impl Rejoin {
-    /// Begins a rejoin after `admission` has failed with `error`. `corrupt_at` is the current time
+    /// Begins a rejoin after `eligibility` has failed with `error`. `corrupt_at` is the current time
     /// if the data directory has unusable files. Returns `None` unless the error is that of a
     /// member that has lost its data.
     pub fn begin(
-        admission: &Admission,
-        error: &AdmissionError,
+        eligibility: &Eligibility,
+        error: &EligibilityError,
         corrupt_at: Option<UnixNanos>,
     ) -> Option<Rejoin> {
-        let &AdmissionError::AlreadyBootstrapped { id: member, .. } = error else { return None };
-        let Member { name, peer_urls, .. } = admission.applicant().own.clone();
-        let cluster = admission.cluster_of(member)?;
+        let &EligibilityError::AlreadyBootstrapped { id: member, .. } = error else { return None };
+        let Member { name, peer_urls, .. } = eligibility.applicant().own.clone();
+        let cluster = eligibility.cluster_of(member)?;
         let request =
             RejoinRequest { cluster, member, name, peer_urls, ..RejoinRequest::default() };
-        Some(Rejoin { request, peers: admission.peer_urls(), corrupt_at, record: None })
+        Some(Rejoin { request, peers: eligibility.peer_urls(), corrupt_at, record: None })
     }
 
     /// Continues the rejoin that `record` describes, for the member with the name and peer URLs of
@@ -139,12 +139,12 @@ impl Rejoin {
 
     /// Returns whether the reports show that no leader will ever carry this rejoin out, because the
     /// cluster has been restored or rebuilt. An agreement is given up only on the word of most peers.
-    pub fn is_obsolete(&self, reports: &Admission) -> bool {
+    pub fn is_obsolete(&self, reports: &Eligibility) -> bool {
         let RejoinRequest { cluster, member, .. } = self.request;
         if self.record.is_none() {
             return !reports.has_started(cluster, member);
         }
-        let reported = self.peers.iter().filter(|url| reports.reports.contains_key(*url)).count();
+        let reported = self.peers.iter().filter(|url| reports.has_report_from(url)).count();
         2 * reported > self.peers.len() && reports.views_of(cluster).next().is_none()
     }
 

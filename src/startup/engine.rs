@@ -2,12 +2,12 @@
 
 use std::{mem, time::Duration};
 
-use super::contract::{Answer, Ask, InitialMembership, NotReplaced, Refusal, StartupOptions, Wait};
+use super::{
+    contract::{Answer, Ask, InitialMembership, NotReplaced, Refusal, StartupOptions, Wait},
+    eligibility::{Applicant, Decision, Eligibility, IsSameAddress},
+    rejoin::{Rejoin, RejoinStep, Reply, WaitReason},
+};
 use crate::{
-    admission::{
-        Admission, Applicant, Decision, IsSameAddress,
-        rejoin::{Rejoin, RejoinStep, Reply, WaitReason},
-    },
     storage::{
         mvcc::Member,
         roster::{Caller, Roster},
@@ -99,7 +99,7 @@ pub struct Startup {
     options: StartupOptions,
     /// What the directory held when it was last inspected.
     disk: DiskState,
-    admission: Option<Admission>,
+    eligibility: Option<Eligibility>,
     rejoin: Option<Rejoin>,
     then: Then,
 }
@@ -120,7 +120,7 @@ impl Startup {
         Startup {
             options,
             disk: DiskState::Empty,
-            admission: None,
+            eligibility: None,
             rejoin: None,
             then: Then::StartupStep(StartupStep::Inspect),
         }
@@ -136,7 +136,7 @@ impl Startup {
         match input {
             Input::Found(disk) => self.found(disk),
             Input::Discovered(applicant) => {
-                self.admission = Some(Admission::new(applicant));
+                self.eligibility = Some(Eligibility::new(applicant));
                 match self.rejoin {
                     Some(_) => self.request_rejoin("resuming an interrupted replacement"),
                     None => self.ask(None),
@@ -150,17 +150,17 @@ impl Startup {
                 Then::StartupStep(StartupStep::Inspect),
             ),
             Input::Answered { answers, now, is_same, .. } => {
-                let (admission, mut replies) = (self.admission(), Vec::new());
+                let (eligibility, mut replies) = (self.eligibility(), Vec::new());
                 for (url, answer) in answers {
                     match answer {
-                        Answer::Report(report) => admission.record(&url, report),
-                        Answer::Busy => admission.record_busy(&url),
+                        Answer::Report(report) => eligibility.record(&url, report),
+                        Answer::Busy => eligibility.record_busy(&url),
                         Answer::Reply(reply) => replies.push(reply),
                     }
                 }
                 match self.rejoin {
                     Some(_) => self.continue_rejoin(replies),
-                    None => self.admit(now, is_same),
+                    None => self.check_eligibility(now, is_same),
                 }
             }
             Input::Done => {
@@ -177,7 +177,7 @@ impl Startup {
     }
 
     fn found(&mut self, disk: DiskState) -> StartupStep {
-        (self.admission, self.rejoin, self.disk) = (None, None, disk);
+        (self.eligibility, self.rejoin, self.disk) = (None, None, disk);
         let StartupOptions { may_rejoin, is_forced, process, .. } = self.options;
         match &mut self.disk {
             DiskState::Empty => StartupStep::Discover(None),
@@ -210,9 +210,9 @@ impl Startup {
     }
 
     /// Decides on the peers' reports.
-    fn admit(&mut self, now: Duration, is_same: IsSameAddress<'_>) -> StartupStep {
-        let decision = self.admission().decide(now, is_same);
-        let admission = self.admission.as_ref().expect("it has just decided");
+    fn check_eligibility(&mut self, now: Duration, is_same: IsSameAddress<'_>) -> StartupStep {
+        let decision = self.eligibility().decide(now, is_same);
+        let eligibility = self.eligibility.as_ref().expect("it has just decided");
         let (cause, corrupt_at, cluster, roster) = match &self.disk {
             DiskState::Unusable { found_at, known, roster, .. } => {
                 let cluster = known.as_ref().map(|(cluster, _)| *cluster);
@@ -222,7 +222,7 @@ impl Startup {
             _ => ("the data directory is empty", None, None, None),
         };
         let rejoin =
-            decision.as_ref().err().and_then(|it| Rejoin::begin(admission, it, corrupt_at));
+            decision.as_ref().err().and_then(|it| Rejoin::begin(eligibility, it, corrupt_at));
         if let Some(mut rejoin) = rejoin
             && self.options.may_rejoin
             && !self.options.is_forced
@@ -238,19 +238,19 @@ impl Startup {
                 self.ask(Some(Wait::Peers(awaited, peers)))
             }
             Ok(Decision::Wait(_, peers)) => self.ask(Some(Wait::Replacement(peers))),
-            // Whatever else admission allows, files make way only for the leader's replacement.
+            // Whatever else the reports allow, files make way only for the leader's replacement.
             _ if !is_empty => self.keep_files(NotReplaced::Unknown),
             Ok(Decision::Found) => {
                 if let Some(path) = &self.options.adopts_from {
                     return StartupStep::Refuse(Refusal::NothingToAdopt(path.clone()));
                 }
-                let Applicant { own, initial, .. } = admission.applicant();
-                let (cluster, founders) = (admission.new_cluster_id(), initial.clone());
+                let Applicant { own, initial, .. } = eligibility.applicant();
+                let (cluster, founders) = (eligibility.new_cluster_id(), initial.clone());
                 StartupStep::Load(Some(InitialMembership { cluster, own: own.id, founders }))
             }
             Ok(Decision::Join { own, cluster }) => join(cluster, own),
-            Err(error) if admission.may_pass(&error) => self.ask(Some(Wait::OtherCluster(error))),
-            Err(error) => StartupStep::Refuse(Refusal::Admission(error)),
+            Err(error) if eligibility.may_pass(&error) => self.ask(Some(Wait::OtherCluster(error))),
+            Err(error) => StartupStep::Refuse(Refusal::Ineligible(error)),
         }
     }
 
@@ -260,8 +260,8 @@ impl Startup {
 
     /// Decides on the replies to a rejoin request.
     fn continue_rejoin(&mut self, replies: Vec<Reply>) -> StartupStep {
-        let (rejoin, admission) =
-            self.rejoin.as_mut().zip(self.admission.as_ref()).expect("a request was sent");
+        let (rejoin, eligibility) =
+            self.rejoin.as_mut().zip(self.eligibility.as_ref()).expect("a request was sent");
         let reason = match rejoin.decide(replies) {
             RejoinStep::Record(successor) => {
                 return self.before(StartupStep::Record(successor), Then::SendRequest);
@@ -270,7 +270,7 @@ impl Startup {
                 let load = join(rejoin.request().cluster, own);
                 return self.before(StartupStep::SetAside, Then::StartupStep(load));
             }
-            RejoinStep::Wait(_) if rejoin.is_obsolete(admission) => RejoinRejection::Superseded,
+            RejoinStep::Wait(_) if rejoin.is_obsolete(eligibility) => RejoinRejection::Superseded,
             RejoinStep::Wait(reason) => return self.ask(Some(Wait::Leader(reason))),
             RejoinStep::Abandon(reason) => reason,
         };
@@ -296,13 +296,18 @@ impl Startup {
     }
 
     fn ask(&self, wait: Option<Wait>) -> StartupStep {
-        let admission = self.admission.as_ref().expect("the members are discovered first");
-        let mut urls = admission.peer_urls();
+        let eligibility = self.eligibility.as_ref().expect("the members are discovered first");
+        let mut urls = eligibility.peer_urls();
         urls.extend(self.rejoin.iter().flat_map(|rejoin| rejoin.peer_urls().iter().cloned()));
         // A member that has been part of a cluster must not help to found another.
         let is_new = matches!(self.disk, DiskState::Empty) && self.rejoin.is_none();
         let rejoin = self.rejoin.as_ref().map(|rejoin| rejoin.request().clone());
-        StartupStep::Ask(Ask { urls, rejoin, report: is_new.then(|| admission.own_report()), wait })
+        StartupStep::Ask(Ask {
+            urls,
+            rejoin,
+            report: is_new.then(|| eligibility.own_report()),
+            wait,
+        })
     }
 
     fn before(&mut self, first: StartupStep, then: Then) -> StartupStep {
@@ -310,8 +315,8 @@ impl Startup {
         first
     }
 
-    fn admission(&mut self) -> &mut Admission {
-        self.admission.as_mut().expect("the members are discovered first")
+    fn eligibility(&mut self) -> &mut Eligibility {
+        self.eligibility.as_mut().expect("the members are discovered first")
     }
 }
 

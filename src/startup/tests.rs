@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    admission::{AdmissionPolicy, Applicant, rejoin::Reply},
+    startup::{
+        eligibility::{Applicant, EligibilityPolicy},
+        rejoin::Reply,
+    },
     storage::{
         mvcc::Member,
         roster::{Caller, StoreSummary},
@@ -48,7 +51,7 @@ fn rejoining(disk: DiskState) -> Startup {
     let is_empty = matches!(disk, DiskState::Empty);
     let mut startup = Startup::new(StartupOptions { may_rejoin: true, ..Default::default() });
     assert!(matches!(startup.next(Input::Found(disk)), StartupStep::Discover(_)));
-    let (initial, policy) = ([1, 2, 3].map(member).to_vec(), AdmissionPolicy::AllFounders);
+    let (initial, policy) = ([1, 2, 3].map(member).to_vec(), EligibilityPolicy::AllFounders);
     let applicant = Applicant { own: member(1), initial: initial.clone(), is_new: true, policy };
     let StartupStep::Ask(ask) = startup.next(Input::Discovered(applicant)) else { panic!() };
     assert_eq!((ask.report.is_some(), ask.urls.len()), (is_empty, 2));

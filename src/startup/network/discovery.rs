@@ -1,33 +1,17 @@
-//! Determines the cluster and ID of a member without data.
-//!
-//! [`resolve`] finds the initial members, either in the configuration or through discovery (a token
-//! on a v2 or v3 server, or DNS). The [`Poller`] then queries them, for the decisions of
-//! [`crate::admission`]. The data directory is initialized with the result, so later startups skip
-//! both steps.
-
-mod adoption;
-mod dns;
-mod error;
-#[doc(hidden)]
-pub mod parsers;
-mod poller;
-mod remote;
-mod rounds;
-mod v2_discovery;
-mod v3_discovery;
+//! Finds the initial members of a cluster: in the configuration, under a token on a v2 or v3
+//! server, or in DNS.
 
 use callboard_common::dns::Resolver;
 use callboard_common::http1::HttpClient;
 
-pub use self::adoption::blocks_own_upgrade;
-pub use self::dns::{from_dns, system_resolver};
-pub use self::error::BootstrapError;
-pub use self::poller::Poller;
-pub use self::rounds::Rounds;
-
-use crate::admission::{AdmissionPolicy, Applicant};
+use super::{
+    dns::{from_dns, system_resolver},
+    error::BootstrapError,
+    v2_discovery, v3_discovery,
+};
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
 use crate::identity::member_id;
+use crate::startup::eligibility::{Applicant, EligibilityPolicy};
 use crate::storage::mvcc::Member;
 use crate::tls::{Dialer, TlsConfig};
 
@@ -105,11 +89,11 @@ pub async fn resolve_with(
         initial: members,
         is_new: config.initial_cluster_state == ClusterState::New,
         policy: if config.unsafe_quorum_bootstrap {
-            AdmissionPolicy::AnyQuorum
+            EligibilityPolicy::AnyQuorum
         } else if config.wait_for_all_founders || config.auto_rejoin {
-            AdmissionPolicy::AllFounders
+            EligibilityPolicy::AllFounders
         } else {
-            AdmissionPolicy::FoundingQuorum
+            EligibilityPolicy::FoundingQuorum
         },
     }))
 }
@@ -162,7 +146,7 @@ fn entry(name: &str, urls: &[String]) -> String {
 }
 
 /// Parses the values that the members stored under a discovery token. Names must be unique.
-fn entries_to_members(
+pub(super) fn entries_to_members(
     entries: &[String],
     token: &str,
 ) -> Result<Vec<InitialMember>, BootstrapError> {

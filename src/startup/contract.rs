@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, fmt, path::PathBuf};
 
-use crate::admission::{
-    AdmissionError, Awaited,
+use super::{
+    eligibility::{Awaited, EligibilityError},
     rejoin::{Reply, WaitReason},
 };
 use crate::{
@@ -71,7 +71,7 @@ pub enum Wait {
     /// It cannot use its files, and needs reports from these peers.
     Replacement(Vec<Member>),
     /// Another cluster is in the way.
-    OtherCluster(AdmissionError),
+    OtherCluster(EligibilityError),
     /// The leader has not replaced it yet.
     Leader(WaitReason),
 }
@@ -99,9 +99,9 @@ impl fmt::Display for Wait {
 /// Why a member must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The member has no data, and is not admitted.
+    /// The member has no data, and is not eligible to start.
     #[error(transparent)]
-    Admission(AdmissionError),
+    Ineligible(EligibilityError),
     /// There is no data although `adopt-etcd-data` is set, and no cluster to join.
     #[error(
         "{} has no data to adopt, and no peer has any; check data-dir and its volume, or remove \

@@ -2,7 +2,7 @@
 
 use hickory_resolver::proto::op::Message;
 
-use super::{dns, entries_to_members, remote, v2_discovery, v3_discovery};
+use super::{discovery::entries_to_members, dns, remote, v2_discovery, v3_discovery};
 use crate::wire::{
     rejoin::{RejoinRequest, RejoinResponse},
     report::PeerReport,

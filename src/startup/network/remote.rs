@@ -8,8 +8,8 @@ use callboard_common::http1::{FetchError, HttpClient, Upload};
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
-use crate::admission::{rejoin::Reply, startup::Answer};
 use crate::config::Url;
+use crate::startup::{Answer, rejoin::Reply};
 use crate::storage::mvcc::Member;
 
 use crate::types::{ClusterId, MemberId};

@@ -4,9 +4,13 @@ use std::path::Path;
 
 use super::*;
 use crate::{
-    admission::{Applicant, replacement::Verdict, replacement::tests::Leader},
     command::MemberChange,
     identity::successor_id,
+    startup::{
+        eligibility::{Applicant, EligibilityPolicy},
+        replacement::Verdict,
+        replacement::tests::Leader,
+    },
     storage::sim_disk::{Crash, SimDisk},
     types::ClusterId,
     wire::report::{ClusterView, PeerReport},
@@ -19,22 +23,21 @@ fn own() -> Member {
     Leader::of(3).state.members()[0].clone()
 }
 
-/// Returns the admission of a member whose peer reports that it has started.
-fn rejected() -> Admission {
+/// Returns the eligibility of a member whose peer reports that it has started.
+fn rejected() -> Eligibility {
     let state = Leader::of(3).state;
-    let (initial, policy) =
-        (state.members().to_vec(), crate::admission::AdmissionPolicy::AllFounders);
-    let mut admission = Admission::new(Applicant { own: own(), initial, is_new: true, policy });
+    let (initial, policy) = (state.members().to_vec(), EligibilityPolicy::AllFounders);
+    let mut eligibility = Eligibility::new(Applicant { own: own(), initial, is_new: true, policy });
     let (connected, roster, index) = (std::iter::empty(), Roster::default(), state.applied_index);
     let view = ClusterView::new(ClusterId(9), MemberId(2), &state, connected, roster, index);
-    admission.record("http://m2:2380", PeerReport::Running(view));
-    admission
+    eligibility.record("http://m2:2380", PeerReport::Running(view));
+    eligibility
 }
 
 fn begin() -> Rejoin {
-    let mut admission = rejected();
-    let error = admission.decide(std::time::Duration::ZERO, &|a, b| a == b).unwrap_err();
-    Rejoin::begin(&admission, &error, Some(UnixNanos(5))).unwrap()
+    let mut eligibility = rejected();
+    let error = eligibility.decide(std::time::Duration::ZERO, &|a, b| a == b).unwrap_err();
+    Rejoin::begin(&eligibility, &error, Some(UnixNanos(5))).unwrap()
 }
 
 fn open(disk: &SimDisk) -> DataDir {
@@ -164,7 +167,7 @@ fn a_rejoin_ends_when_its_cluster_is_gone() {
     let (disk, mut reports) = (SimDisk::new(), rejected());
     let (requested, mut agreed) = (begin(), begin());
     agreed.record_agreement(&disk, &open(&disk), MemberId(7)).unwrap();
-    let obsolete = |reports: &Admission| [&requested, &agreed].map(|it| it.is_obsolete(reports));
+    let obsolete = |reports: &Eligibility| [&requested, &agreed].map(|it| it.is_obsolete(reports));
     reports.record_busy("http://m2:2380");
     assert_eq!(obsolete(&reports), [false, false]);
     reports.record("http://m2:2380", PeerReport::Empty { cluster: None });

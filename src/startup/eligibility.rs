@@ -8,14 +8,7 @@
 //! While no peer reports data, a quorum founds a new cluster. It cannot know about data on members
 //! that do not respond. If they have some, the rosters keep the two histories apart.
 //!
-//! This is a pure engine: [`startup`] has the reports collected, and acts on the decision. With
-//! `--auto-rejoin`, a member that has lost its data obtains a new ID: see [`rejoin`] for its side
-//! and [`replacement`] for the leader's.
-
-pub mod adoption;
-pub mod rejoin;
-pub mod replacement;
-pub mod startup;
+//! [`Startup`](super::Startup) has the reports collected, and acts on the decision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +30,7 @@ const FOUNDING_DELAY: Duration = Duration::from_secs(3);
 
 /// Which reports a member without data can do without.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AdmissionPolicy {
+pub enum EligibilityPolicy {
     /// A quorum founds a new cluster after a delay.
     #[default]
     FoundingQuorum,
@@ -57,7 +50,7 @@ pub struct Applicant {
     /// Whether `initial-cluster-state` is `new`.
     pub is_new: bool,
     /// Which reports it can do without.
-    pub policy: AdmissionPolicy,
+    pub policy: EligibilityPolicy,
 }
 
 impl Applicant {
@@ -69,7 +62,7 @@ impl Applicant {
         initial.push(own.clone());
         initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));
         initial.dedup_by(|one, other| one.peer_urls == other.peer_urls);
-        Applicant { own, initial, is_new: true, policy: AdmissionPolicy::AllFounders }
+        Applicant { own, initial, is_new: true, policy: EligibilityPolicy::AllFounders }
     }
 }
 
@@ -125,7 +118,7 @@ pub enum Awaited {
 
 /// Why a member without data must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AdmissionError {
+pub enum EligibilityError {
     /// The member has started before, so it has lost its data.
     #[error(
         "member {id:x} ({name:?}) has already been bootstrapped: it has lost its data and cannot \
@@ -210,7 +203,7 @@ pub fn is_lone_founder(
 /// A report holds until the same URL sends another. In particular, a peer that has reported data and
 /// then stops still forbids a new cluster.
 #[derive(Debug)]
-pub struct Admission {
+pub struct Eligibility {
     applicant: Applicant,
     /// The latest report from each peer URL.
     reports: BTreeMap<String, PeerReport>,
@@ -220,10 +213,15 @@ pub struct Admission {
     quorum_since: Option<Duration>,
 }
 
-impl Admission {
+impl Eligibility {
     /// Creates the engine with no reports.
-    pub fn new(applicant: Applicant) -> Admission {
-        Admission { applicant, reports: BTreeMap::new(), busy: BTreeSet::new(), quorum_since: None }
+    pub fn new(applicant: Applicant) -> Eligibility {
+        Eligibility {
+            applicant,
+            reports: BTreeMap::new(),
+            busy: BTreeSet::new(),
+            quorum_since: None,
+        }
     }
 
     /// Returns the configuration.
@@ -261,6 +259,11 @@ impl Admission {
         self.reports.insert(url.to_owned(), report);
     }
 
+    /// Returns whether the member at a peer URL has reported.
+    pub(super) fn has_report_from(&self, url: &str) -> bool {
+        self.reports.contains_key(url)
+    }
+
     /// Records that the member at a peer URL is [busy](crate::wire::report::Busy).
     pub fn record_busy(&mut self, url: &str) {
         self.busy.insert(url.to_owned());
@@ -270,11 +273,11 @@ impl Admission {
 
     /// Returns whether an error may pass without a change to this member: it comes from a cluster
     /// other than the one to be founded, which may be about to be rebuilt or to add this member.
-    pub fn may_pass(&self, error: &AdmissionError) -> bool {
+    pub fn may_pass(&self, error: &EligibilityError) -> bool {
         let cluster = match *error {
-            AdmissionError::AlreadyBootstrapped { id, .. } => self.cluster_of(id),
-            AdmissionError::NotAMember { cluster, .. }
-            | AdmissionError::OtherToken { cluster, .. } => Some(cluster),
+            EligibilityError::AlreadyBootstrapped { id, .. } => self.cluster_of(id),
+            EligibilityError::NotAMember { cluster, .. }
+            | EligibilityError::OtherToken { cluster, .. } => Some(cluster),
             _ => None,
         };
         self.applicant.is_new && cluster.is_some_and(|id| id != self.new_cluster_id())
@@ -285,7 +288,7 @@ impl Admission {
         &mut self,
         now: Duration,
         is_same: IsSameAddress<'_>,
-    ) -> Result<Decision, AdmissionError> {
+    ) -> Result<Decision, EligibilityError> {
         let is_forming = self.applicant.is_new && self.views().all(|(_, it)| self.is_unused(it));
         if is_forming {
             return Ok(self.decide_founding(now));
@@ -294,14 +297,14 @@ impl Admission {
         let Applicant { own, initial, is_new, policy } = &self.applicant;
         let Some((url, view)) = self.newest_view(is_same) else {
             if !is_new && initial.len() == 1 {
-                return Err(AdmissionError::NoOtherMember);
+                return Err(EligibilityError::NoOtherMember);
             }
             let others = initial.iter().filter(|member| member.id != own.id);
             return Ok(Decision::Wait(Awaited::Cluster, others.cloned().collect()));
         };
         let entry = self.own_entry(view, is_same);
         if let Some(entry) = entry.filter(|entry| self.has_started(view.cluster, entry.id)) {
-            return Err(AdmissionError::AlreadyBootstrapped {
+            return Err(EligibilityError::AlreadyBootstrapped {
                 id: entry.id,
                 name: own.name.clone(),
             });
@@ -317,7 +320,7 @@ impl Admission {
             .views_of(view.cluster)
             .any(|other| other.is_linearizable && self.own_entry(other, is_same) == entry);
         let not_a_member =
-            || AdmissionError::NotAMember { url: url.clone(), cluster: view.cluster };
+            || EligibilityError::NotAMember { url: url.clone(), cluster: view.cluster };
         let checked = if *is_new { Ok(()) } else { self.check_members(view, is_same) };
         let entry = match checked.and_then(|()| entry.ok_or_else(not_a_member)) {
             Ok(entry) => entry,
@@ -332,7 +335,7 @@ impl Admission {
             && view.cluster != self.new_cluster_id()
             && !view.members.iter().any(is_configured);
         if *is_new && has_other_token && !entry.name.is_empty() {
-            return Err(AdmissionError::OtherToken { url: url.clone(), cluster: view.cluster });
+            return Err(EligibilityError::OtherToken { url: url.clone(), cluster: view.cluster });
         }
         let is_witness = |voter: &&Member| {
             self.views_of(view.cluster).any(|it| it.reporter == Some(voter.id) && it.is_settled)
@@ -341,7 +344,7 @@ impl Admission {
         let is_confirmed = awaited.is_empty()
             || (entry.learner && is_linearizable)
             || (!entry.learner && 2 * others.filter(is_witness).count() >= size)
-            || (*policy == AdmissionPolicy::AnyQuorum && 2 * awaited.len() < size);
+            || (*policy == EligibilityPolicy::AnyQuorum && 2 * awaited.len() < size);
         if !is_confirmed {
             return Ok(Decision::Wait(Awaited::Confirmation, awaited));
         }
@@ -383,14 +386,14 @@ impl Admission {
         let is_missing = |member: &&Member| !founders.contains(member) && !joiners.contains(member);
         let missing: Vec<Member> = others().filter(is_missing).cloned().collect();
         let is_quorum = 2 * (founders.len() + 1) > initial.len();
-        let is_possible = is_quorum && (busy.is_empty() || *policy == AdmissionPolicy::AnyQuorum);
+        let is_possible = is_quorum && (busy.is_empty() || *policy == EligibilityPolicy::AnyQuorum);
         self.quorum_since = is_possible.then(|| self.quorum_since.unwrap_or(now));
         let has_waited = self.quorum_since.is_some_and(|since| now >= since + FOUNDING_DELAY);
         match policy {
-            AdmissionPolicy::AnyQuorum if is_possible => Decision::Found,
+            EligibilityPolicy::AnyQuorum if is_possible => Decision::Found,
             _ if !busy.is_empty() => Decision::Wait(Awaited::Busy, busy),
             _ if missing.is_empty() => Decision::Found,
-            AdmissionPolicy::AllFounders => Decision::Wait(Awaited::AllFounders, missing),
+            EligibilityPolicy::AllFounders => Decision::Wait(Awaited::AllFounders, missing),
             _ if has_waited => Decision::Found,
             _ => Decision::Wait(Awaited::Quorum, missing),
         }
@@ -410,7 +413,7 @@ impl Admission {
         })
     }
 
-    fn views_of(&self, cluster: ClusterId) -> impl Iterator<Item = &ClusterView> {
+    pub(super) fn views_of(&self, cluster: ClusterId) -> impl Iterator<Item = &ClusterView> {
         self.views().map(|(_, view)| view).filter(move |view| view.cluster == cluster)
     }
 
@@ -440,7 +443,7 @@ impl Admission {
         by_urls.or_else(|| view.members.iter().find(|member| member.id == own.id))
     }
 
-    fn has_started(&self, cluster: ClusterId, id: MemberId) -> bool {
+    pub(super) fn has_started(&self, cluster: ClusterId, id: MemberId) -> bool {
         self.views_of(cluster).any(|view| view.has_started(id))
     }
 
@@ -463,19 +466,20 @@ impl Admission {
         &self,
         view: &ClusterView,
         is_same: IsSameAddress<'_>,
-    ) -> Result<(), AdmissionError> {
+    ) -> Result<(), EligibilityError> {
         let initial = &self.applicant.initial;
         let (configured, actual) = (initial.len(), view.members.len());
         if configured != actual {
-            return Err(AdmissionError::MemberCount { configured, actual });
+            return Err(EligibilityError::MemberCount { configured, actual });
         }
         let is_unknown = |configured: &&Member| {
             !view.members.iter().any(|member| is_same(&member.peer_urls, &configured.peer_urls))
         };
         let unknown = initial.iter().find(is_unknown);
-        unknown.map_or(Ok(()), |member| Err(AdmissionError::UnknownPeerUrls(member.clone())))
+        unknown.map_or(Ok(()), |member| Err(EligibilityError::UnknownPeerUrls(member.clone())))
     }
 }
 
 #[cfg(test)]
+#[path = "eligibility_tests.rs"]
 mod tests;

@@ -13,7 +13,7 @@ use super::{
     remote::{QUERY_TIMEOUT, QueryError},
 };
 use crate::{
-    admission::adoption::Peer,
+    startup::adoption::Peer,
     storage::mvcc::{
         State,
         codec::{self, CodecError},

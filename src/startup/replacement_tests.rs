@@ -9,9 +9,9 @@ use crate::{
 const OLD: MemberId = MemberId(1);
 const SILENCE: Duration = Duration::from_secs(1);
 
-pub(in crate::admission) struct Leader {
+pub(in crate::startup) struct Leader {
     engine: Replacements,
-    pub(in crate::admission) state: State,
+    pub(in crate::startup) state: State,
     role: Role,
     active: BTreeSet<MemberId>,
     connected: BTreeSet<MemberId>,
@@ -25,7 +25,7 @@ fn urls(id: u64) -> Vec<String> {
 
 impl Leader {
     /// Returns the leader of a cluster in which all members but the first respond.
-    pub(in crate::admission) fn of(size: u64) -> Leader {
+    pub(in crate::startup) fn of(size: u64) -> Leader {
         let member = |id| Member {
             id: MemberId(id),
             name: format!("m{id}"),
@@ -45,7 +45,7 @@ impl Leader {
     }
 
     /// Continues with a leader that knows only the replicated state.
-    pub(in crate::admission) fn fail_over(&mut self) {
+    pub(in crate::startup) fn fail_over(&mut self) {
         self.engine = Replacements::new(SILENCE);
     }
 
@@ -54,7 +54,7 @@ impl Leader {
         self.state.apply(self.state.applied_index.next(), Term(1), Some(&proposal));
     }
 
-    pub(in crate::admission) fn change(&mut self, change: MemberChange) {
+    pub(in crate::startup) fn change(&mut self, change: MemberChange) {
         assert_eq!(self.state.membership().check(&change), Ok(()));
         self.apply(Command::Members(change));
     }
@@ -73,7 +73,7 @@ impl Leader {
     }
 
     /// Decides one silence period after the previous request.
-    pub(in crate::admission) fn decide(&mut self, request: &RejoinRequest) -> Verdict {
+    pub(in crate::startup) fn decide(&mut self, request: &RejoinRequest) -> Verdict {
         self.now += SILENCE;
         let view = LocalView {
             cluster: ClusterId(9),

@@ -4,13 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     contract::{Answer, Ask, InitialMembership, Refusal, StartupOptions},
+    eligibility::Applicant,
     engine::{DiskState, Input, Startup, StartupStep},
+    rejoin::{Rejoin, is_disk_failing},
 };
 use crate::{
-    admission::{
-        Applicant,
-        rejoin::{Rejoin, is_disk_failing},
-    },
     storage::{
         data_dir::DataDir,
         disk::{Disk, DiskError},
