@@ -4,12 +4,16 @@
 //! The [`IMPORTS`] table defines which modules may import which; every other rule is a function.
 
 mod directory_cycles;
+mod files;
 mod modules;
 mod sibling_cycles;
+mod stale_entries;
 mod string_errors;
 
 use std::fs;
 use std::path::Path;
+
+use self::files::{all_files, root};
 
 /// The maximum file length. Split longer files by topic.
 const LINES_MAX: usize = 600;
@@ -50,25 +54,26 @@ fn top_module(path: &str) -> Option<&str> {
     path.strip_prefix("src/")?.split(['/', '.']).next()
 }
 
+/// The files of actors that must be pure although they are not engines.
+const BESIDE_ENGINES: [&str; 13] = [
+    "src/actors/raft_node/conf_change.rs",
+    "src/actors/raft_node/contract.rs",
+    "src/actors/raft_node/driver.rs",
+    "src/actors/raft_node/log.rs",
+    "src/actors/raft_node/proposals.rs",
+    "src/actors/raft_node/raft_core.rs",
+    "src/actors/raft_node/reads.rs",
+    "src/actors/raft_node/wal_entry.rs",
+    "src/actors/snapshotter/driver.rs",
+    "src/actors/store/compactor.rs",
+    "src/actors/store/lessor.rs",
+    "src/actors/store/v3_lessor.rs",
+    "src/actors/store/range_hub.rs",
+];
+
 /// Returns whether a file must be pure: no clock, I/O, threads, runtime, or collections with
 /// nondeterministic order.
 fn is_pure(path: &str) -> bool {
-    const BESIDE_ENGINES: [&str; 14] = [
-        "src/actors/raft_node/conf_change.rs",
-        "src/actors/raft_node/contract.rs",
-        "src/actors/raft_node/driver.rs",
-        "src/actors/raft_node/log.rs",
-        "src/actors/raft_node/proposals.rs",
-        "src/actors/raft_node/raft_core.rs",
-        "src/actors/raft_node/reads.rs",
-        "src/actors/raft_node/wal_entry.rs",
-        "src/actors/snapshotter/driver.rs",
-        "src/actors/store/compactor.rs",
-        "src/actors/store/lessor.rs",
-        "src/actors/store/v3_lessor.rs",
-        "src/actors/store/watch_hub.rs",
-        "src/actors/store/range_hub.rs",
-    ];
     match top_module(path) {
         Some("types" | "command" | "wire") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
@@ -384,57 +389,6 @@ fn check_links(file: &File) -> Vec<Violation> {
         }
     }
     violations
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-/// Returns all text files in the project, excluding build output.
-fn all_files() -> Vec<File> {
-    let mut files = Vec::new();
-    let folders = [
-        "src",
-        "crates",
-        "tests",
-        "benches",
-        "docs",
-        "config",
-        ".ci",
-        "fuzz/src",
-        "fuzz/fuzz_targets",
-    ];
-    for folder in folders {
-        collect(folder, &mut files);
-    }
-    let own = ["build.rs", "check", "Cargo.toml", "clippy.toml", "deny.toml", "rustfmt.toml"];
-    let pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
-    for name in own.into_iter().chain(pages) {
-        read(name, &mut files);
-    }
-    files
-}
-
-fn collect(folder: &str, files: &mut Vec<File>) {
-    let Ok(entries) = fs::read_dir(root().join(folder)) else { return };
-    let mut names: Vec<_> =
-        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    names.sort();
-    for name in names.into_iter().filter(|name| name != "proptest-regressions") {
-        let path = format!("{folder}/{name}");
-        if root().join(&path).is_dir() {
-            collect(&path, files);
-        } else {
-            read(&path, files);
-        }
-    }
-}
-
-/// Adds a file if it exists and is text.
-fn read(path: &str, files: &mut Vec<File>) {
-    if let Ok(text) = fs::read_to_string(root().join(path)) {
-        files.push(File { path: path.to_owned(), text });
-    }
 }
 
 #[test]
