@@ -20,6 +20,7 @@ mod greeting;
 mod http_setup;
 mod listening;
 mod machine;
+mod member;
 mod peering;
 mod ports;
 mod publish;
@@ -30,31 +31,23 @@ mod stop;
 mod timed_disk;
 mod wiring;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
-use actix::{Actor, Arbiter};
+use actix::Arbiter;
 use futures_util::FutureExt as _;
 
-use self::{
-    backup::BackupHandle,
-    runtime::{MemberRuntime, PeerTransport},
-    stop::StopReason,
-};
+use self::{member::RunningMember, stop::StopReason};
 use crate::{
     actors::proposal::ProposeError,
     config::{Config, ConfigFile, ConfigSources, ProxyMode},
-    http::{self, server::HttpServer},
     metrics::Metrics,
-    service::{self, ApiContext},
     startup::{Refusal, network::BootstrapError},
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{DiskError, RealDisk},
         member_init::MemberInitError,
     },
-    systemd,
     telemetry::Telemetry,
-    types::Revision,
 };
 
 pub use adoption::{AdoptionError, check as check_adoption};
@@ -194,6 +187,7 @@ pub fn run(
     result
 }
 
+/// Takes a member through its life: opens its data, starts it, serves clients and shuts it down.
 async fn serve(
     config: &Config,
     file: Option<ConfigFile>,
@@ -226,142 +220,40 @@ async fn serve(
             return Ok(RunOutcome::Stopped);
         }
     };
-    if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
-        return Err(RunError::Removed);
-    }
-    actix::spawn(adoption::report_kept_files(config, Arc::clone(&metrics)));
-    let dns = dns::BoundDns::bind(config)?;
-    let peers =
-        PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
     let founders = opened.founders.clone();
-    let runtime = MemberRuntime::start(config, opened, &metrics, peers, arbiter)?;
-    let authenticator = http_setup::authenticator(config)?;
-    let audit = http_setup::open_audit_log(config)?;
-    let certificate_metrics = ports.certificates.metrics(&dialer);
-    backup::export_problems(&runtime.metrics);
-    let backup = config.backup_to.as_ref().map(|to| runtime.start_backup(config, to));
-    let backup = backup.transpose().map_err(system("starting the backup"))?;
-    let mut api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
-    api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
-    api.backup = backup.as_ref().map(BackupHandle::full_backups);
-    let api = Arc::new(api);
-    if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
-        let api = Arc::clone(&api);
-        runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
-    }
-    runtime.peering.connect_api(&api);
-    boot::log_capacity(config);
-    let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
-    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
-    actix::spawn(machine::report_promotion(Arc::clone(&api)));
-    // DNS needs no leader, so it starts as soon as the data is loaded.
-    let _dns = match dns {
-        Some(dns) => Some(dns.start(config, &api).await?),
-        None => None,
-    };
-    let raft_node = runtime.actors.raft_node.clone();
-    let publishing =
-        publish::publish(config, &runtime.published, raft_node, &runtime.actors.raft_limiter);
-    let publishing = async {
-        publishing.await?;
-        founding::set_cluster_version(&api, founders).await;
-        Ok::<(), RunError>(())
-    };
-    tokio::pin!(publishing);
-    let election_timeout = config.election_timeout;
-    actix::spawn(publish::log_availability(Arc::clone(&runtime.published), election_timeout));
-    // A member that cannot catch up still serves the requests that need no quorum, and tells other
-    // clients why it cannot serve them. It does not report readiness.
+    let member =
+        RunningMember::start(config, opened, &mut ports, dialer, &metrics, arbiter, telemetry)
+            .await?;
+
+    let mut publishing = pin!(member.publish(founders));
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
-        () = publish::stuck_for(10 * election_timeout, &runtime.published) => false,
-        reason = runtime.wait_for_stop(&mut signals) => {
-            reason.log();
-            runtime.stop().await;
-            return match reason {
-                StopReason::Removed => Err(RunError::Removed),
-                StopReason::Signal(_) => Ok(RunOutcome::Stopped),
-                StopReason::Superseded | StopReason::LoadSnapshot => Ok(restart_unless_stopped(&mut signals)),
-            };
+        () = member.stuck() => false,
+        reason = member.wait_for_stop(&mut signals) => {
+            member.abort_startup(reason).await?;
+            return Ok(outcome_of(reason, &mut signals));
         }
     };
-    // This thread sends the ticks, so work that grows with the number of clients gets another.
-    let client_arbiter = Arbiter::new();
-    let server = {
-        let api = Arc::clone(&api);
-        HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
-    };
-    let guarded = Arc::clone(&api);
-    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
-    // A member without data that finds changes in the store may be replacing another.
-    if has_data || api.published.state.load().revision > Revision(1) {
-        api.monitoring.activity.watchers.record_restart();
-    }
-    let (start, socket_files) = ports.into_client_ports().await;
-    server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
-    let maintained = Arc::clone(&api);
-    client_arbiter.spawn_fn(move || start_maintenance(&maintained));
-    actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
-    let ready = async {
-        if !is_published {
-            if api.published.raft.leader().is_none() {
-                tracing::warn!("no quorum; serving only requests that do not need one");
-            }
-            publishing.await?;
-        }
-        publish::vote_regained(&api.published).await;
-        announce_readiness(config, &api);
-        std::future::pending().await
-    };
-    let stop_reason = tokio::select! {
+
+    let clients = member.serve_clients(ports, has_data).await?;
+    member.reload_on_hangup(config_hangup, file, &clients);
+    let reason = tokio::select! {
         biased;
-        failed = ready => return failed,
-        reason = runtime.wait_for_stop(&mut signals) => reason,
+        Err(error) = member.become_ready((!is_published).then_some(publishing)) => return Err(error),
+        reason = member.wait_for_stop(&mut signals) => reason,
     };
-    stop_reason.log();
-    let is_restart = stop_reason.is_restart();
-    if !is_restart {
-        systemd::notify(systemd::STOPPING);
-    }
-    if let Some(backup) = &backup {
-        backup.stop().await;
-    }
-    runtime.transfer_leadership(election_timeout).await;
-    drop(socket_files); // so that no new clients connect
-    _ = server.send(http::server::Shutdown).await; // fails if the server has already ended
-    runtime.stop().await;
-    if let Some(audit) = &api.monitoring.audit {
-        audit.close();
-    }
-    tracing::info!("stopped");
-    Ok(if is_restart { restart_unless_stopped(&mut signals) } else { RunOutcome::Stopped })
+    member.shut_down(reason, clients).await;
+    Ok(outcome_of(reason, &mut signals))
 }
 
-/// Cancels a restart if a signal has asked the member to stop meanwhile.
-fn restart_unless_stopped(signals: &mut signals::Signals) -> RunOutcome {
-    signals.wait(|| {}).now_or_never().map_or(RunOutcome::Restart, |_| RunOutcome::Stopped)
-}
-
-/// Starts the periodic tasks of the APIs on the current thread.
-fn start_maintenance(api: &Arc<ApiContext>) {
-    actix::spawn(service::overload::log_rejections(Arc::clone(api)));
-    actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
-    actix::spawn(api.monitoring.activity.maintain());
-    actix::spawn(service::memory::count_catalog(Arc::clone(api)));
-    actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
-}
-
-/// Tells the log, the terminal and systemd that the member is ready.
-fn announce_readiness(config: &Config, api: &ApiContext) {
-    // The banner discards the lines before it, and scripts wait for this one on terminals too.
-    api.monitoring.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
-    let identity = &api.published.identity;
-    tracing::info!(
-        member = format!("{:x}", identity.member_id),
-        cluster = format!("{:x}", identity.cluster_id),
-        "ready to serve client requests"
-    );
-    systemd::notify(systemd::READY);
+/// Returns what the process does after the member has stopped. A signal that has arrived meanwhile
+/// cancels a restart.
+fn outcome_of(reason: StopReason, signals: &mut signals::Signals) -> RunOutcome {
+    if reason.is_restart() && signals.wait(|| {}).now_or_never().is_none() {
+        RunOutcome::Restart
+    } else {
+        RunOutcome::Stopped
+    }
 }
 
 fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> RunError {

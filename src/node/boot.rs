@@ -178,41 +178,83 @@ pub fn open(
         tracing::warn!("{warning}");
     }
     let options = wal_options(config);
-    let mut founder_ids = Vec::new();
-    if !Wal::exists(&**disk, data_dir.wal())? {
-        let InitialMembership { cluster, own, founders } =
-            initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
-        founder_ids.extend(founders.iter().map(|member| member.id));
-        let meta = WalMeta {
-            cluster_id: cluster,
-            member_id: own,
-            voters: founder_ids.clone(),
-            learners: Vec::new(),
-        };
-        tracing::info!(
-            data_dir = %config.data_dir.display(),
-            member = format!("{own:x}"), cluster = format!("{cluster:x}"),
-            founders = founders.len(),
-            "initializing an empty data directory"
-        );
-        let state = match founders.len() {
-            0 => State::new(founders),
-            _ => State::bootstrap(founders),
-        };
-        member_init::init_member(disk, data_dir, meta, &state, options)?;
+    let founders = if Wal::exists(&**disk, data_dir.wal())? {
+        Vec::new()
+    } else {
+        let initial = initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
+        write_initial_files(config, &locked, initial)?
+    };
+    write_markers(&locked);
+    let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
+    let on_progress = monitor_recovery();
+    let (mut recovered, mut wal) =
+        recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, on_progress)?;
+    if !config.force_new_cluster {
+        check_members_known(&recovered, data_dir.wal())?;
     }
-    // Repeated at every startup, because earlier releases did not do it and an earlier startup may
-    // have been interrupted. The disk may be full, so a failure is left to the next startup.
-    if let Err(error) = data_dir.create_log_marker(&**disk) {
+    log_recovery(&recovered, data_dir.wal());
+    let WalMeta { cluster_id, member_id, .. } = recovered.meta;
+    let mut known_peers = open_known_peers(&locked, member_id)?;
+    if config.force_new_cluster {
+        force_single_member(&mut recovered, &mut wal, &mut known_peers)?;
+    }
+    let identity = MemberIdentity { cluster_id, member_id, name: config.name.clone() };
+    Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity, founders })
+}
+
+/// Writes the first snapshot and the WAL of a new member. Returns the IDs of the founders.
+fn write_initial_files(
+    config: &Config,
+    locked: &LockedDir,
+    initial: InitialMembership,
+) -> Result<Vec<MemberId>, MemberInitError> {
+    let InitialMembership { cluster, own, founders } = initial;
+    let founder_ids: Vec<MemberId> = founders.iter().map(|member| member.id).collect();
+    let meta = WalMeta {
+        cluster_id: cluster,
+        member_id: own,
+        voters: founder_ids.clone(),
+        learners: Vec::new(),
+    };
+    tracing::info!(
+        data_dir = %config.data_dir.display(),
+        member = format!("{own:x}"), cluster = format!("{cluster:x}"),
+        founders = founders.len(),
+        "initializing an empty data directory"
+    );
+    let state = match founders.len() {
+        0 => State::new(founders),
+        _ => State::bootstrap(founders),
+    };
+    member_init::init_member(
+        &locked.shared_disk(),
+        &locked.dir,
+        meta,
+        &state,
+        wal_options(config),
+    )?;
+    Ok(founder_ids)
+}
+
+/// Marks the data directory as initialized, and locks etcd out of it.
+///
+/// Repeated at every startup, because earlier releases did not do it and an earlier startup may
+/// have been interrupted. The disk may be full, so a failure is left to the next startup.
+fn write_markers(locked: &LockedDir) {
+    if let Err(error) = locked.dir.create_log_marker(&*locked.disk) {
         tracing::warn!(%error, "cannot mark the data directory as initialized; will retry at the next startup");
     }
-    if let Err(error) = data_dir.lock_out_etcd(&**disk) {
+    if let Err(error) = locked.dir.lock_out_etcd(&*locked.disk) {
         tracing::warn!(%error, "cannot protect the data directory from etcd; will retry at the next startup");
     }
-    let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
+}
+
+/// Returns a callback that logs the progress of recovery, and exits the process if the data will
+/// not fit in memory.
+fn monitor_recovery() -> impl FnMut(Stage) {
     let (mut progress, guard, mut snapshot_bytes) =
         (ProgressLog::default(), LoadGuard::default(), 0);
-    let on_progress = move |stage| {
+    move |stage| {
         let fits = match stage {
             Stage::Snapshot(done, total) => {
                 progress.update("snapshot", done, total);
@@ -228,48 +270,39 @@ pub fn open(
             tracing::error!(%error, "cannot load the data, which is unchanged; exiting");
             crate::telemetry::exit_with_failure();
         }
-    };
-    let (mut recovered, mut wal) =
-        recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, on_progress)?;
-    if !config.force_new_cluster {
-        check_members_known(&recovered, data_dir.wal())?;
     }
-    log_recovery(&recovered, data_dir.wal());
-    let own = recovered.meta.member_id;
-    let mut known_peers = KnownPeers::open(disk, data_dir)?;
+}
+
+/// Reads the records of the peers, and gives a new data directory its random ID.
+fn open_known_peers(locked: &LockedDir, own: MemberId) -> Result<KnownPeers, DiskError> {
+    let mut known_peers = KnownPeers::open(&locked.shared_disk(), &locked.dir)?;
     if let Some(error) = known_peers.warning() {
         tracing::warn!(%error, "ignoring the roster; adopting that of the first peer");
     }
     known_peers.identify(own, DirectoryId(rand::random()))?;
-    if config.force_new_cluster {
-        if recovered.state.members().is_empty() {
-            return Err(BootError::NothingToForce);
-        }
-        if recovered.state.members().len() > 1 || !recovered.entries.is_empty() {
-            // They may describe entries that are about to be discarded, or that only peers have.
-            known_peers.record_fingerprints(&Fingerprints::default())?;
-        }
-        force_new_cluster::force(&mut recovered, &mut wal, own)?;
-        // The disk may be full, and only a lone founder needs the record.
-        if recovered.meta.voters == [own] {
-            known_peers.set_stage(HistoryStage::Forced)?;
-        }
-    }
-    let identity = MemberIdentity {
-        cluster_id: recovered.meta.cluster_id,
-        member_id: recovered.meta.member_id,
-        name: config.name.clone(),
-    };
+    Ok(known_peers)
+}
 
-    Ok(OpenedStorage {
-        locked,
-        snapshots,
-        recovered,
-        wal,
-        known_peers,
-        identity,
-        founders: founder_ids,
-    })
+/// Carries out `--force-new-cluster`, and updates the records of the member's history to match.
+fn force_single_member(
+    recovered: &mut Recovered,
+    wal: &mut Wal,
+    known_peers: &mut KnownPeers,
+) -> Result<(), BootError> {
+    let own = recovered.meta.member_id;
+    if recovered.state.members().is_empty() {
+        return Err(BootError::NothingToForce);
+    }
+    if recovered.state.members().len() > 1 || !recovered.entries.is_empty() {
+        // They may describe entries that are about to be discarded, or that only peers have.
+        known_peers.record_fingerprints(&Fingerprints::default())?;
+    }
+    force_new_cluster::force(recovered, wal, own)?;
+    // The disk may be full, and only a lone founder needs the record.
+    if recovered.meta.voters == [own] {
+        known_peers.set_stage(HistoryStage::Forced)?;
+    }
+    Ok(())
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {

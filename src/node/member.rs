@@ -1,0 +1,241 @@
+//! The steps of a member's life once its data is loaded, in the order in which `serve` takes them.
+
+use std::sync::Arc;
+
+use actix::{Actor as _, Addr, Arbiter};
+use tokio::signal::unix::Signal;
+
+use super::{
+    RunError, adoption,
+    backup::{self, BackupHandle},
+    boot::{self, OpenedStorage},
+    dns::{BoundDns, DnsHandle},
+    founding, greeting, http_setup, machine,
+    ports::Ports,
+    publish, reload,
+    runtime::{MemberRuntime, PeerTransport},
+    signals::Signals,
+    stop::StopReason,
+    system,
+};
+use crate::{
+    config::{Config, ConfigFile},
+    http::{
+        self,
+        server::{HttpServer, unix::SocketFile},
+    },
+    metrics::Metrics,
+    service::{self, ApiContext},
+    systemd,
+    telemetry::Telemetry,
+    tls::Dialer,
+    types::{MemberId, Revision},
+};
+
+/// A member whose actors are running, with the parts that depend on them.
+pub(super) struct RunningMember<'a> {
+    config: &'a Config,
+    /// Stops the DNS server when it is dropped.
+    _dns: Option<DnsHandle>,
+    api: Arc<ApiContext>,
+    backup: Option<BackupHandle>,
+    runtime: MemberRuntime,
+}
+
+/// The HTTP server on the client and metrics ports.
+pub(super) struct ClientServer {
+    socket_files: Vec<SocketFile>,
+    server: Addr<HttpServer>,
+    _arbiter: Arbiter,
+}
+
+impl<'a> RunningMember<'a> {
+    /// Starts the actors, the peer port, the backup and DNS. RaftNode and Store run on `arbiter`.
+    pub(super) async fn start(
+        config: &'a Config,
+        opened: OpenedStorage,
+        ports: &mut Ports,
+        dialer: Arc<Dialer>,
+        metrics: &Arc<Metrics>,
+        arbiter: Arbiter,
+        telemetry: Telemetry,
+    ) -> Result<Self, RunError> {
+        if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
+            return Err(RunError::Removed);
+        }
+        actix::spawn(adoption::report_kept_files(config, Arc::clone(metrics)));
+        let dns = BoundDns::bind(config)?;
+        let peers =
+            PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
+        let runtime = MemberRuntime::start(config, opened, metrics, peers, arbiter)?;
+
+        let authenticator = http_setup::authenticator(config)?;
+        let audit = http_setup::open_audit_log(config)?;
+        let certificate_metrics = ports.certificates.metrics(&dialer);
+        backup::export_problems(&runtime.metrics);
+        let backup = config.backup_to.as_ref().map(|to| runtime.start_backup(config, to));
+        let backup = backup.transpose().map_err(system("starting the backup"))?;
+        let mut api =
+            runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
+        api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
+        api.backup = backup.as_ref().map(BackupHandle::full_backups);
+        let api = Arc::new(api);
+        connect_peer_port(config, &runtime, &api);
+
+        boot::log_capacity(config);
+        let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
+        runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
+        actix::spawn(machine::report_promotion(Arc::clone(&api)));
+        // DNS needs no leader, so it starts as soon as the data is loaded.
+        let dns = match dns {
+            Some(dns) => Some(dns.start(config, &api).await?),
+            None => None,
+        };
+        Ok(RunningMember { config, _dns: dns, api, backup, runtime })
+    }
+
+    /// Returns a future that publishes the member's name and URLs through the log, and then sets
+    /// the version of a new cluster. Also starts to log changes in the member's availability.
+    pub(super) fn publish(
+        &self,
+        founders: Vec<MemberId>,
+    ) -> impl Future<Output = Result<(), RunError>> + use<> {
+        let (config, api) = (self.config, Arc::clone(&self.api));
+        let MemberRuntime { actors, published, .. } = &self.runtime;
+        let publishing =
+            publish::publish(config, published, actors.raft_node.clone(), &actors.raft_limiter);
+        actix::spawn(publish::log_availability(Arc::clone(published), config.election_timeout));
+        async move {
+            publishing.await?;
+            founding::set_cluster_version(&api, founders).await;
+            Ok(())
+        }
+    }
+
+    /// Completes if the member cannot catch up. It then still serves the requests that need no
+    /// quorum, and tells other clients why it cannot serve them. It does not report readiness.
+    pub(super) async fn stuck(&self) {
+        publish::stuck_for(10 * self.config.election_timeout, &self.runtime.published).await;
+    }
+
+    /// Stops a member that has not served clients yet. Fails if it was removed from the cluster.
+    pub(super) async fn abort_startup(self, reason: StopReason) -> Result<(), RunError> {
+        reason.log();
+        self.runtime.stop().await;
+        if reason == StopReason::Removed { Err(RunError::Removed) } else { Ok(()) }
+    }
+
+    /// Starts the HTTP server and the periodic tasks of the APIs. `has_data` is whether the data
+    /// directory had been used before this startup.
+    pub(super) async fn serve_clients(
+        &self,
+        ports: Ports,
+        has_data: bool,
+    ) -> Result<ClientServer, RunError> {
+        let RunningMember { api, runtime, .. } = self;
+        // This thread sends the ticks, so work that grows with the number of clients gets another.
+        let client_arbiter = Arbiter::new();
+        let server = {
+            let api = Arc::clone(api);
+            HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
+        };
+        let guarded = Arc::clone(api);
+        runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
+        // A member without data that finds changes in the store may be replacing another.
+        if has_data || api.published.state.load().revision > Revision(1) {
+            api.monitoring.activity.watchers.record_restart();
+        }
+        let (start, socket_files) = ports.into_client_ports().await;
+        server
+            .send(start)
+            .await
+            .map_err(|_| RunError::ServerEnded)?
+            .map_err(system("serving HTTP"))?;
+        let maintained = Arc::clone(api);
+        client_arbiter.spawn_fn(move || start_maintenance(&maintained));
+        Ok(ClientServer { socket_files, server, _arbiter: client_arbiter })
+    }
+
+    /// Starts a task that reloads the configuration file on each `hangup`.
+    pub(super) fn reload_on_hangup(
+        &self,
+        hangup: Signal,
+        file: Option<ConfigFile>,
+        clients: &ClientServer,
+    ) {
+        let (api, server) = (Arc::clone(&self.api), clients.server.clone());
+        actix::spawn(reload::on_hangup(hangup, file, api, server));
+    }
+
+    /// Announces readiness once the member is published and has its vote. `publishing` is the
+    /// future of [`Self::publish`], unless that has completed.
+    pub(super) async fn become_ready(
+        &self,
+        publishing: Option<impl Future<Output = Result<(), RunError>>>,
+    ) -> Result<(), RunError> {
+        if let Some(publishing) = publishing {
+            if self.api.published.raft.leader().is_none() {
+                tracing::warn!("no quorum; serving only requests that do not need one");
+            }
+            publishing.await?;
+        }
+        publish::vote_regained(&self.api.published).await;
+        announce_readiness(self.config, &self.api);
+        Ok(())
+    }
+
+    /// Waits until the member has to stop.
+    pub(super) async fn wait_for_stop(&self, signals: &mut Signals) -> StopReason {
+        self.runtime.wait_for_stop(signals).await
+    }
+
+    /// Flushes the backup, transfers leadership, closes the client connections and stops the actors.
+    pub(super) async fn shut_down(self, reason: StopReason, clients: ClientServer) {
+        reason.log();
+        if !reason.is_restart() {
+            systemd::notify(systemd::STOPPING);
+        }
+        if let Some(backup) = &self.backup {
+            backup.stop().await;
+        }
+        self.runtime.transfer_leadership(self.config.election_timeout).await;
+        drop(clients.socket_files); // so that no new clients connect
+        _ = clients.server.send(http::server::Shutdown).await; // fails if it has already ended
+        self.runtime.stop().await;
+        if let Some(audit) = &self.api.monitoring.audit {
+            audit.close();
+        }
+        tracing::info!("stopped");
+    }
+}
+
+/// Enables the routes of the peer port that need the APIs' context.
+fn connect_peer_port(config: &Config, runtime: &MemberRuntime, api: &Arc<ApiContext>) {
+    if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
+        let api = Arc::clone(api);
+        runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
+    }
+    runtime.peering.connect_api(api);
+}
+
+/// Starts the periodic tasks of the APIs on the current thread.
+fn start_maintenance(api: &Arc<ApiContext>) {
+    actix::spawn(service::overload::log_rejections(Arc::clone(api)));
+    actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
+    actix::spawn(api.monitoring.activity.maintain());
+    actix::spawn(service::memory::count_catalog(Arc::clone(api)));
+    actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
+}
+
+/// Tells the log, the terminal and systemd that the member is ready.
+fn announce_readiness(config: &Config, api: &ApiContext) {
+    // The banner discards the lines before it, and scripts wait for this one on terminals too.
+    api.monitoring.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
+    let identity = &api.published.identity;
+    tracing::info!(
+        member = format!("{:x}", identity.member_id),
+        cluster = format!("{:x}", identity.cluster_id),
+        "ready to serve client requests"
+    );
+    systemd::notify(systemd::READY);
+}
