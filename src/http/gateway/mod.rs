@@ -31,7 +31,7 @@ use super::{
     response::{self, ApiResponse},
     routing::{Api, decoded_path, redirect},
     v3::{
-        Services,
+        RpcHandlers,
         error::{Code, RpcError},
         methods::{Streaming, Unary},
     },
@@ -173,7 +173,7 @@ async fn run_unary(
     let request = request::to_protobuf(rpc.grpc_path(), &request)?;
     metrics.received(request.len());
     require_leader(&api, caller)?;
-    let response = rpc.call(&Services::new(api), caller, &Json::Unary, request).await?;
+    let response = rpc.call(&RpcHandlers::new(api), caller, &Json::Unary, request).await?;
     let (len, response) = match response {
         EncodedResponse::Whole(bytes) => {
             codec::split_len(bytes).map(|(len, json)| (len, json.into()))?

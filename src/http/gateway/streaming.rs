@@ -25,7 +25,7 @@ use crate::{
         grpc::methods::Method,
         response::{self, ApiBody, ApiResponse},
         v3::{
-            RequestStream, ResponseStream, Services,
+            RequestStream, ResponseStream, RpcHandlers,
             error::RpcError,
             methods::{EncodedMessages, Streaming},
         },
@@ -95,7 +95,7 @@ async fn start(
         let request = read_message(api, payload, declared).await;
         Box::pin(stream::iter([request]))
     };
-    let services = Services::new(Arc::clone(api));
+    let rpcs = RpcHandlers::new(Arc::clone(api));
     let grpc_metrics = Arc::clone(&api.monitoring.grpc);
     let (method, path) = (Method::Streaming(*rpc), rpc.grpc_path());
     let requests = requests.map(move |json| {
@@ -103,7 +103,7 @@ async fn start(
         grpc_metrics.received(method.index(), request.len());
         Ok(request)
     });
-    let mut responses = rpc.call(&services, caller, &Json::Lines, Box::pin(requests)).await?;
+    let mut responses = rpc.call(&rpcs, caller, &Json::Lines, Box::pin(requests)).await?;
     let first = match tokio::time::timeout(FIRST_WAIT, responses.next()).await {
         Err(_) => None,
         Ok(None) => Some(Line::default()),

@@ -118,7 +118,7 @@ async fn run_unary(
             let Method::Unary(rpc) = method else {
                 return health::check(&context.api, request).map(EncodedResponse::from);
             };
-            rpc.call(&context.services, &metadata.caller, &Proto::Unary, request).await
+            rpc.call(&context.rpcs, &metadata.caller, &Proto::Unary, request).await
         });
         poll_fn(|cx| {
             if let Poll::Ready(outcome) = rpc_future.as_mut().poll(cx) {

@@ -28,7 +28,7 @@ use crate::{
     service::{ApiContext, activity::clients::ClientTable},
 };
 
-use super::{api_set::ApiSet, cors::Cors, v3::Services};
+use super::{api_set::ApiSet, cors::Cors, v3::RpcHandlers};
 
 mod authority;
 mod bridge;
@@ -59,7 +59,7 @@ pub type HttpHandler = BoxService<Request, ServiceResponse, actix_web::Error>;
 /// State shared by all of a listener's connections on one thread.
 pub struct GrpcContext {
     api: Arc<ApiContext>,
-    services: Services,
+    rpcs: RpcHandlers,
     /// Handles non-gRPC requests.
     http: HttpHandler,
     apis: ApiSet,
@@ -72,9 +72,9 @@ impl GrpcContext {
     /// Creates a listener's context. `http` handles non-gRPC requests.
     pub fn new(api: Arc<ApiContext>, http: HttpHandler, apis: ApiSet) -> GrpcContext {
         let message_bytes_max = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
-        let services = Services::new(Arc::clone(&api));
+        let rpcs = RpcHandlers::new(Arc::clone(&api));
         let cors = Cors::new(&api.settings.cors);
-        GrpcContext { api, services, http, apis, cors, message_bytes_max }
+        GrpcContext { api, rpcs, http, apis, cors, message_bytes_max }
     }
 
     /// Whether a client certificate authenticates its user (`--client-cert-auth`).

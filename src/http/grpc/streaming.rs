@@ -134,7 +134,7 @@ async fn start_rpc(
     match method {
         Method::Streaming(rpc) => {
             let codec = if method.takes_stream() { &Proto::Streamed } else { &Proto::Unary };
-            rpc.call(&context.services, &metadata.caller, codec, Box::pin(incoming)).await
+            rpc.call(&context.rpcs, &metadata.caller, codec, Box::pin(incoming)).await
         }
         Method::HealthWatch => {
             let request = poll_fn(|cx| incoming.poll_single(cx)).await?;

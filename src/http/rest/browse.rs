@@ -38,7 +38,7 @@ impl RestRequest {
         let span = KeySpan::of_prefix(&self.key);
         let (folder, after) = (self.key.clone(), self.params.after.clone());
         let limit = self.params.limit as usize;
-        let result = self.services.read_part(
+        let result = self.rpcs.read_part(
             &self.caller,
             &span,
             self.params.serializable,
@@ -102,7 +102,7 @@ impl RestRequest {
         let after = self.params.after.clone();
         let limit = self.params.limit as usize;
         let span = KeySpan::of_prefix(&self.key);
-        let result = self.services.read_part(
+        let result = self.rpcs.read_part(
             &self.caller,
             &span,
             self.params.serializable,

@@ -119,7 +119,7 @@ impl RestRequest {
             ..RangeRequest::default()
         };
         // If the read is rejected, as on a learner, the client can still wait for the revision.
-        let range = pin!(self.services.range(&self.caller, request).map(|range| Ok(range.ok())));
+        let range = pin!(self.rpcs.range(&self.caller, request).map(|range| Ok(range.ok())));
         let header = self.poll.read(&self.api, range).await?.and_then(|range| range.message.header);
         Ok(header.is_some_and(|header| revision > header.revision))
     }
@@ -153,7 +153,7 @@ impl RestRequest {
             None if response.compact_revision > 0 => Err(RpcError::Compacted),
             None => Ok(encode(response)),
         };
-        let responses = self.services.watch(&self.caller, Box::pin(requests), encode, None)?;
+        let responses = self.rpcs.watch(&self.caller, Box::pin(requests), encode, None)?;
         Ok((responses, sender))
     }
 }

@@ -46,7 +46,7 @@ impl RestRequest {
             serializable,
             ..RangeRequest::default()
         };
-        Ok(self.services.range(&self.caller, request).await?.message)
+        Ok(self.rpcs.range(&self.caller, request).await?.message)
     }
 
     /// Builds the response to a read of the key.
@@ -114,7 +114,7 @@ impl RestRequest {
         let txn = match self.write_if(&put.key, None, ops).await {
             Err(RpcError::PermissionDenied) if self.conditions.is_empty() => {
                 // A client with write-only access to the key must not learn whether it existed.
-                let put = self.services.put(&self.caller, put).await?;
+                let put = self.rpcs.put(&self.caller, put).await?;
                 return Ok(write_response(StatusCode::OK, put.header.as_ref()));
             }
             result => result?,
@@ -144,7 +144,7 @@ impl RestRequest {
     async fn delete_if(&self, key: Bytes) -> Result<ApiResponse, RpcError> {
         let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
         if self.conditions.is_empty() {
-            let deleted = self.services.delete_range(&self.caller, delete).await?;
+            let deleted = self.rpcs.delete_range(&self.caller, delete).await?;
             return Ok(delete_response(deleted.header.as_ref(), deleted.deleted));
         }
         let txn = self.write_if(&key, None, vec![op(Request::RequestDeleteRange(delete))]).await?;
@@ -176,7 +176,7 @@ impl RestRequest {
                 failure: vec![op(Request::RequestRange(keys_only(key)))],
                 success: success.clone(),
             };
-            let txn = self.services.txn(&self.caller, txn).await?.message;
+            let txn = self.rpcs.txn(&self.caller, txn).await?.message;
             let current = if txn.succeeded { None } else { current_revision(&txn) };
             match current {
                 // `If-Match` also lists this revision, so retry with it. The loop terminates

@@ -50,7 +50,7 @@ impl RestRequest {
             keys_only: self.params.keys_only,
             ..RangeRequest::default()
         };
-        let range = self.services.range(&self.caller, request).await?.message;
+        let range = self.rpcs.range(&self.caller, request).await?.message;
         let now = range.header.as_ref().map_or(0, |header| header.revision);
         let revision = if self.params.rev > 0 { self.params.rev } else { now };
 
@@ -126,7 +126,7 @@ impl RestRequest {
             range_end: range_end.into(),
             ..DeleteRangeRequest::default()
         };
-        let deleted = self.services.delete_range(&self.caller, request).await?;
+        let deleted = self.rpcs.delete_range(&self.caller, request).await?;
         let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
         let body = format!("{{\"revision\":{revision},\"deleted\":{}}}\n", deleted.deleted);
         let mut response = response::json(StatusCode::OK, body);

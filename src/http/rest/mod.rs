@@ -5,7 +5,7 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. All of them apply the same checks as the v3 services, which most of them call.
+//! streams changes. All of them apply the same checks as the v3 RPCs, which most of them call.
 
 use std::{pin::pin, sync::Arc};
 
@@ -28,7 +28,7 @@ use super::{
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
     routing::{Api, path_tail, strip_scope},
-    v3::{Services, error::RpcError, pb::etcdserverpb::RangeRequest},
+    v3::{RpcHandlers, error::RpcError, pb::etcdserverpb::RangeRequest},
 };
 use crate::{
     audit_log::AuditedOperation,
@@ -64,7 +64,7 @@ pub fn is_key(path: &[u8]) -> bool {
 /// A parsed request, with the context common to all handlers.
 struct RestRequest {
     api: Arc<ApiContext>,
-    services: Services,
+    rpcs: RpcHandlers,
     caller: RequestContext,
     key: Vec<u8>,
     params: Params,
@@ -153,7 +153,7 @@ fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestReq
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("");
     Ok(RestRequest {
         api: Arc::clone(api),
-        services: Services::new(Arc::clone(api)),
+        rpcs: RpcHandlers::new(Arc::clone(api)),
         caller: RequestContext::default(),
         key,
         poll: LongPoll::start(params.timeout),
@@ -224,7 +224,7 @@ impl RestRequest {
             serializable: true,
             ..RangeRequest::default()
         };
-        if self.services.range(&self.caller, request).await.is_ok_and(|it| it.message.count > 0) {
+        if self.rpcs.range(&self.caller, request).await.is_ok_and(|it| it.message.count > 0) {
             return self.read().await;
         }
         let mut response = self.read().await?;

@@ -96,7 +96,7 @@ impl RestRequest {
             serializable: true,
             ..RangeRequest::default()
         };
-        let modified = self.services.range(&self.caller, request).await?.message;
+        let modified = self.rpcs.range(&self.caller, request).await?.message;
         let state = self.api.published.state.load();
         let is_unchanged =
             modified.kvs.is_empty() && !state.may_have_deletions_after(Revision(since as u64));

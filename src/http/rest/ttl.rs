@@ -79,7 +79,7 @@ impl RestRequest {
             self.authorize_put(&key, 0).map(|()| read_access.is_ok())
         };
         let may_read = self.api.confirm_denial(Confirm::Always, authorize).await?;
-        let ttl = ttl.max(self.services.ttl_min());
+        let ttl = ttl.max(self.rpcs.ttl_min());
         let mut put = TtlPut { key, value, ttl, may_read, granted: None };
         let mut attempts = 0;
         let outcome = loop {
@@ -167,7 +167,7 @@ impl RestRequest {
             }
             (txn.header, previous.map(|previous| previous.lease))
         } else {
-            (self.services.put(&self.caller, request).await?.header, Some(old_lease))
+            (self.rpcs.put(&self.caller, request).await?.header, Some(old_lease))
         };
         self.revoke_if_unused(previous_lease.filter(|&old| is_key_lease(&put.key, old))).await;
         let revision = header.map_or(0, |header| header.revision);
@@ -184,7 +184,7 @@ impl RestRequest {
 
     /// Renews a lease. Returns false if it has expired.
     async fn renew(&self, lease: i64) -> Result<bool, RpcError> {
-        let states = self.services.lease_states(vec![LeaseRequest::Renew(LeaseId(lease))]).await?;
+        let states = self.rpcs.lease_states(vec![LeaseRequest::Renew(LeaseId(lease))]).await?;
         Ok(matches!(states[..], [LeaseState::Active { .. }]))
     }
 
@@ -198,7 +198,7 @@ impl RestRequest {
         loop {
             let id = key_lease_id(&put.key, rand::random());
             let request = LeaseGrantRequest { ttl: put.ttl, id };
-            match self.services.lease_grant(&self.caller, request).await {
+            match self.rpcs.lease_grant(&self.caller, request).await {
                 Ok(_) => return Ok(*put.granted.insert(id)),
                 Err(RpcError::LeaseExists) => {}
                 Err(error) => return Err(error),
@@ -221,7 +221,7 @@ impl RestRequest {
         };
         if is_unused {
             // Boxed because this path is rare and would enlarge the future of every write.
-            _ = Box::pin(self.services.lease_revoke(&self.caller, LeaseRevokeRequest { id })).await;
+            _ = Box::pin(self.rpcs.lease_revoke(&self.caller, LeaseRevokeRequest { id })).await;
         }
     }
 
@@ -249,7 +249,7 @@ impl RestRequest {
         drop(state);
         for ids in on_leader.chunks(LEASE_REQUESTS_MAX) {
             let requests = ids.iter().copied().map(LeaseRequest::TimeToLive).collect();
-            let states = pin!(self.services.lease_states(requests));
+            let states = pin!(self.rpcs.lease_states(requests));
             for (id, state) in ids.iter().zip(availability::read(&self.api, states).await?) {
                 if let LeaseState::Active { left, .. } = state {
                     ttls.insert(id.0, left);

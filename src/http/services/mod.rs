@@ -27,7 +27,7 @@ use super::{
     response::{self, ApiBody, ApiResponse, CHUNK_BYTES},
     rest::{HttpCaller, RestError},
     routing::{Api, path_tail},
-    v3::{Services, error::RpcError},
+    v3::{RpcHandlers, error::RpcError},
 };
 use crate::{
     actors::mailbox::pacing,
@@ -102,7 +102,7 @@ impl ServicesRequest {
         let (api, query) = (&self.api, &self.query);
         // This read has no result. It performs the same checks as any other, and waits for the read
         // index.
-        let (rpcs, keys) = (Services::new(Arc::clone(api)), &self.keys[0]);
+        let (rpcs, keys) = (RpcHandlers::new(Arc::clone(api)), &self.keys[0]);
         let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
         self.poll.read(api, pin!(read)).await?;
         api.require_data()?;

@@ -4,7 +4,7 @@
 use std::any::Any;
 
 use super::{
-    Services,
+    RpcHandlers,
     error::RpcError,
     pb::etcdserverpb::{ResponseHeader, TxnResponse},
 };
@@ -27,7 +27,7 @@ pub trait Auditable {
 
 /// Logs a unary RPC on completion, or as abandoned if it is dropped first.
 pub struct RpcAuditGuard<'a> {
-    services: &'a Services,
+    rpcs: &'a RpcHandlers,
     caller: &'a RequestContext,
     subject: AuditSubject,
     is_finished: bool,
@@ -43,7 +43,7 @@ enum AuditSubject {
 
 /// Logs a stream that is rejected after it has started.
 pub struct StreamAudit {
-    services: Services,
+    rpcs: RpcHandlers,
     caller: RequestContext,
     operation: AuditedOperation,
     user: String,
@@ -54,12 +54,12 @@ impl StreamAudit {
     pub fn failed(&self, error: &RpcError) {
         if error.is_rejection() {
             let result = format!("{:?}", error.code());
-            self.services.log_event(&self.caller, &self.operation, &self.user, &result, None, None);
+            self.rpcs.log_event(&self.caller, &self.operation, &self.user, &result, None, None);
         }
     }
 }
 
-impl Services {
+impl RpcHandlers {
     /// Starts auditing a request. Returns `None` if there is no audit log.
     pub(super) fn audit<'a, R: Auditable + Clone + 'static>(
         &'a self,
@@ -80,7 +80,7 @@ impl Services {
         } else {
             AuditSubject::Ready(request.operation(), self.api.name_of(caller))
         };
-        Box::new(RpcAuditGuard { services: self, caller, subject, is_finished: false })
+        Box::new(RpcAuditGuard { rpcs: self, caller, subject, is_finished: false })
     }
 
     /// Logs the start of a stream: every rejection, and successes if `is_logged` is set for the
@@ -100,12 +100,7 @@ impl Services {
         if operation.is_logged {
             self.log_event(caller, &operation, &user, "ok", None, None);
         }
-        Some(Box::new(StreamAudit {
-            services: self.clone(),
-            caller: caller.clone(),
-            operation,
-            user,
-        }))
+        Some(Box::new(StreamAudit { rpcs: self.clone(), caller: caller.clone(), operation, user }))
     }
 
     /// Logs `error` if it is a rejection.
@@ -160,7 +155,7 @@ impl RpcAuditGuard<'_> {
                 let succeeded = response.downcast_ref::<TxnResponse>().map(|txn| txn.succeeded);
                 let succeeded = succeeded.filter(|_| operation.op == "txn");
                 let revision = header.map(|header| header.revision as u64);
-                self.services.log_event(self.caller, operation, user, "ok", revision, succeeded);
+                self.rpcs.log_event(self.caller, operation, user, "ok", revision, succeeded);
             }
         }
     }
@@ -173,11 +168,11 @@ impl RpcAuditGuard<'_> {
         match &self.subject {
             AuditSubject::Ready(operation, user) if operation.is_logged || error.is_rejection() => {
                 let result = format!("{:?}", error.code());
-                self.services.log_event(self.caller, operation, user, &result, None, None);
+                self.rpcs.log_event(self.caller, operation, user, &result, None, None);
             }
             AuditSubject::Ready(..) => {}
             AuditSubject::Deferred(request) => {
-                self.services.audit_rejection(self.caller, error, || request.operation());
+                self.rpcs.audit_rejection(self.caller, error, || request.operation());
             }
         }
     }
@@ -188,7 +183,7 @@ impl Drop for RpcAuditGuard<'_> {
         if let (AuditSubject::Ready(operation, user), false) = (&self.subject, self.is_finished)
             && operation.is_logged
         {
-            self.services.log_event(self.caller, operation, user, ABANDONED, None, None);
+            self.rpcs.log_event(self.caller, operation, user, ABANDONED, None, None);
         }
     }
 }

@@ -4,7 +4,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 use super::{
-    Services,
+    RpcHandlers,
     error::{Code, RpcError},
     pb::{
         authpb,
@@ -54,7 +54,7 @@ const UNRESTRICTED_GUEST: RpcError = RpcError::new(
      under /; run `role delete guest` first, or use PUT /v2/auth/enable to keep that access",
 );
 
-impl Services {
+impl RpcHandlers {
     /// Enables authentication, unless the `guest` role of an earlier v2 setup would defeat it.
     pub async fn auth_enable(
         &self,

@@ -2,7 +2,7 @@
 //! is a Callboard extension.
 
 use super::{
-    Services,
+    RpcHandlers,
     error::{Code, RpcError},
     pb::callboardpb::{StoreCopyRequest, StoreCopyResponse},
 };
@@ -14,7 +14,7 @@ use crate::{
 const NO_BACKUP: RpcError =
     RpcError::new(Code::FailedPrecondition, "callboard: backup-to is not set");
 
-impl Services {
+impl RpcHandlers {
     /// Takes a full backup and returns once it is stored.
     pub async fn store_copy(
         &self,

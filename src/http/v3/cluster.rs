@@ -2,7 +2,7 @@
 //! ([`crate::service::membership`]); the errors match etcd's v3 API.
 
 use super::{
-    Services,
+    RpcHandlers,
     error::RpcError,
     pb::etcdserverpb::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -21,7 +21,7 @@ use crate::{
     types::MemberId,
 };
 
-impl Services {
+impl RpcHandlers {
     /// Adds a member, as a voter or as a learner.
     pub async fn member_add(
         &self,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Services,
+    RpcHandlers,
     error::RpcError,
     pb::callboardpb::{
         ExposedKey, GetClusterVersionRequest, GetClusterVersionResponse,
@@ -17,7 +17,7 @@ use crate::{
     types::ClusterVersion,
 };
 
-impl Services {
+impl RpcHandlers {
     /// Returns the cluster version, and the keys that permissions expose through v2.
     pub async fn get_cluster_version(
         &self,

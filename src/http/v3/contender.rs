@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{
-    Services,
+    RpcHandlers,
     error::{Code, RpcError},
     pb::etcdserverpb::LeaseGrantRequest,
 };
@@ -90,7 +90,7 @@ pub fn delete(key: &Bytes) -> V3RequestOp {
     V3RequestOp::DeleteRange(V3DeleteRange { keys, prev_kv: false })
 }
 
-impl Services {
+impl RpcHandlers {
     /// Returns the caller's lease, or grants a new one if `lease` is 0.
     pub(super) async fn lease_or_new(
         &self,
@@ -127,16 +127,16 @@ impl Services {
         key: Bytes,
         txn: V3Txn,
     ) -> Result<(Revision, TxnOutcome, ContenderKey, Option<ContenderGuard>), RpcError> {
-        let (services, caller) = (self.clone(), caller.clone());
+        let (rpcs, caller) = (self.clone(), caller.clone());
         let task = tokio::spawn(async move {
-            let (revision, outcome) = services.write_txn(&caller, txn).await?;
+            let (revision, outcome) = rpcs.write_txn(&caller, txn).await?;
             let own_key = first_key(outcome.responses.first());
             let created = own_key.map_or(revision, |own_key| own_key.create_revision);
             let oldest = first_key(outcome.responses.get(1));
             let contender = ContenderKey { key, created };
             let guard = oldest
                 .is_none_or(|oldest| oldest.create_revision != created)
-                .then(|| ContenderGuard::new(&services, contender.clone()));
+                .then(|| ContenderGuard::new(&rpcs, contender.clone()));
             Ok((revision, outcome, contender, guard))
         });
         task.await.map_err(|_| RpcError::Stopped)? // the member is shutting down
@@ -221,12 +221,12 @@ pub fn first_key(outcome: Option<&OpOutcome>) -> Option<&KeyRecord> {
 pub struct ContenderGuard {
     /// None once the wait has ended.
     contender: Option<ContenderKey>,
-    services: Services,
+    rpcs: RpcHandlers,
 }
 
 impl ContenderGuard {
-    pub fn new(services: &Services, contender: ContenderKey) -> ContenderGuard {
-        ContenderGuard { contender: Some(contender), services: services.clone() }
+    pub fn new(rpcs: &RpcHandlers, contender: ContenderKey) -> ContenderGuard {
+        ContenderGuard { contender: Some(contender), rpcs: rpcs.clone() }
     }
 
     /// Keeps the key.
@@ -240,12 +240,12 @@ impl Drop for ContenderGuard {
         let Some(contender) = self.contender.take() else { return };
         // Without a runtime, the process is exiting; the key is deleted when its lease expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let services = self.services.clone();
-        runtime.spawn(async move { services.release(contender).await });
+        let rpcs = self.rpcs.clone();
+        runtime.spawn(async move { rpcs.release(contender).await });
     }
 }
 
-impl Services {
+impl RpcHandlers {
     /// Deletes the key of a contender that has stopped waiting. After several failed attempts,
     /// falls back to lease expiry.
     async fn release(&self, ContenderKey { key, created }: ContenderKey) {

@@ -8,7 +8,7 @@ use futures_util::stream;
 use tokio::sync::watch;
 
 use super::{
-    ResponseStream, Services,
+    ResponseStream, RpcHandlers,
     contender::{
         ContenderKey, compare_created, contender_key, first_created, first_key, first_match, get,
         put, without_code,
@@ -47,7 +47,7 @@ const MISSING_LEADER: RpcError = RpcError::new(Code::Unknown, "\"leader\" field 
 /// An observer's stream cannot continue.
 const CLOSED_EARLY: RpcError = RpcError::new(Code::Unknown, "election: observe closed early");
 
-impl Services {
+impl RpcHandlers {
     /// Waits until the caller is elected. If its lease already has a key in the election, that key
     /// is updated with the new value.
     pub async fn campaign(
@@ -134,7 +134,7 @@ impl Services {
         let user =
             self.api.require_watch(caller, &keys, Confirm::Always).await.map_err(without_code)?;
         let observer = Observer {
-            services: self.clone(),
+            rpcs: self.clone(),
             user,
             auth_revision,
             feed: None,
@@ -180,7 +180,7 @@ fn contender_of(leader: LeaderKey) -> Result<ContenderKey, RpcError> {
 
 /// The state of an `Observe` stream.
 struct Observer {
-    services: Services,
+    rpcs: RpcHandlers,
     /// The user; `None` without authentication.
     user: Option<VerifiedUser>,
     /// The auth revision at which the user was last authorized.
@@ -194,7 +194,7 @@ struct Observer {
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, RpcError> {
-        let api = &self.services.api;
+        let api = &self.rpcs.api;
         if self.feed.is_none() {
             api.read_index().await.map_err(|_| CLOSED_EARLY)?;
         }
@@ -204,7 +204,7 @@ impl Observer {
         });
         loop {
             self.auth_changes.mark_unchanged();
-            let auth_revision = self.services.api.auth_revision();
+            let auth_revision = self.rpcs.api.auth_revision();
             if self.auth_revision != auth_revision {
                 let authorize = || api.reauthorize_watch(self.user.as_ref(), &self.election.keys);
                 api.confirm_denial(Confirm::Briefly, authorize).await.map_err(without_code)?;
@@ -212,7 +212,7 @@ impl Observer {
             }
             if let Some((revision, leader)) = self.election.unsent.pop_front() {
                 let kv = Some(KeyValue::Stored(leader));
-                return Ok(LeaderResponse { header: self.services.header(revision), kv });
+                return Ok(LeaderResponse { header: self.rpcs.header(revision), kv });
             }
             let change = tokio::select! {
                 change = feed.next() => change,

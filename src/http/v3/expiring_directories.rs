@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Services,
+    RpcHandlers,
     error::RpcError,
     offload::WithPermit,
     pb::{
@@ -18,7 +18,7 @@ use crate::{
     types::Revision,
 };
 
-impl Services {
+impl RpcHandlers {
     /// Returns the directories with whose TTL keys in a range expire.
     pub async fn expiring_directories(
         &self,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    Services,
+    RpcHandlers,
     error::RpcError,
     pb::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse},
 };
@@ -34,7 +34,7 @@ pub fn hash_kv(state: &State, revision: i64) -> Result<(u32, i64), V3Error> {
     Ok((crc, at))
 }
 
-impl Services {
+impl RpcHandlers {
     /// Returns the hash of the keyspace up to a revision.
     pub async fn hash_kv(
         &self,

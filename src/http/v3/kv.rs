@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::{
-    Services, check,
+    RpcHandlers, check,
     convert::{self, range_response, txn_response},
     error::{Code, RpcError},
     offload::{INLINE_WORK_MAX, WithPermit},
@@ -29,7 +29,7 @@ use crate::{
     types::Revision,
 };
 
-impl Services {
+impl RpcHandlers {
     /// Reads a range of keys.
     pub async fn range(
         &self,

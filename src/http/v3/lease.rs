@@ -16,7 +16,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::{
-    RequestStream, ResponseStream, Services,
+    RequestStream, ResponseStream, RpcHandlers,
     error::RpcError,
     offload::WithPermit,
     pb::etcdserverpb::{
@@ -49,7 +49,7 @@ const BATCH_MAX: usize = 256;
 /// The delay before another attempt to reach the leader, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-impl Services {
+impl RpcHandlers {
     /// Grants a lease. If the request has no ID, an unused one is chosen.
     pub async fn lease_grant(
         &self,
@@ -157,7 +157,7 @@ impl Services {
         let keep_alive_stream = KeepAlive {
             user,
             token: caller.token.clone(),
-            services: self.clone(),
+            rpcs: self.clone(),
             requests: Some(requests),
             responses: VecDeque::new(),
         };
@@ -241,7 +241,7 @@ fn next_id() -> i64 {
 
 /// The state of a keep-alive stream.
 struct KeepAlive {
-    services: Services,
+    rpcs: RpcHandlers,
     /// The user; `None` without authentication.
     user: Option<VerifiedUser>,
     /// As in etcd, every renewal counts as a use of the token.
@@ -284,7 +284,7 @@ impl KeepAlive {
 
     /// Renews the leases on the leader, if the user is authorized.
     async fn renew(&mut self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
-        let api = &self.services.api;
+        let api = &self.rpcs.api;
         let authorize = || api.reauthorize_keep_alive(self.user.as_ref(), leases);
         api.confirm_denial(Confirm::Always, authorize).await?;
         if let Some(token) = &self.token {
@@ -293,11 +293,11 @@ impl KeepAlive {
         let lease_requests = leases.iter().map(|&id| LeaseRequest::Renew(LeaseId(id))).collect();
         // The stream already holds a permit and sends one batch at a time; an election must not
         // terminate it.
-        self.services.request_from_leader(lease_requests, true).await
+        self.rpcs.request_from_leader(lease_requests, true).await
     }
 
     async fn keep_alive(&mut self, ids: Vec<i64>) {
-        let header = self.services.header_now();
+        let header = self.rpcs.header_now();
         match self.renew(&ids).await {
             Ok(states) => {
                 let responses = ids.iter().zip(states).map(|(&id, state)| {

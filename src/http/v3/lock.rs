@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Services,
+    RpcHandlers,
     contender::{compare_created, contender_key, first_created, get, put, without_code},
     error::{Code, RpcError},
     pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
@@ -17,7 +17,7 @@ use crate::{
 /// The caller's lease expired while it was waiting.
 const SESSION_EXPIRED: RpcError = RpcError::new(Code::Unknown, "mutex: session is expired");
 
-impl Services {
+impl RpcHandlers {
     /// Waits until the caller holds the lock. Returns immediately if its lease already holds it.
     pub async fn lock(
         &self,

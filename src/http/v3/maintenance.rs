@@ -7,7 +7,7 @@ use futures_util::stream;
 use tokio::sync::mpsc;
 
 use super::{
-    ResponseStream, Services,
+    ResponseStream, RpcHandlers,
     error::RpcError,
     pb::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
@@ -31,7 +31,7 @@ use crate::{
     types::MemberId,
 };
 
-impl Services {
+impl RpcHandlers {
     /// Lists alarms, raises one, or clears one.
     pub async fn alarm(
         &self,

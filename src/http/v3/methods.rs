@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, future::LocalBoxFuture, stream};
 use tokio::time::Instant;
 
 use super::{
-    RequestStream, ResponseStream, Services,
+    RequestStream, ResponseStream, RpcHandlers,
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
     error::{Code, RpcError},
@@ -81,8 +81,8 @@ macro_rules! unary {
                     $(Unary::$name => {
                         let request = decode(codec, request)?;
                         // Never called. It lets the compiler infer the type of the request.
-                        let _call = move |services: &Services, caller: &RequestContext| {
-                            drop(services.$call(caller, request));
+                        let _call = move |rpcs: &RpcHandlers, caller: &RequestContext| {
+                            drop(rpcs.$call(caller, request));
                         };
                     })*
                 }
@@ -92,7 +92,7 @@ macro_rules! unary {
             /// Decodes a request and starts its handler.
             fn start<'a>(
                 self,
-                services: &'a Services,
+                rpcs: &'a RpcHandlers,
                 caller: &'a RequestContext,
                 codec: &dyn Codec,
                 request: Bytes,
@@ -102,9 +102,9 @@ macro_rules! unary {
                         let request = decode(codec, request)?;
                         Ok(UnaryCall {
                             only_reads: Auditable::only_reads(&request),
-                            audit: services.audit(caller, &request),
+                            audit: rpcs.audit(caller, &request),
                             handler: Box::pin(async move {
-                                let output = services.$call(caller, request).await?;
+                                let output = rpcs.$call(caller, request).await?;
                                 Ok((output.message().header, output.boxed()))
                             }),
                         })
@@ -130,19 +130,19 @@ impl Unary {
     /// longer than `slow_request`.
     pub async fn call(
         self,
-        services: &Services,
+        rpcs: &RpcHandlers,
         caller: &RequestContext,
         codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
         let started = Instant::now();
-        let result = self.call_handler(services, caller, codec, request.clone()).await;
+        let result = self.call_handler(rpcs, caller, codec, request.clone()).await;
         let elapsed = started.elapsed();
         // Locks and elections wait for other clients.
-        if elapsed > services.api.settings.slow_request
+        if elapsed > rpcs.api.settings.slow_request
             && !matches!(self, Unary::Lock | Unary::Campaign)
         {
-            slow::log(&services.api, self.grpc_path(), request, &result, elapsed);
+            slow::log(&rpcs.api, self.grpc_path(), request, &result, elapsed);
         }
         result
     }
@@ -167,30 +167,30 @@ impl Unary {
 
     async fn call_handler(
         self,
-        services: &Services,
+        rpcs: &RpcHandlers,
         caller: &RequestContext,
         codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
         match self {
             Unary::Status => {}
-            Unary::MemberList => services.api.require_members()?,
-            _ => services.api.require_data()?,
+            Unary::MemberList => rpcs.api.require_members()?,
+            _ => rpcs.api.require_data()?,
         }
         // A learner serves only status, serializable ranges, and the login they may require.
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
-            services.reject_learner()?;
+            rpcs.reject_learner()?;
         }
         // `Status` waits only briefly for an unknown token.
         if self != Unary::Status {
-            services.api.wait_for_token(caller).await;
+            rpcs.api.wait_for_token(caller).await;
         }
         let UnaryCall { only_reads, mut audit, handler } =
-            self.start(services, caller, codec, request)?;
+            self.start(rpcs, caller, codec, request)?;
         let started = Instant::now();
         let outcome = handler.await;
         if let Some((number, name)) = self.request_type(only_reads) {
-            let durations = &services.api.monitoring.metrics.rpc_durations;
+            let durations = &rpcs.api.monitoring.metrics.rpc_durations;
             durations.observe(number, name, outcome.is_ok(), started.elapsed());
         }
         let encoded = match outcome {
@@ -198,7 +198,7 @@ impl Unary {
                 if let Some(audit) = &mut audit {
                     audit.succeeded(header, &*response.message);
                 }
-                offload::encode(&services.api, caller, codec, response, only_reads).await
+                offload::encode(&rpcs.api, caller, codec, response, only_reads).await
             }
             Err(error) => Err(error),
         };
@@ -315,12 +315,12 @@ impl Streaming {
     /// request, `requests` has one item.
     pub async fn call(
         self,
-        services: &Services,
+        rpcs: &RpcHandlers,
         caller: &RequestContext,
         codec: &'static dyn Codec,
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
-        if let Err(mut error) = services.api.require_data().map_err(RpcError::from) {
+        if let Err(mut error) = rpcs.api.require_data().map_err(RpcError::from) {
             // etcd's Go client would silently retry a snapshot on this member forever.
             if self == Streaming::Snapshot {
                 error = error.with_code(Code::FailedPrecondition);
@@ -328,17 +328,17 @@ impl Streaming {
             return Err(error);
         }
         if self != Streaming::Snapshot
-            && let Err(mut error) = services.reject_learner()
+            && let Err(mut error) = rpcs.reject_learner()
         {
             // Clients still list a rejoining voter among their endpoints, and etcd's Go client
             // ends all its watches after any other code.
-            if services.api.published.availability().is(Unavailable::ReplacingVoter) {
+            if rpcs.api.published.availability().is(Unavailable::ReplacingVoter) {
                 error = error.with_code(Code::Unavailable);
             }
             return Err(error);
         }
-        services.api.wait_for_token(caller).await;
-        let enter = |class| services.api.limits.acquire(class).map(Some);
+        rpcs.api.wait_for_token(caller).await;
+        let enter = |class| rpcs.api.limits.acquire(class).map(Some);
         match self {
             Streaming::Watch => {
                 // `watch` takes the permit itself, as it does for `/kv`.
@@ -346,13 +346,13 @@ impl Streaming {
                     Ok(codec.encode(response))
                 };
                 let requests = decoded(codec, requests);
-                let started_stream = services.watch(caller, requests, encode, Some(codec));
+                let started_stream = rpcs.watch(caller, requests, encode, Some(codec));
                 let is_grpc = codec.frame_head().is_some();
                 let started_stream = started_stream.map_err(|error| match error {
                     RpcError::TooManyRequests if is_grpc => RpcError::TooManyStreams,
                     error => error,
                 });
-                let audit = services.audit_stream(caller, &started_stream, || {
+                let audit = rpcs.audit_stream(caller, &started_stream, || {
                     AuditedOperation::rejections_only("watch")
                 });
                 let responses = started_stream?;
@@ -370,47 +370,47 @@ impl Streaming {
                 let requests = decoded(codec, requests);
                 let call = async {
                     let permit = enter(RequestClass::KeepAlives)?;
-                    Ok((services.lease_keep_alive(caller, requests).await?, permit))
+                    Ok((rpcs.lease_keep_alive(caller, requests).await?, permit))
                 };
                 let started_stream = call.await;
                 let operation = || AuditedOperation::rejections_only("lease-keep-alive");
-                let audit = services.audit_stream(caller, &started_stream, operation);
-                Ok(encoded(services, codec, started_stream?, audit))
+                let audit = rpcs.audit_stream(caller, &started_stream, operation);
+                Ok(encoded(rpcs, codec, started_stream?, audit))
             }
             Streaming::RangeStream => {
                 let request: RangeRequest = decode(codec, single_request(requests).await?)?;
                 let keys = (request.key.clone(), request.range_end.clone());
                 let call = async {
                     let permit = enter(RequestClass::Held)?;
-                    Ok((services.range_stream(caller, request).await?, permit))
+                    Ok((rpcs.range_stream(caller, request).await?, permit))
                 };
                 let started_stream = call.await;
                 let operation =
                     || AuditedOperation::rejections_only("range").range(&keys.0, &keys.1);
-                let audit = services.audit_stream(caller, &started_stream, operation);
-                Ok(encoded(services, codec, started_stream?, audit))
+                let audit = rpcs.audit_stream(caller, &started_stream, operation);
+                Ok(encoded(rpcs, codec, started_stream?, audit))
             }
             Streaming::Snapshot => {
                 let request: SnapshotRequest = decode(codec, single_request(requests).await?)?;
                 let call = async {
                     let permit = enter(RequestClass::Held)?;
-                    Ok((services.snapshot(caller, request).await?, permit))
+                    Ok((rpcs.snapshot(caller, request).await?, permit))
                 };
                 let started_stream = call.await;
-                let audit = services.audit_stream(caller, &started_stream, || request.operation());
-                Ok(encoded(services, codec, started_stream?, audit))
+                let audit = rpcs.audit_stream(caller, &started_stream, || request.operation());
+                Ok(encoded(rpcs, codec, started_stream?, audit))
             }
             Streaming::Observe => {
                 let request: LeaderRequest = decode(codec, single_request(requests).await?)?;
                 let name = request.name.clone();
                 let call = async {
                     let permit = enter(RequestClass::Held)?;
-                    Ok((services.observe(caller, request).await?, permit))
+                    Ok((rpcs.observe(caller, request).await?, permit))
                 };
                 let started_stream = call.await;
                 let operation = || AuditedOperation::rejections_only("observe").key(&name);
-                let audit = services.audit_stream(caller, &started_stream, operation);
-                Ok(encoded(services, codec, started_stream?, audit))
+                let audit = rpcs.audit_stream(caller, &started_stream, operation);
+                Ok(encoded(rpcs, codec, started_stream?, audit))
             }
         }
     }
@@ -430,7 +430,7 @@ where
 
 /// Encodes each response when the transport polls for it. Holds the permit until the stream ends.
 fn encoded<M>(
-    services: &Services,
+    rpcs: &RpcHandlers,
     codec: &'static dyn Codec,
     (responses, permit): (ResponseStream<M>, Option<Permit>),
     audit: Option<Box<StreamAudit>>,
@@ -438,7 +438,7 @@ fn encoded<M>(
 where
     M: Encode,
 {
-    let budget = Arc::clone(&services.api.limits.read_responses);
+    let budget = Arc::clone(&rpcs.api.limits.read_responses);
     let responses = responses.inspect(move |response| {
         let _permit = &permit;
         if let (Some(audit), Err(error)) = (&audit, response) {

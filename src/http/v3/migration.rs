@@ -2,7 +2,7 @@
 //! RPCs are a Callboard extension.
 
 use super::{
-    Services,
+    RpcHandlers,
     auth::parse_hash,
     error::{Code, RpcError},
     pb::callboardpb::{
@@ -23,7 +23,7 @@ use crate::{
 const INVALID_REVISION: RpcError =
     RpcError::new(Code::InvalidArgument, "callboard: the revision must be between 0 and 2^60");
 
-impl Services {
+impl RpcHandlers {
     /// Raises the revision, and compacts all history up to it.
     pub async fn raise_revision(
         &self,

@@ -1,7 +1,7 @@
 //! The v3 API: the implementation of each RPC, from etcd's request message to its response message.
 //!
 //! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`])
-//! and the JSON gateway both go through it; the plain HTTP API calls [`Services`] directly. This
+//! and the JSON gateway both go through it; the plain HTTP API calls [`RpcHandlers`] directly. This
 //! module sends messages to actors and reads the published state; it is unaware of connections.
 
 use std::{pin::Pin, sync::Arc};
@@ -59,7 +59,7 @@ pub fn is_sound(request: &pb::etcdserverpb::TxnRequest, ops_max: usize) -> bool 
 
 /// The implementation of the RPCs. Cheap to clone.
 #[derive(Clone)]
-pub struct Services {
+pub struct RpcHandlers {
     api: Arc<ApiContext>,
 }
 
@@ -73,10 +73,10 @@ const COPIES_TOO_MUCH: RpcError = RpcError::new(
     "callboard: the values that ignore_value copies do not fit in memory; split the transaction",
 );
 
-impl Services {
-    /// Creates the services of a member.
-    pub fn new(api: Arc<ApiContext>) -> Services {
-        Services { api }
+impl RpcHandlers {
+    /// Creates the RPC handlers of a member.
+    pub fn new(api: Arc<ApiContext>) -> RpcHandlers {
+        RpcHandlers { api }
     }
 
     #[allow(clippy::unnecessary_wraps, reason = "the messages have an optional header")]

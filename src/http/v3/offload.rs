@@ -4,7 +4,7 @@
 use std::{any::Any, mem, sync::Arc};
 
 use super::{
-    Services,
+    RpcHandlers,
     codec::{Codec, Encode},
     error::RpcError,
     pb::{
@@ -68,7 +68,7 @@ impl<M: Encode> HandlerOutput for WithPermit<M> {
     }
 }
 
-impl Services {
+impl RpcHandlers {
     /// Waits for the memory of a write whose response has this many keys. The write needs no thread.
     pub(super) async fn reserve_for_keys(
         &self,

@@ -7,7 +7,7 @@ use futures_util::stream;
 use tokio::task;
 
 use super::{
-    ResponseStream, Services, check, convert,
+    ResponseStream, RpcHandlers, check, convert,
     error::{Code, RpcError},
     kv::header_at,
     pb::{
@@ -38,7 +38,7 @@ const FILTERS_UNSUPPORTED: RpcError =
 const CHUNK_BYTES: usize = 1 << 19;
 const CHUNK_KEYS: usize = 1_000;
 
-impl Services {
+impl RpcHandlers {
     /// Reads a range of keys, and streams it in chunks.
     pub async fn range_stream(
         &self,

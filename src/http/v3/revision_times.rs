@@ -1,7 +1,7 @@
 //! `History.RevisionTimes`: revision timestamps. This RPC is a Callboard extension.
 
 use super::{
-    Services,
+    RpcHandlers,
     error::{Code, RpcError},
     pb::callboardpb::{RevisionTime, RevisionTimesRequest, RevisionTimesResponse},
 };
@@ -35,7 +35,7 @@ fn last_until(state: &State, time: i64) -> Option<RevisionTime> {
     Some(RevisionTime { revision: record.revision.0 as i64, time })
 }
 
-impl Services {
+impl RpcHandlers {
     /// Returns the timestamps of revisions, or the last revision at or before a given time.
     pub async fn revision_times(
         &self,

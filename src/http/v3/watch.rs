@@ -42,7 +42,7 @@ use bytes::Bytes;
 
 use self::{response_buffer::ResponseBuffer, stream::WatchStream};
 use super::{
-    RequestStream, ResponseStream, Services,
+    RequestStream, ResponseStream, RpcHandlers,
     codec::Codec,
     error::RpcError,
     methods::EncodedMessages,
@@ -50,7 +50,7 @@ use super::{
 };
 use crate::service::{caller::RequestContext, limits::RequestClass};
 
-impl Services {
+impl RpcHandlers {
     /// Serves a watch stream. `encode` encodes a response for the client's API and, if the response
     /// cancels a watch, also receives the cause. An error from `encode` ends the stream.
     ///
@@ -66,9 +66,9 @@ impl Services {
         let permit = self.api.limits.acquire(RequestClass::Held)?;
         let buffer =
             ResponseBuffer::new(Box::new(encode), codec, Arc::clone(&self.api.limits.events));
-        let (services, caller) = (self.clone(), caller.clone());
+        let (rpcs, caller) = (self.clone(), caller.clone());
         Ok(Box::pin(queue::response_stream(buffer, async move |sender| {
-            let error = WatchStream::new(services, caller, sender).run(requests).await;
+            let error = WatchStream::new(rpcs, caller, sender).run(requests).await;
             drop(permit);
             Some(error)
         })))

@@ -3,7 +3,7 @@
 use callboard::{
     command::{AuthChange, AuthInfo, Command, PasswordHash, V3Command, V3Op, V3Put},
     http::v3::{
-        Services,
+        RpcHandlers,
         pb::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest},
     },
     service::caller::RequestContext,
@@ -22,12 +22,12 @@ fn command(op: V3Op) -> Command {
 /// Adds the user `root`. Returns the command that enables authentication, which revokes all
 /// permissions of clients without credentials.
 async fn prepare_revocation(member: &Member) -> Command {
-    let (services, caller) = (Services::new(member.api.clone()), RequestContext::default());
+    let (rpcs, caller) = (RpcHandlers::new(member.api.clone()), RequestContext::default());
     let (name, password) = ("root".to_owned(), "pw-root".to_owned());
     let user = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };
-    services.user_add(&caller, user).await.unwrap();
+    rpcs.user_add(&caller, user).await.unwrap();
     let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    services.user_grant_role(&caller, grant).await.unwrap();
+    rpcs.user_grant_role(&caller, grant).await.unwrap();
     command(V3Op::Auth(AuthChange::Enable))
 }
 

@@ -8,7 +8,7 @@ use callboard::{
     http::{
         grpc::codec::Proto,
         v3::{
-            RequestStream, ResponseStream, Services,
+            RequestStream, ResponseStream, RpcHandlers,
             codec::Codec as _,
             error::RpcError,
             pb::etcdserverpb::{
@@ -32,7 +32,7 @@ use super::{
 /// A client with one watch stream. At most one response waits in the channel until the client reads
 /// it.
 pub struct Client {
-    pub services: Services,
+    pub rpcs: RpcHandlers,
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
     pub responses: mpsc::Receiver<Result<WatchResponse, RpcError>>,
 }
@@ -40,23 +40,22 @@ pub struct Client {
 impl Client {
     /// Creates a client that gets each response separately, as at the JSON gateway.
     pub fn new(member: &Member) -> Client {
-        Client::with(member, |services, requests| {
+        Client::with(member, |rpcs, requests| {
             let encode = |response: &WatchResponse, _: Option<&RpcError>| {
                 Ok(response.encode_to_vec().into())
             };
-            let responses =
-                services.watch(&RequestContext::default(), requests, encode, None).unwrap();
+            let responses = rpcs.watch(&RequestContext::default(), requests, encode, None).unwrap();
             Box::pin(responses.map(|item| Ok(WatchResponse::decode(item?.bytes).unwrap())))
         })
     }
 
     /// Creates a client that receives Protobuf, as over gRPC.
     pub fn new_grpc(member: &Member) -> Client {
-        Client::with(member, |services, requests| {
+        Client::with(member, |rpcs, requests| {
             let codec = Proto::Streamed;
             let encode =
                 move |response: &WatchResponse, _: Option<&RpcError>| Ok(codec.encode(response));
-            let chunks = services
+            let chunks = rpcs
                 .watch(&RequestContext::default(), requests, encode, Some(&Proto::Streamed))
                 .unwrap();
             let messages = chunks.scan(BytesMut::new(), |rest, chunk| {
@@ -70,15 +69,15 @@ impl Client {
 
     fn with(
         member: &Member,
-        watch: impl FnOnce(&Services, RequestStream<WatchRequest>) -> ResponseStream<WatchResponse>,
+        watch: impl FnOnce(&RpcHandlers, RequestStream<WatchRequest>) -> ResponseStream<WatchResponse>,
     ) -> Client {
-        let services = Services::new(member.api.clone());
+        let rpcs = RpcHandlers::new(member.api.clone());
         let (requests, receiver) = mpsc::unbounded_channel();
         let receiver = futures_util::stream::unfold(receiver, async |mut receiver| {
             let request: WatchRequest = receiver.recv().await?;
             Some((Ok::<_, RpcError>(request), receiver))
         });
-        let mut stream = watch(&services, Box::pin(receiver));
+        let mut stream = watch(&rpcs, Box::pin(receiver));
         let (connection, responses) = mpsc::channel(1);
         actix::spawn(async move {
             while let Some(response) = stream.next().await {
@@ -87,7 +86,7 @@ impl Client {
                 }
             }
         });
-        Client { services, requests: Some(requests), responses }
+        Client { rpcs, requests: Some(requests), responses }
     }
 
     fn send(&self, request: RequestUnion) {
@@ -115,25 +114,18 @@ impl Client {
     pub async fn put(&self, key: &str, value: &str) -> i64 {
         let (key, value) = (key.to_owned().into(), value.to_owned().into());
         let request = PutRequest { key, value, ..PutRequest::default() };
-        self.services
-            .put(&RequestContext::default(), request)
-            .await
-            .unwrap()
-            .header
-            .unwrap()
-            .revision
+        self.rpcs.put(&RequestContext::default(), request).await.unwrap().header.unwrap().revision
     }
 
     pub async fn delete(&self, key: &str, range_end: &str) -> i64 {
         let request = deletion(key, range_end);
-        let response =
-            self.services.delete_range(&RequestContext::default(), request).await.unwrap();
+        let response = self.rpcs.delete_range(&RequestContext::default(), request).await.unwrap();
         response.header.unwrap().revision
     }
 
     pub async fn compact(&self, revision: i64) {
         let request = CompactionRequest { revision, ..CompactionRequest::default() };
-        self.services.compact(&RequestContext::default(), request).await.unwrap();
+        self.rpcs.compact(&RequestContext::default(), request).await.unwrap();
     }
 }
 

@@ -123,8 +123,7 @@ impl Model {
                 let ops = puts.iter().map(put).chain([delete]);
                 let success = ops.map(|op| RequestOp { request: Some(op) }).collect();
                 let txn = TxnRequest { success, ..TxnRequest::default() };
-                let response =
-                    self.client.services.txn(&RequestContext::default(), txn).await.unwrap();
+                let response = self.client.rpcs.txn(&RequestContext::default(), txn).await.unwrap();
                 self.revision = response.message.header.unwrap().revision;
                 for key in puts {
                     self.put(name(key));

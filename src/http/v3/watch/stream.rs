@@ -34,7 +34,7 @@ use crate::{
         watch_channel::{Demand, WatchChannel, WatchMessage, WatchReceiver},
     },
     http::v3::{
-        RequestStream, Services,
+        RequestStream, RpcHandlers,
         error::{Code, RpcError},
         pb::etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -69,7 +69,7 @@ const EMPTY_RANGE: RpcError = RpcError::new(Code::Unknown, "mvcc: watcher range 
 /// `watches` and in messages from Store. Tags are never reused, so a late message cannot reach a
 /// newer watch with the same ID.
 pub struct WatchStream {
-    services: Services,
+    rpcs: RpcHandlers,
     caller: RequestContext,
     sender: ResponseSender,
     channel: Arc<WatchChannel>,
@@ -131,12 +131,12 @@ struct ProgressNotifier {
 
 impl WatchStream {
     /// Creates a stream without watches.
-    pub fn new(services: Services, caller: RequestContext, sender: ResponseSender) -> WatchStream {
-        let api = &services.api;
+    pub fn new(rpcs: RpcHandlers, caller: RequestContext, sender: ResponseSender) -> WatchStream {
+        let api = &rpcs.api;
         let pending = api.monitoring.metrics.pending_events.clone();
         let (channel, receiver) = api.limits.watch_mailbox.channel(Demand::All, pending);
         WatchStream {
-            services,
+            rpcs,
             caller,
             sender,
             channel,
@@ -161,8 +161,8 @@ impl WatchStream {
     /// Runs until an error ends the stream, and returns that error. The future is dropped when the
     /// client disconnects.
     pub async fn run(mut self, requests: RequestStream<WatchRequest>) -> RpcError {
-        let _gauge = GaugeGuard::new(&self.services.api.monitoring.metrics.watch_streams);
-        let mut external = ExternalEvents::new(&self.services.api, requests);
+        let _gauge = GaugeGuard::new(&self.rpcs.api.monitoring.metrics.watch_streams);
+        let mut external = ExternalEvents::new(&self.rpcs.api, requests);
         let Err(error) = self.serve(&mut external).await;
         error
     }
@@ -241,11 +241,11 @@ impl WatchStream {
     }
 
     fn api(&self) -> &Arc<ApiContext> {
-        &self.services.api
+        &self.rpcs.api
     }
 
     fn header(&self, revision: Revision) -> Option<ResponseHeader> {
-        self.services.header(revision)
+        self.rpcs.header(revision)
     }
 
     fn state(&self) -> Arc<State> {
@@ -271,7 +271,7 @@ impl WatchStream {
                     watch.listing.complete();
                 }
                 self.remove(tag);
-                let header = self.services.header_now();
+                let header = self.rpcs.header_now();
                 self.send(responses::canceled(header, request.watch_id)).await
             }
             Some(RequestUnion::ProgressRequest(_)) => {
@@ -359,7 +359,7 @@ impl WatchStream {
             return Err(EMPTY_RANGE);
         }
         let bytes = self.key_bytes.saturating_add(keys.key.len() + keys.range_end.len());
-        let api = &self.services.api;
+        let api = &self.rpcs.api;
         let open = usize::try_from(api.monitoring.metrics.watchers.get()).unwrap_or(0);
         let has_memory = open < api.published.memory.clients_max();
         if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX || !has_memory {
@@ -403,7 +403,7 @@ impl WatchStream {
             }
             watch.listing.set_live(false);
             watch.slow_gauge =
-                Some(GaugeGuard::new(&self.services.api.monitoring.metrics.slow_watchers));
+                Some(GaugeGuard::new(&self.rpcs.api.monitoring.metrics.slow_watchers));
             self.catching_up.push_back(tag);
         }
     }
@@ -416,7 +416,7 @@ impl WatchStream {
         let is_needed = *is_due || (*is_requested && self.catching_up.is_empty());
         if is_needed && requested_at.is_none() && self.receiver.has_room() {
             *requested_at = Some(*subscriptions);
-            self.services
+            self.rpcs
                 .api
                 .store
                 .request_progress

@@ -43,8 +43,8 @@ impl WatchStream {
             return Err(RpcError::Timeout);
         }
         let error = self.denial.insert(error.into());
-        self.services.audit_rejected_watch(&self.caller, error, || request.operation());
-        self.sender.send_canceled(responses::rejected(self.services.header_now()), error).await
+        self.rpcs.audit_rejected_watch(&self.caller, error, || request.operation());
+        self.sender.send_canceled(responses::rejected(self.rpcs.header_now()), error).await
     }
 
     /// Returns whether a watch may still read its keys. If not, it is canceled.
@@ -69,7 +69,7 @@ impl WatchStream {
 
     /// Returns the tags of the watches that may not read their keys, with the reasons.
     fn find_revoked(&mut self) -> Vec<(u64, RpcError)> {
-        let api = &self.services.api;
+        let api = &self.rpcs.api;
         self.auth_revision = api.auth_revision();
         let check = |watch: &Watch| api.reauthorize_watch(watch.user.as_ref(), &watch.keys);
         self.watches
@@ -87,8 +87,8 @@ impl WatchStream {
             let Some(Watch { keys, watch_id, .. }) = self.watches.get(&tag) else { continue };
             let operation =
                 || AuditedOperation::rejections_only("watch").range(&keys.key, &keys.range_end);
-            self.services.audit_rejected_watch(&self.caller, &error, operation);
-            let canceled = responses::canceled(self.services.header_now(), *watch_id);
+            self.rpcs.audit_rejected_watch(&self.caller, &error, operation);
+            let canceled = responses::canceled(self.rpcs.header_now(), *watch_id);
             self.remove(tag);
             if !must_reconnect {
                 self.sender.send_canceled(canceled, &error).await?;

@@ -32,7 +32,7 @@ impl WatchStream {
         }
         let state = self.state();
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(()) };
-        if self.services.api.is_corrupt(&state) {
+        if self.rpcs.api.is_corrupt(&state) {
             return Err(RpcError::Corrupt);
         }
         let (watch_id, mut revision, mut is_initial_done) = (watch.watch_id, state.revision, false);
@@ -49,7 +49,7 @@ impl WatchStream {
             is_initial_done = is_last;
             events
         } else {
-            match self.services.api.backlog(&state, &Topic::Keys(watch.keys.clone()), watch.next) {
+            match self.rpcs.api.backlog(&state, &Topic::Keys(watch.keys.clone()), watch.next) {
                 Ok(Backlog::Empty) => return self.subscribe(tag).await,
                 Ok(Backlog::CompactedRevision) => {
                     watch.next = state.compacted.next();

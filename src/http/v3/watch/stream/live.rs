@@ -107,7 +107,7 @@ impl WatchStream {
         while sent < group.ids.len() {
             self.sender.wait_for_room().await;
             self.sender.wait_for_memory(event.len()).await;
-            if self.services.api.auth_revision() != self.auth_revision {
+            if self.rpcs.api.auth_revision() != self.auth_revision {
                 // Users or roles have changed, so each watch must be reauthorized.
                 self.mark_sent(&tags[..sent], revision);
                 for watch in tags[..sent].iter().filter_map(|tag| self.watches.get(tag)) {
