@@ -137,26 +137,26 @@ async fn compare_dns(parent: &Path, instances: usize, time: Duration) {
     }
 }
 
-/// Queries one service on members with different numbers of other services. The members take short
-/// turns, so that changes in the machine's speed affect all of them equally.
+/// Queries one service on members with different numbers of other services. The members alternate
+/// in short rounds, so that changes in the machine's speed affect all of them equally.
 async fn growth(parent: &Path, instances: usize, time: Duration) {
-    const TURNS: u32 = 50;
+    const ROUNDS: u32 = 50;
     let mut members = Vec::new();
     for total in [INSTANCES_PER_SERVICE, instances, 10 * instances] {
         let (server, address) = start_with_dns(parent);
         fill(&server, "/services", 0..total).await;
         members.push((total / INSTANCES_PER_SERVICE, server, address, Vec::new()));
     }
-    for _ in 0..TURNS {
-        for (_, server, address, turns) in &mut members {
-            let [dns_rate, dns_cpu] = query_dns(*address, 1, time / TURNS, || server.cpu());
-            let [http_rate, http_cpu] = query_http(server, time / TURNS).await;
-            turns.push([dns_rate, dns_cpu, http_rate, http_cpu]);
+    for _ in 0..ROUNDS {
+        for (_, server, address, rounds) in &mut members {
+            let [dns_rate, dns_cpu] = query_dns(*address, 1, time / ROUNDS, || server.cpu());
+            let [http_rate, http_cpu] = query_http(server, time / ROUNDS).await;
+            rounds.push([dns_rate, dns_cpu, http_rate, http_cpu]);
         }
     }
     print_heading("one service among", &["DNS/s", "CPU us/DNS", "HTTP/s", "CPU us/HTTP"]);
-    for (services, _, _, turns) in &members {
-        print_values(&format!("{services} services"), &medians(turns));
+    for (services, _, _, rounds) in &members {
+        print_values(&format!("{services} services"), &medians(rounds));
     }
 }
 

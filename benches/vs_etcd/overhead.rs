@@ -13,9 +13,9 @@ use crate::{
 };
 
 const CLIENTS: usize = 64;
-/// How long one side runs before it is the other's turn. The speed of a shared machine varies by
+/// How long one side runs before the other takes over. The speed of a shared machine varies by
 /// more from one second to the next than the effects that are measured here.
-const TURN: Duration = Duration::from_millis(100);
+const SLICE: Duration = Duration::from_millis(100);
 
 /// Measures each feature on Callboard.
 pub async fn features(bench: &mut Bench) {
@@ -43,15 +43,15 @@ pub async fn features(bench: &mut Bench) {
 }
 
 /// Compares the same operation on two servers, without and with a feature. A server's CPU time
-/// includes its background work during the other's turns. The first round is a warm-up.
+/// includes its background work during the other's slices. The first round is a warm-up.
 pub async fn compare(bench: &mut Bench, name: &str, op: Op, targets: [Target<'_>; 2]) {
     let channels = [targets[0].connect(CLIENTS).await, targets[1].connect(CLIENTS).await];
     for round in 0..=bench.rounds {
         let (cpu_before, mut counts) = (targets.map(|target| target.server.cpu()), [0.0; 2]);
-        for turn in 0..2 * bench.time.div_duration_f64(TURN) as usize {
-            let (side, target) = (turn % 2, targets[turn % 2]);
+        for slice in 0..2 * bench.time.div_duration_f64(SLICE) as usize {
+            let (side, target) = (slice % 2, targets[slice % 2]);
             let load = target.start_on(&channels[side], CLIENTS, op);
-            counts[side] += load.measure_during(target.server, sleep(TURN)).await.0.count;
+            counts[side] += load.measure_during(target.server, sleep(SLICE)).await.0.count;
         }
         let micros = |side: usize| (targets[side].server.cpu() - cpu_before[side]) * 1e6;
         if round > 0 {

@@ -27,8 +27,8 @@ pub struct MemoryTable {
     pub small_requests: usize,
     /// The large bodies that arrive slowly, which come on top as well.
     pub slow_bodies: usize,
-    /// Each queue of writes that wait for a turn. They too come on top, so they get little unless the
-    /// member has memory to spare.
+    /// Each queue of writes that wait for a permit. They too come on top, so they get little unless
+    /// the member has memory to spare.
     pub queued_writes: usize,
     /// The entries of the Raft log that are in memory, and so the uncommitted ones.
     pub raft_log: usize,

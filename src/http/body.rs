@@ -22,7 +22,7 @@ use crate::service::{
         trace::{self, Stage},
     },
     error::RequestError,
-    write_turns::{BUFFERED_BODY_BYTES, BodyTurn, SMALL_WRITE_BYTES},
+    write_permits::{BUFFERED_BODY_BYTES, BodyPermit, SMALL_WRITE_BYTES},
 };
 
 /// How long a client may take to send a body.
@@ -40,9 +40,9 @@ pub enum BodyError {
     /// The body took longer than `BODY_TIMEOUT`.
     #[error("i/o timeout")]
     Slow,
-    /// The body did not get its turn.
+    /// The body did not get its permit.
     #[error(transparent)]
-    NoTurn(#[from] RequestError),
+    NoPermit(#[from] RequestError),
 }
 
 /// Extracts a request's body. Until a handler takes it, it stays in the request's extensions, so that
@@ -78,7 +78,7 @@ pub fn declared_len(head: &RequestHead) -> Option<u64> {
 }
 
 /// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A short
-/// body that arrives in one chunk is not copied. With `api`, a longer one waits for its turn, which
+/// body that arrives in one chunk is not copied. With `api`, a longer one waits for a permit, which
 /// lasts as long as the result.
 pub async fn read(
     mut payload: Payload,
@@ -114,17 +114,17 @@ async fn read_rest(
     deadline: Instant,
     api: Option<&ApiContext>,
 ) -> Result<Bytes, BodyError> {
-    let (mut turn, mut waited) = (None, Duration::ZERO);
+    let (mut permit, mut waited) = (None, Duration::ZERO);
     while let Some(chunk) = next_chunk(&mut payload, deadline + waited, limit - body.len()).await? {
         let received = body.len() + chunk.len();
         // A body of unknown length counts as the largest possible once it is not small.
         let len = declared.or((received > SMALL_WRITE_BYTES).then_some(limit)).unwrap_or(0);
-        // A client that has sent next to nothing would waste its turn.
-        let needs_turn = len > BUFFERED_BODY_BYTES && received > BUFFERED_BODY_BYTES / 2;
-        if let Some(api) = api.filter(|_| needs_turn) {
-            while !turn.as_ref().is_some_and(|turn: &BodyTurn| turn.grow_to(received)) {
+        // A client that has sent next to nothing would waste its permit.
+        let needs_permit = len > BUFFERED_BODY_BYTES && received > BUFFERED_BODY_BYTES / 2;
+        if let Some(api) = api.filter(|_| needs_permit) {
+            while !permit.as_ref().is_some_and(|permit: &BodyPermit| permit.grow_to(received)) {
                 let started = Instant::now();
-                turn = Some(api.body_turn(len).await?);
+                permit = Some(api.body_permit(len).await?);
                 api.reserve_body(declared.unwrap_or(0)).await?;
                 waited += started.elapsed();
                 body.reserve(declared.unwrap_or(0).saturating_sub(body.len()));
@@ -132,8 +132,8 @@ async fn read_rest(
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(match turn {
-        Some(turn) => turn.attach_to(body.freeze()),
+    Ok(match permit {
+        Some(permit) => permit.attach_to(body.freeze()),
         None => body.freeze(),
     })
 }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::response::ApiBody;
 use crate::service::{
-    budget::{Turn, attach},
+    budget::{BudgetPermit, attach},
     jobs::JOBS,
     responses::ResponseBudget,
 };
@@ -55,19 +55,20 @@ impl From<Chunks> for EncodedResponse {
 }
 
 impl EncodedResponse {
-    /// Accounts for the response's memory until it is sent: in `turn` if it belongs to a large read.
+    /// Accounts for the response's memory until it is sent: in `permit` if it belongs to a large
+    /// read.
     #[must_use]
-    pub fn track(self, budget: &ResponseBudget, turn: Option<Turn>) -> EncodedResponse {
-        match (self, turn) {
+    pub fn track(self, budget: &ResponseBudget, permit: Option<BudgetPermit>) -> EncodedResponse {
+        match (self, permit) {
             (EncodedResponse::Whole(bytes), None) => budget.track(bytes).into(),
-            (EncodedResponse::Whole(bytes), Some(mut turn)) => {
-                turn.finish(bytes.len());
-                attach(bytes, turn).into()
+            (EncodedResponse::Whole(bytes), Some(mut permit)) => {
+                permit.finish(bytes.len());
+                attach(bytes, permit).into()
             }
-            (EncodedResponse::Chunked(mut chunks), turn) => {
+            (EncodedResponse::Chunked(mut chunks), permit) => {
                 let encoder = chunks.encoder.as_ref().map_or(0, |encoder| encoder.held_bytes());
                 let bytes = encoder + 2 * CHUNK_BYTES; // one is sent while the next is encoded
-                chunks.turn.insert(turn.unwrap_or_else(|| budget.hold(bytes))).finish(bytes);
+                chunks.permit.insert(permit.unwrap_or_else(|| budget.hold(bytes))).finish(bytes);
                 EncodedResponse::Chunked(chunks)
             }
         }
@@ -94,7 +95,7 @@ pub struct Chunks {
     encoder: Option<Box<dyn StepEncoder>>,
     len: usize,
     /// Accounts for the memory until dropped.
-    turn: Option<Turn>,
+    permit: Option<BudgetPermit>,
     /// The Protobuf-encoded length, reported in RPC metrics.
     pub message_len: usize,
 }
@@ -102,7 +103,7 @@ pub struct Chunks {
 impl Chunks {
     /// Creates the chunks of a response with a known length.
     pub fn new(encoder: impl StepEncoder, len: usize) -> Chunks {
-        Chunks { encoder: Some(Box::new(encoder)), len, turn: None, message_len: len }
+        Chunks { encoder: Some(Box::new(encoder)), len, permit: None, message_len: len }
     }
 
     /// Encodes a response once to determine its length. Call this on the blocking pool.

@@ -130,7 +130,7 @@ impl ConnectionState {
     }
 
     /// Ready when the parser may read more. It gets a body piece by piece, and none of it while the
-    /// request waits for its turn. It would otherwise buffer 128 KiB, and keep that memory.
+    /// request waits for a permit. It would otherwise buffer 128 KiB, and keep that memory.
     pub fn poll_may_read(&self, cx: &Context<'_>) -> Poll<()> {
         let must_wait = |connection: &Rc<TrackedConnection>| {
             self.has_new_piece.get() || connection.poll_waiting_bytes(cx) > 0

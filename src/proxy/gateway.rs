@@ -206,14 +206,14 @@ fn listen(address: &str) -> io::Result<TcpListener> {
 async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
     let connections_max = fit_connections(CONNECTIONS_MAX, files_max() / 2);
     let permits = Arc::new(Semaphore::new(connections_max));
-    let turn = Arc::new(AtomicUsize::new(0));
+    let accepted = Arc::new(AtomicUsize::new(0));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((client, _)) => {
-                let (endpoints, turn) = (Arc::clone(endpoints), Arc::clone(&turn));
+                let (endpoints, accepted) = (Arc::clone(endpoints), Arc::clone(&accepted));
                 tokio::spawn(async move {
-                    forward(client, &endpoints, turn.fetch_add(1, Ordering::Relaxed)).await;
+                    forward(client, &endpoints, accepted.fetch_add(1, Ordering::Relaxed)).await;
                     drop(permit);
                 });
             }
@@ -226,9 +226,9 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
 }
 
 /// Forwards a client connection to the first reachable endpoint until the connection closes.
-async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], turn: usize) {
+async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], number: usize) {
     set_socket_options(&client);
-    for endpoint in order(endpoints, turn) {
+    for endpoint in order(endpoints, number) {
         match endpoint.dial().await {
             Ok(mut upstream) => {
                 endpoint.up.store(true, Ordering::Relaxed);
@@ -245,16 +245,16 @@ async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], turn: usi
     warn!("closed a client connection: no endpoint is reachable");
 }
 
-/// Returns the endpoints in the order to try for connection number `turn`: those that are up first,
+/// Returns the endpoints in the order to try for connection `number`: those that are up first,
 /// then by priority, with ties broken round-robin. Unverified endpoints are omitted.
-fn order(endpoints: &[GatewayEndpoint], turn: usize) -> Vec<&GatewayEndpoint> {
+fn order(endpoints: &[GatewayEndpoint], number: usize) -> Vec<&GatewayEndpoint> {
     let rank = |endpoint: &GatewayEndpoint| (!endpoint.is_up(), endpoint.priority);
     let verified = endpoints.iter().filter(|endpoint| endpoint.is_verified());
     let mut ranked: Vec<_> = verified.map(|endpoint| (rank(endpoint), endpoint)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     let mut ordered = Vec::new();
     for equals in ranked.chunk_by(|a, b| a.0 == b.0) {
-        let first = turn % equals.len();
+        let first = number % equals.len();
         ordered.extend(equals[first..].iter().chain(&equals[..first]).map(|(_, it)| *it));
     }
     ordered
@@ -432,7 +432,7 @@ mod tests {
     }
 
     /// Orders endpoints given as (address, priority, is up) and returns their joined addresses.
-    fn ordered(endpoints: &[(&str, u16, bool)], turn: usize) -> String {
+    fn ordered(endpoints: &[(&str, u16, bool)], number: usize) -> String {
         let endpoints: Vec<GatewayEndpoint> = endpoints
             .iter()
             .map(|&(address, priority, up)| {
@@ -441,18 +441,18 @@ mod tests {
                 endpoint
             })
             .collect();
-        order(&endpoints, turn).iter().map(|endpoint| endpoint.address.as_str()).collect()
+        order(&endpoints, number).iter().map(|endpoint| endpoint.address.as_str()).collect()
     }
 
     #[test]
     fn endpoints_of_equal_priority_are_used_round_robin() {
         let equal = [("a", 0, true), ("b", 0, true), ("c", 0, true)];
-        for (turn, expected) in [(0, "abc"), (1, "bca"), (2, "cab"), (3, "abc")] {
-            assert_eq!(ordered(&equal, turn), expected);
+        for (number, expected) in [(0, "abc"), (1, "bca"), (2, "cab"), (3, "abc")] {
+            assert_eq!(ordered(&equal, number), expected);
         }
         let mixed = [("a", 1, true), ("b", 0, false), ("c", 0, true), ("d", 1, true)];
-        for (turn, expected) in [(0, "cadb"), (1, "cdab")] {
-            assert_eq!(ordered(&mixed, turn), expected);
+        for (number, expected) in [(0, "cadb"), (1, "cdab")] {
+            assert_eq!(ordered(&mixed, number), expected);
         }
         assert_eq!(ordered(&[], 5), "");
     }

@@ -339,7 +339,7 @@ async fn read_request(
                 BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
                 BodyError::Broken => StatusCode::BAD_REQUEST,
                 BodyError::Slow => StatusCode::REQUEST_TIMEOUT,
-                BodyError::NoTurn(_) => StatusCode::TOO_MANY_REQUESTS,
+                BodyError::NoPermit(_) => StatusCode::TOO_MANY_REQUESTS,
             };
             (local::message(status, &error.to_string()), "body")
         })?;

@@ -177,7 +177,8 @@ impl ApiContext {
         self.user_of(caller).ok().flatten().unwrap_or_default()
     }
 
-    /// Returns the client in whose turn the caller's large reads run: the user, or else the address.
+    /// Returns the client that is charged for the caller's large reads: the user, or else the
+    /// address.
     pub fn budget_client(&self, caller: &RequestContext) -> BudgetClient {
         let address = || BudgetClient::Address(caller.remote.map(|remote| remote.ip()));
         self.user_of(caller).ok().flatten().map_or_else(address, BudgetClient::User)

@@ -1,11 +1,11 @@
-//! Makes requests wait for CPU and memory, and lets clients take turns.
+//! Makes requests wait for CPU and memory, and serves their clients round-robin.
 //!
 //! etcd's clients do not retry a rejected request, so one is rejected only when the queue is full.
-//! A request gets its turn when a thread is free and its client holds less memory than remains
-//! free. One client can therefore take at most half of the memory, and delays another by one turn.
-//! One of its connections can take at most a third, so that a frozen one does not stop its others.
-//! Large responses to slow clients can still exhaust the memory for a long time, so a reserve serves
-//! the requests that need little.
+//! A request gets its permit when a thread is free and its client holds less memory than remains
+//! free. One client can therefore take at most half of the memory, and delays another by one
+//! request. One of its connections can take at most a third, so that a frozen one does not stop its
+//! others. Large responses to slow clients can still exhaust the memory for a long time, so a
+//! reserve serves the requests that need little.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,7 +31,7 @@ const RESERVE_DIVISOR: usize = 8;
 /// A connection may use the reserve while it holds less than this fraction of it.
 const RESERVE_SHARE_DIVISOR: usize = 8;
 
-/// The client whose turn a request waits for.
+/// The client in whose queue a request waits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BudgetClient {
     /// The name of the user that has authenticated.
@@ -92,7 +92,7 @@ struct Schedule {
     held: BTreeMap<BudgetClient, usize>,
     /// The waiting requests of each client, by order of arrival.
     waiting: BTreeMap<BudgetClient, BTreeMap<u64, Waiter>>,
-    /// The clients in `waiting`, in the order of their next turns.
+    /// The clients in `waiting`, in round-robin order.
     order: VecDeque<BudgetClient>,
     /// The bytes and the number of each waiting request.
     sizes: BTreeSet<(usize, u64)>,
@@ -103,13 +103,13 @@ struct Schedule {
 struct Waiter {
     holder: Holder,
     bytes: usize,
-    turn: oneshot::Sender<Turn>,
-    _permit: MailboxPermit,
+    grant: oneshot::Sender<BudgetPermit>,
+    _queue_slot: MailboxPermit,
 }
 
 /// The right to run a request, and the memory that it holds. Both are released when dropped.
 #[derive(Debug)]
-pub struct Turn {
+pub struct BudgetPermit {
     queue: Arc<Budget>,
     holder: Holder,
     bytes: usize,
@@ -117,7 +117,7 @@ pub struct Turn {
     is_running: bool,
 }
 
-/// Where the memory of a turn comes from.
+/// Where the memory of a permit comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Budget,
@@ -155,12 +155,13 @@ impl Budget {
         self.update(|schedule| schedule.bytes_max = bytes);
     }
 
-    /// Waits for the turn of a request that needs about `bytes` of memory, unless its client leaves.
+    /// Waits for the permit of a request that needs about `bytes` of memory, unless its client
+    /// leaves.
     pub async fn enter(
         self: &Arc<Self>,
         client: BudgetClient,
         bytes: usize,
-    ) -> Result<Turn, RequestError> {
+    ) -> Result<BudgetPermit, RequestError> {
         self.enter_holding(client, bytes, 0).await
     }
 
@@ -170,43 +171,43 @@ impl Budget {
         client: BudgetClient,
         bytes: usize,
         queued_bytes: usize,
-    ) -> Result<Turn, RequestError> {
+    ) -> Result<BudgetPermit, RequestError> {
         if let Some(counter) = self.counter {
             trace::mark(counter);
         }
         let _stage = Stage::Queue.start();
         tokio::select! {
             biased;
-            turn = self.wait(client, bytes, queued_bytes) => turn,
+            permit = self.wait(client, bytes, queued_bytes) => permit,
             () = trace::abandoned() => Err(RequestError::LimitExceeded),
         }
     }
 
-    /// Waits for a turn. Fails only if the queue is full.
+    /// Waits for a permit. Fails only if the queue is full.
     pub async fn wait(
         self: &Arc<Self>,
         client: BudgetClient,
         bytes: usize,
         queued_bytes: usize,
-    ) -> Result<Turn, RequestError> {
-        let (turn, granted) = oneshot::channel();
+    ) -> Result<BudgetPermit, RequestError> {
+        let (grant, granted) = oneshot::channel();
         let number = self.update(|schedule| {
-            let permit = loop {
+            let slot = loop {
                 match self.mailbox.try_acquire_bytes(queued_bytes) {
-                    Ok(permit) => break permit,
+                    Ok(slot) => break slot,
                     Err(_) => schedule.displace_for(&client)?,
                 }
             };
             let holder = Holder::new(client.clone());
-            Some(schedule.add(&client, Waiter { holder, bytes, turn, _permit: permit }))
+            Some(schedule.add(&client, Waiter { holder, bytes, grant, _queue_slot: slot }))
         });
         let number = number.ok_or(RequestError::LimitExceeded)?;
         let _queued = Queued { queue: self, client: &client, number };
         granted.await.map_err(|_| RequestError::LimitExceeded)
     }
 
-    /// Returns a turn if one is free and no request is waiting.
-    pub fn try_enter(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Option<Turn> {
+    /// Returns a permit if one is free and no request is waiting.
+    pub fn try_enter(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Option<BudgetPermit> {
         let (holder, mut schedule) = (Holder::new(client), self.lock());
         if schedule.running >= schedule.running_max || !schedule.waiting.is_empty() {
             return None;
@@ -214,19 +215,19 @@ impl Budget {
         let source = schedule.source_for(&holder, bytes)?;
         schedule.running += 1;
         schedule.replace_bytes(&holder, source, 0, bytes);
-        Some(Turn { queue: Arc::clone(self), holder, bytes, source, is_running: true })
+        Some(BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: true })
     }
 
-    /// Runs `work` on the blocking pool, in a turn of the current connection.
+    /// Runs `work` on the blocking pool, with a permit of the current connection.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
         let queued = Stage::Queue.start();
-        let turn = self.wait(BudgetClient::connection(), 0, 0).await?;
+        let permit = self.wait(BudgetClient::connection(), 0, 0).await?;
         drop(queued);
         let _stage = Stage::Read.start();
-        turn.spend(work).await
+        permit.spend(work).await
     }
 
     /// Returns whether the memory allows `client` to take `bytes` without waiting.
@@ -235,11 +236,11 @@ impl Budget {
     }
 
     /// Counts memory that is in use already, whatever the limit is.
-    pub fn hold(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Turn {
+    pub fn hold(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> BudgetPermit {
         let (holder, mut schedule) = (Holder::new(client), self.lock());
         let source = schedule.source_for(&holder, bytes).unwrap_or(Source::Budget);
         schedule.replace_bytes(&holder, source, 0, bytes);
-        Turn { queue: Arc::clone(self), holder, bytes, source, is_running: false }
+        BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: false }
     }
 
     /// Returns the number of running requests.
@@ -280,10 +281,10 @@ impl Budget {
         let mut schedule = self.lock();
         let result = change(&mut schedule);
         let started: Vec<_> = std::iter::from_fn(|| schedule.start_next()).collect();
-        drop(schedule); // a turn that cannot be delivered is dropped, which takes the lock
-        for (Waiter { holder, bytes, turn, .. }, source) in started {
+        drop(schedule); // a permit that cannot be delivered is dropped, which takes the lock
+        for (Waiter { holder, bytes, grant, .. }, source) in started {
             let queue = Arc::clone(self);
-            _ = turn.send(Turn { queue, holder, bytes, source, is_running: true });
+            _ = grant.send(BudgetPermit { queue, holder, bytes, source, is_running: true });
         }
         result
     }
@@ -394,8 +395,8 @@ impl Schedule {
     }
 }
 
-impl Turn {
-    /// Lets the next request run. From now on, the turn stands for a response that holds `bytes`.
+impl BudgetPermit {
+    /// Lets the next request run. From now on, the permit stands for a response that holds `bytes`.
     pub fn finish(&mut self, bytes: usize) {
         let was_running = std::mem::take(&mut self.is_running);
         let before = std::mem::replace(&mut self.bytes, bytes);
@@ -414,18 +415,18 @@ impl Turn {
         });
     }
 
-    /// Runs `work` on the blocking pool. The turn lasts until it ends, even if the request is
+    /// Runs `work` on the blocking pool. The permit lasts until it ends, even if the request is
     /// dropped.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<(T, Turn), RequestError> {
+    ) -> Result<(T, BudgetPermit), RequestError> {
         let _stage = Stage::Read.start();
         run_blocking(move || (work(), self)).await
     }
 
-    /// Runs `work` on the blocking pool, and ends the turn there. A request that is not being polled,
-    /// because its client does not read, thus holds no turn.
+    /// Runs `work` on the blocking pool, and releases the permit there. A request that is not being
+    /// polled, because its client does not read, thus holds no permit.
     pub async fn spend<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -444,7 +445,7 @@ async fn run_blocking<T: Send + 'static>(
     result.await.map_err(|_| RequestError::Stopped)
 }
 
-impl Drop for Turn {
+impl Drop for BudgetPermit {
     fn drop(&mut self) {
         self.finish(0);
     }

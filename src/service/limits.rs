@@ -188,16 +188,16 @@ impl Drop for ScopedPermit<'_> {
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
     pub large_reads: Arc<Budget>,
-    /// A request gets a turn in one of these two before its body is received.
+    /// A request gets a permit from one of these two before its body is received.
     pub large_bodies: Arc<Budget>,
     pub small_bodies: Arc<Budget>,
     /// A write then gets one here before it is proposed.
     pub proposals: Arc<Budget>,
     /// The current table, and `max-response-bytes`, which overrides it.
     sizes: Mutex<(MemoryTable, Option<usize>)>,
-    /// The bodies that arrive slowly, and have passed their turns on.
+    /// The bodies that arrive slowly, and have passed their permits on.
     pub slow_bodies: Arc<MailboxLimiter>,
-    /// The writes that did not get one of their turns.
+    /// The writes that did not get one of their permits.
     pub large_writes_rejected: AtomicU64,
     /// The memory of compacted versions that are still in use, beyond an eighth of the store.
     pub compacted_bytes_max: u64,

@@ -50,7 +50,7 @@ pub mod rpc_metrics;
 pub(crate) mod shared_future;
 pub mod shutdown;
 pub(crate) mod v2_access;
-pub mod write_turns;
+pub mod write_permits;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {

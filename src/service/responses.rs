@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::budget::{Budget, BudgetClient, Turn, attach};
+use super::budget::{Budget, BudgetClient, BudgetPermit, attach};
 use crate::actors::mailbox::MailboxLimiter;
 
 /// Responses up to this size are not counted, because each stream has at most one.
@@ -22,8 +22,8 @@ const PART_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct ResponseBudget {
     budget: Arc<Budget>,
-    /// The turns of shared buffers, by their address and length.
-    shared: Mutex<BTreeMap<(usize, usize), Weak<Turn>>>,
+    /// The permits of shared buffers, by their address and length.
+    shared: Mutex<BTreeMap<(usize, usize), Weak<BudgetPermit>>>,
 }
 
 impl Default for ResponseBudget {
@@ -66,7 +66,7 @@ impl ResponseBudget {
     }
 
     /// Counts `bytes` for the current request until the result is dropped.
-    pub fn hold(&self, bytes: usize) -> Turn {
+    pub fn hold(&self, bytes: usize) -> BudgetPermit {
         self.budget.hold(BudgetClient::connection(), bytes)
     }
 
@@ -75,20 +75,20 @@ impl ResponseBudget {
         if response.len() <= SHORT_BYTES {
             return response;
         }
-        let turn = self.hold(response.len());
-        attach(response, turn)
+        let permit = self.hold(response.len());
+        attach(response, permit)
     }
 
     /// Like [`Self::track`], for a buffer that counts once however many clients receive it.
     pub fn track_shared(&self, buffer: Bytes) -> Bytes {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if shared.len().is_power_of_two() {
-            shared.retain(|_, turn| turn.strong_count() > 0);
+            shared.retain(|_, permit| permit.strong_count() > 0);
         }
         let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
-        let turn = known.upgrade().unwrap_or_else(|| Arc::new(self.hold(buffer.len())));
-        *known = Arc::downgrade(&turn);
-        attach(buffer, turn)
+        let permit = known.upgrade().unwrap_or_else(|| Arc::new(self.hold(buffer.len())));
+        *known = Arc::downgrade(&permit);
+        attach(buffer, permit)
     }
 }
 

@@ -104,7 +104,7 @@ pub struct ReadGrant {
 }
 
 impl Credentials {
-    /// Returns the client in whose turn the write of `writer` runs if it is large.
+    /// Returns the client that is charged for the write of `writer` if it is large.
     pub fn budget_client(&self, writer: &Writer) -> BudgetClient {
         match &writer.caller {
             V2AuthInfo::User(caller) => BudgetClient::User(caller.user.clone()),
@@ -278,7 +278,7 @@ async fn confirm_denial<T>(
 }
 
 impl ReadGrant {
-    /// Returns the client in whose turn the read runs if it is large.
+    /// Returns the client that is charged for the read if it is large.
     pub fn budget_client(&self) -> BudgetClient {
         let name = self.user.as_ref().map(|user| user.name.clone());
         name.map_or(BudgetClient::Address(self.remote), BudgetClient::User)

@@ -204,8 +204,8 @@ impl World {
 
     fn lease_keeper_effect(&mut self, m: usize, effect: LeaseKeeperEffect) {
         match effect {
-            LeaseKeeperEffect::ScheduleEndTurn => {
-                self.tell_lease_keeper(m, LeaseKeeperInput::EndTurn);
+            LeaseKeeperEffect::ScheduleFlush => {
+                self.tell_lease_keeper(m, LeaseKeeperInput::Flush);
             }
             LeaseKeeperEffect::ReadIndex { batch }
                 if self.options.planted == Some(Planted::LeasesWithoutReadIndex) =>

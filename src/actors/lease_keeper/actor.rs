@@ -65,7 +65,7 @@ impl LeaseKeeper {
 
     fn perform(&mut self, effect: LeaseKeeperEffect, ctx: &mut Context<Self>) {
         match effect {
-            LeaseKeeperEffect::ScheduleEndTurn => ctx.notify(EndTurn),
+            LeaseKeeperEffect::ScheduleFlush => ctx.notify(Flush),
             LeaseKeeperEffect::ReadIndex { batch } => {
                 handle_response(
                     ctx,
@@ -151,15 +151,16 @@ impl Handler<PeerLeaseMessageReceived> for LeaseKeeper {
     }
 }
 
-/// Ends a turn. The actor sends this to itself, and it arrives once the mailbox is empty.
+/// Flushes the waiting requests. The actor sends this to itself, and it arrives once the mailbox is
+/// empty.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct EndTurn;
+struct Flush;
 
-impl Handler<EndTurn> for LeaseKeeper {
+impl Handler<Flush> for LeaseKeeper {
     type Result = ();
 
-    fn handle(&mut self, _: EndTurn, ctx: &mut Self::Context) {
-        self.handle_input(LeaseKeeperInput::EndTurn, ctx);
+    fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
+        self.handle_input(LeaseKeeperInput::Flush, ctx);
     }
 }

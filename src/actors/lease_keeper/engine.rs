@@ -1,7 +1,7 @@
 //! Serves v3 lease requests locally if this member is the leader, and forwards them otherwise.
 //!
-//! All requests of a turn form one batch. A follower forwards the batch to the leader. The leader
-//! processes it in three steps and aborts at the first failure:
+//! Requests that arrive together form one batch. A follower forwards the batch to the leader. The
+//! leader processes it in three steps and aborts at the first failure:
 //!
 //! 1. It obtains a read index and checks that its term has not changed. No member becomes leader
 //!    twice in one term, so it was the leader throughout. Any later leader is elected after the
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The maximum number of lease requests waiting for the end of the turn.
+/// The maximum number of lease requests waiting for the next flush.
 const WAITING_MAX: usize = 1 << 16;
 /// The maximum number of batches that the leader processes concurrently. Further requests wait.
 const LOCAL_BATCHES_MAX: usize = 16;
@@ -84,14 +84,14 @@ pub enum LeaseKeeperInput {
         succeeded: bool,
     },
     /// The mailbox is empty, so the whole burst of requests has been received.
-    EndTurn,
+    Flush,
 }
 
 /// An action for the actor to execute.
 #[derive(Debug, PartialEq)]
 pub enum LeaseKeeperEffect {
-    /// Handle [`LeaseKeeperInput::EndTurn`] once the mailbox is empty.
-    ScheduleEndTurn,
+    /// Handle [`LeaseKeeperInput::Flush`] once the mailbox is empty.
+    ScheduleFlush,
     /// Request a read index from RaftNode.
     ReadIndex {
         /// The batch that needs it.
@@ -156,7 +156,7 @@ pub struct LeaseKeeperEngine {
     member: MemberId,
     waiting: Vec<(Requester, Vec<LeaseRequest>)>,
     waiting_requests: usize,
-    is_turn_scheduled: bool,
+    is_flush_scheduled: bool,
     /// The number of the last batch, of either kind.
     last_batch: u64,
     local: BTreeMap<u64, LocalBatch>,
@@ -171,7 +171,7 @@ impl LeaseKeeperEngine {
             member,
             waiting: Vec::new(),
             waiting_requests: 0,
-            is_turn_scheduled: false,
+            is_flush_scheduled: false,
             last_batch,
             local: BTreeMap::new(),
             forwarded: BTreeMap::new(),
@@ -198,10 +198,10 @@ impl LeaseKeeperEngine {
             LeaseKeeperInput::Proposed { batch, succeeded } => {
                 self.checkpoint_proposed(batch, succeeded, now)
             }
-            LeaseKeeperInput::EndTurn => return self.end_turn(now),
+            LeaseKeeperInput::Flush => return self.flush(now),
         };
-        if !self.waiting.is_empty() && !mem::replace(&mut self.is_turn_scheduled, true) {
-            effects.push(LeaseKeeperEffect::ScheduleEndTurn);
+        if !self.waiting.is_empty() && !mem::replace(&mut self.is_flush_scheduled, true) {
+            effects.push(LeaseKeeperEffect::ScheduleFlush);
         }
         effects
     }
@@ -224,8 +224,8 @@ impl LeaseKeeperEngine {
         Vec::new()
     }
 
-    fn end_turn(&mut self, now: Leadership) -> Vec<LeaseKeeperEffect> {
-        self.is_turn_scheduled = false;
+    fn flush(&mut self, now: Leadership) -> Vec<LeaseKeeperEffect> {
+        self.is_flush_scheduled = false;
         if now.leader == Some(self.member) {
             return self.begin_local_batches(now.term);
         }

@@ -22,7 +22,7 @@ fn fixture(leader: Option<MemberId>) -> Fixture {
 impl Fixture {
     fn handle(&mut self, input: LeaseKeeperInput) -> Vec<LeaseKeeperEffect> {
         let effects = self.engine.handle(input, self.now);
-        effects.into_iter().filter(|e| *e != LeaseKeeperEffect::ScheduleEndTurn).collect()
+        effects.into_iter().filter(|e| *e != LeaseKeeperEffect::ScheduleFlush).collect()
     }
 
     fn request(&mut self, id: u64, leases: &[i64]) {
@@ -35,8 +35,8 @@ impl Fixture {
         assert_eq!(self.handle(LeaseKeeperInput::PeerRequests { from, batch }), []);
     }
 
-    fn end_turn(&mut self) -> Vec<LeaseKeeperEffect> {
-        self.handle(LeaseKeeperInput::EndTurn)
+    fn flush(&mut self) -> Vec<LeaseKeeperEffect> {
+        self.handle(LeaseKeeperInput::Flush)
     }
 
     fn read_index(&mut self, batch: u64) -> Vec<LeaseKeeperEffect> {
@@ -76,26 +76,26 @@ fn checkpoint(batch: u64, leases: impl Iterator<Item = i64>) -> LeaseKeeperEffec
 }
 
 #[test]
-fn the_turn_is_ended_once_for_all_requests() {
+fn one_flush_is_scheduled_for_all_requests() {
     let mut engine = LeaseKeeperEngine::new(OWN, 0);
     let now = Leadership { leader: Some(OWN), term: Term(1) };
     let request = |engine: &mut LeaseKeeperEngine| {
         let requests = renew([1]);
         engine.handle(LeaseKeeperInput::Request { id: RequestId(1), requests }, now)
     };
-    assert_eq!(request(&mut engine), [LeaseKeeperEffect::ScheduleEndTurn]);
+    assert_eq!(request(&mut engine), [LeaseKeeperEffect::ScheduleFlush]);
     assert_eq!(request(&mut engine), []);
-    engine.handle(LeaseKeeperInput::EndTurn, now);
-    assert_eq!(request(&mut engine), [LeaseKeeperEffect::ScheduleEndTurn]);
+    engine.handle(LeaseKeeperInput::Flush, now);
+    assert_eq!(request(&mut engine), [LeaseKeeperEffect::ScheduleFlush]);
 }
 
 #[test]
-fn a_leader_serves_all_requests_of_a_turn_together() {
+fn a_leader_serves_all_waiting_requests_together() {
     let mut leader = fixture(Some(OWN));
     leader.request(1, &[10, 11]);
     leader.peer_request(OTHER, 99, &[12]);
-    assert_eq!(leader.end_turn(), [LeaseKeeperEffect::ReadIndex { batch: 1 }]);
-    assert_eq!(leader.end_turn(), []);
+    assert_eq!(leader.flush(), [LeaseKeeperEffect::ReadIndex { batch: 1 }]);
+    assert_eq!(leader.flush(), []);
     let requests = renew([10, 11, 12]);
     let ask = LeaseKeeperEffect::AskStore { batch: 1, term: Term(4), requests };
     assert_eq!(leader.read_index(1), [ask]);
@@ -109,7 +109,7 @@ fn a_leader_serves_all_requests_of_a_turn_together() {
 fn renewals_complete_after_their_checkpoints() {
     let mut leader = fixture(Some(OWN));
     leader.request(1, &[10, 11]);
-    leader.end_turn();
+    leader.flush();
     leader.read_index(1);
     let effects = leader.store(1, &[(LIVES, false), (LIVES, true)]);
     assert_eq!(effects, [checkpoint(1, 11..12)]);
@@ -119,7 +119,7 @@ fn renewals_complete_after_their_checkpoints() {
     let count = CHECKPOINT_LEASES_MAX as i64 + 1;
     let all: Vec<i64> = (0..count).collect();
     leader.request(2, &all);
-    leader.end_turn();
+    leader.flush();
     leader.read_index(2);
     let effects = leader.store(2, &vec![(LIVES, true); all.len()]);
     assert_eq!(effects, [checkpoint(2, 0..count - 1)]);
@@ -153,7 +153,7 @@ fn a_leader_that_may_have_been_replaced_serves_nothing() {
         let mut member = fixture(Some(OWN));
         member.request(1, &[10]);
         member.peer_request(OTHER, 99, &[12]);
-        member.end_turn();
+        member.flush();
         let last = steps.pop().unwrap();
         for step in steps {
             _ = member.handle(step);
@@ -169,10 +169,10 @@ fn a_follower_reports_that_it_is_not_the_leader() {
     let mut member = fixture(None);
     member.request(1, &[10]);
     member.peer_request(OTHER, 99, &[12]);
-    assert_eq!(member.end_turn(), [no_leader(1), respond_to_peer(OTHER, 99, &[])]);
+    assert_eq!(member.flush(), [no_leader(1), respond_to_peer(OTHER, 99, &[])]);
     member.now.leader = Some(OTHER);
     member.peer_request(OTHER, 99, &[12]);
-    let effects = member.end_turn();
+    let effects = member.flush();
     assert_eq!(effects, [respond_to_peer(OTHER, 99, &[])], "requests are not sent back");
 }
 
@@ -182,7 +182,7 @@ fn a_follower_forwards_requests_and_accepts_only_the_leaders_responses() {
     follower.request(1, &[10]);
     follower.request(2, &[11, 12]);
     let batch = LeaseRequestBatch { number: 1, requests: renew([10, 11, 12]) };
-    assert_eq!(follower.end_turn(), [LeaseKeeperEffect::Forward { to: OTHER, batch }]);
+    assert_eq!(follower.flush(), [LeaseKeeperEffect::Forward { to: OTHER, batch }]);
     let response = |from, number| {
         let batch = LeaseResponseBatch { number, states: vec![LIVES; 3] };
         LeaseKeeperInput::PeerResponses { from, batch }
@@ -198,7 +198,7 @@ fn a_response_with_another_number_of_states_is_an_error() {
     for count in [0, 1, 3] {
         let mut follower = fixture(Some(OTHER));
         follower.request(1, &[10, 11]);
-        follower.end_turn();
+        follower.flush();
         let batch = LeaseResponseBatch { number: 1, states: vec![LIVES; count] };
         let response = LeaseKeeperInput::PeerResponses { from: OTHER, batch };
         assert_eq!(follower.handle(response), [no_leader(1)], "{count} states");
@@ -215,11 +215,11 @@ fn waiting_requests_and_batches_are_bounded() {
         rejected += member.handle(request).len();
     }
     assert_eq!(rejected, 40 - WAITING_MAX / LEASE_REQUESTS_MAX - 1);
-    assert_eq!(member.end_turn().len(), LOCAL_BATCHES_MAX, "the rest waits");
+    assert_eq!(member.flush().len(), LOCAL_BATCHES_MAX, "the rest waits");
     let failed = LeaseKeeperInput::ReadIndexDone { batch: 1, succeeded: false };
     let effects = member.engine.handle(failed, member.now);
-    assert_eq!(effects, [no_leader(0), LeaseKeeperEffect::ScheduleEndTurn]);
-    assert_eq!(member.end_turn().len(), 1);
+    assert_eq!(effects, [no_leader(0), LeaseKeeperEffect::ScheduleFlush]);
+    assert_eq!(member.flush().len(), 1);
 
     member.now.leader = Some(OTHER);
     let mut abandoned = 0;
@@ -227,7 +227,7 @@ fn waiting_requests_and_batches_are_bounded() {
         member.request(id, &[1]);
         let is_error =
             |effect: &&LeaseKeeperEffect| matches!(effect, LeaseKeeperEffect::Respond(_, Err(_)));
-        abandoned += member.end_turn().iter().filter(is_error).count();
+        abandoned += member.flush().iter().filter(is_error).count();
     }
     assert_eq!(abandoned, 5);
 }

@@ -1,7 +1,7 @@
 //! LeaseKeeper handles the v3 lease requests that only the leader can serve: renewals and
 //! remaining-TTL queries.
 //!
-//! On the leader, it confirms leadership with one read index per turn and passes the requests to
+//! On the leader, it confirms leadership with one read index per batch and passes the requests to
 //! Store. On other members, it forwards them to the leader. Requests and responses bypass the log
 //! and may be lost. Requests are safe to retry.
 

@@ -11,7 +11,7 @@ use tokio::{sync::Semaphore, task::yield_now};
 const SLICE_LEN: usize = 64;
 
 thread_local! {
-    static TURNS: Rc<Semaphore> = Rc::new(Semaphore::new(SLICE_LEN));
+    static SLOTS: Rc<Semaphore> = Rc::new(Semaphore::new(SLICE_LEN));
 }
 
 /// Wakes tasks of this thread in order: one slice now, and the others later.
@@ -29,9 +29,9 @@ pub fn wake_all(wakers: Vec<Waker>) {
 }
 
 /// Waits for a place in a slice. For a watcher that was not woken, because it was behind.
-pub async fn take_turn() {
-    let turns = TURNS.with(Rc::clone);
-    let _turn = turns.acquire().await;
+pub async fn wait_for_slice() {
+    let slots = SLOTS.with(Rc::clone);
+    let _slot = slots.acquire().await;
     yield_now().await;
 }
 
@@ -48,7 +48,7 @@ mod tests {
 
     const HERD: usize = 100 * SLICE_LEN;
 
-    /// Returns the most watchers that proceeded between two turns of this task.
+    /// Returns the most watchers that proceeded between two polls of this task.
     async fn longest_wait(served: &Cell<usize>) -> usize {
         let mut longest = 0;
         while served.get() < HERD {
@@ -74,7 +74,7 @@ mod tests {
                 });
                 actix::spawn(async move {
                     if is_behind {
-                        take_turn().await;
+                        wait_for_slice().await;
                     } else {
                         woken.await;
                     }

@@ -280,8 +280,8 @@ impl PeerTask {
                             }
                         }
                     }
-                    // Usually the socket is writable and nothing else is sent in this turn: one
-                    // write, plus one flush for TLS.
+                    // Usually the socket is writable and nothing else is sent in this iteration:
+                    // one write, plus one flush for TLS.
                     for _ in 0..2 {
                         if !out.has_work() {
                             break;

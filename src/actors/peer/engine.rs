@@ -117,7 +117,7 @@ pub struct PeerSession {
     /// Connection attempts since the peer last responded.
     attempts: u32,
     /// Selects the URL. It stays the same for as long as that URL works.
-    url_turn: usize,
+    url_cursor: usize,
     /// When the last connection was established.
     connected_at: Duration,
     /// When a stable connection broke, until the peer accepts or refuses another.
@@ -139,7 +139,7 @@ impl PeerSession {
             random: seed,
             connection: Connection::Down { dial_at: Duration::ZERO },
             attempts: 0,
-            url_turn: 0,
+            url_cursor: 0,
             connected_at: Duration::ZERO,
             broke_at: None,
             is_loss_reported: false,
@@ -159,7 +159,7 @@ impl PeerSession {
 
     /// Returns which of the peer's `count` URLs to try next, in round-robin order.
     pub fn next_url(&self, count: usize) -> usize {
-        self.url_turn % count.max(1)
+        self.url_cursor % count.max(1)
     }
 
     /// Makes the next attempt due immediately, because the peer's URLs changed or it connected to
@@ -240,7 +240,7 @@ impl PeerSession {
         let delay = self.redial_delay(now, &failure, before).unwrap_or_else(|| {
             let delay = self.retry_delay(&failure);
             self.attempts = self.attempts.saturating_add(1);
-            self.url_turn = self.url_turn.wrapping_add(1);
+            self.url_cursor = self.url_cursor.wrapping_add(1);
             delay
         });
         self.connection = Connection::Down { dial_at: now + delay };
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_grow_and_urls_take_turns() {
+    fn delays_grow_and_urls_rotate() {
         let mut session = PeerSession::new(TIMEOUTS, 7);
         assert_eq!((session.dial_at(), session.next_url(2)), (Some(ms(0)), 0));
         for (step, url) in [(100, 1), (200, 0), (400, 1), (800, 0), (1000, 1), (1000, 0)] {

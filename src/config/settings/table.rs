@@ -284,7 +284,7 @@ options! {
         pub mailbox_watch: usize = setting("mailbox-watch", CAPACITY, "128",
             "Queue capacity for the revisions of one watch stream. A stream that overflows it catches up from history. A long poll needs only one place.").not_in_etcd();
         pub mailbox_large_reads: usize = setting("mailbox-large-reads", CAPACITY, "16384",
-            "Queue capacity for large reads waiting for their turn. When it is full, reads of the client with the most are rejected.").not_in_etcd();
+            "Queue capacity for large reads that wait for a permit. When it is full, reads of the client with the most are rejected.").not_in_etcd();
         pub mailbox_dns: usize = setting("mailbox-dns", CAPACITY, "1024",
             "Queue capacity for DNS queries. When it is full, queries are answered with SERVFAIL.").not_in_etcd().needs("listen-dns");
     }

@@ -98,7 +98,7 @@ async fn respond(
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _turn =
+    let _permit =
         JOBS.reports.wait(BudgetClient::connection(), 0, 0).await.map_err(RpcError::from)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,

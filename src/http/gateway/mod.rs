@@ -195,7 +195,7 @@ async fn read_message(
         BodyError::TooLarge => objects::too_large(limit),
         BodyError::Broken => RpcError::new(Code::InvalidArgument, "unexpected EOF"),
         BodyError::Slow => RpcError::DeadlineExceeded,
-        BodyError::NoTurn(error) => error.into(),
+        BodyError::NoPermit(error) => error.into(),
     })
 }
 

@@ -1,7 +1,8 @@
 //! Reads the request messages of a call.
 //!
 //! Flow control capacity is released as soon as bytes are read. A handler that does not poll for
-//! messages applies backpressure to the client, and so does a large message that waits for its turn.
+//! messages applies backpressure to the client, and so does a large message that waits for a
+//! permit.
 
 use std::{
     future::poll_fn,
@@ -30,7 +31,7 @@ use crate::{
     service::{
         activity::trace,
         error::RequestError,
-        write_turns::{BUFFERED_BODY_BYTES, BodyTurn},
+        write_permits::{BUFFERED_BODY_BYTES, BodyPermit},
     },
 };
 
@@ -42,18 +43,18 @@ pub struct GrpcRequestStream {
     decoder: GrpcFrameDecoder,
     encoding: Encoding,
     has_ended: bool,
-    turn: MessageTurn,
-    /// A complete message that waits for the turn to be decompressed.
+    permit: MessagePermit,
+    /// A complete message that waits for a permit to be decompressed.
     compressed: Option<Bytes>,
 }
 
-/// The turn of the message that is being received.
+/// The permit of the message that is being received.
 #[derive(Default)]
-enum MessageTurn {
+enum MessagePermit {
     #[default]
     NotNeeded,
-    Waiting(LocalBoxFuture<'static, Result<BodyTurn, RequestError>>),
-    Granted(BodyTurn),
+    Waiting(LocalBoxFuture<'static, Result<BodyPermit, RequestError>>),
+    Granted(BodyPermit),
     Rejected,
 }
 
@@ -73,7 +74,7 @@ impl GrpcRequestStream {
             decoder,
             encoding,
             has_ended: false,
-            turn: MessageTurn::NotNeeded,
+            permit: MessagePermit::NotNeeded,
             compressed: None,
         }
     }
@@ -81,14 +82,14 @@ impl GrpcRequestStream {
     /// Polls for the next decompressed message. Returns `None` after the client's last message.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RpcError>>> {
         loop {
-            if self.has_ended || matches!(self.turn, MessageTurn::Rejected) {
+            if self.has_ended || matches!(self.permit, MessagePermit::Rejected) {
                 return Poll::Ready(None);
             }
             if let Some(len) = self.compressed.as_deref().map(inflated_len) {
-                ready!(self.poll_turn(len.min(self.decoder.limit()), cx))?;
+                ready!(self.poll_permit(len.min(self.decoder.limit()), cx))?;
                 let compressed = self.compressed.take().unwrap_or_default();
                 return match self.decompress(&compressed) {
-                    Ok(bytes) => Poll::Ready(Some(Ok(self.with_turn(bytes)))),
+                    Ok(bytes) => Poll::Ready(Some(Ok(self.with_permit(bytes)))),
                     Err(error) => self.fail(error),
                 };
             }
@@ -97,24 +98,24 @@ impl GrpcRequestStream {
                     self.context.api.monitoring.grpc.received(self.method.index(), bytes.len());
                     trace::count_request(bytes.len());
                     if !compressed {
-                        return Poll::Ready(Some(Ok(self.with_turn(bytes))));
+                        return Poll::Ready(Some(Ok(self.with_permit(bytes))));
                     }
-                    (self.compressed, self.turn) = (Some(bytes), MessageTurn::NotNeeded);
+                    (self.compressed, self.permit) = (Some(bytes), MessagePermit::NotNeeded);
                     continue;
                 }
                 Ok(None) => {}
                 Err(error) => return self.fail(error.into()),
             }
-            ready!(self.poll_turn(self.decoder.announced_len().unwrap_or(0), cx))?;
+            ready!(self.poll_permit(self.decoder.announced_len().unwrap_or(0), cx))?;
             match ready!(self.body.poll_data(cx)) {
                 Some(Ok(chunk)) => {
                     // Fails only if the stream was reset, which the next `poll_data` reports too.
                     _ = self.body.flow_control().release_capacity(chunk.len());
                     self.decoder.push(chunk);
-                    if let MessageTurn::Granted(turn) = &self.turn
-                        && !turn.grow_to(self.decoder.buffered_len())
+                    if let MessagePermit::Granted(permit) = &self.permit
+                        && !permit.grow_to(self.decoder.buffered_len())
                     {
-                        self.turn = MessageTurn::NotNeeded; // it waits for another
+                        self.permit = MessagePermit::NotNeeded; // it waits for another
                     }
                 }
                 Some(Err(error)) => {
@@ -128,28 +129,28 @@ impl GrpcRequestStream {
     }
 
     /// Ready when a message of `len` bytes may be held in memory.
-    fn poll_turn(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
-        if len > BUFFERED_BODY_BYTES && matches!(self.turn, MessageTurn::NotNeeded) {
+    fn poll_permit(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
+        if len > BUFFERED_BODY_BYTES && matches!(self.permit, MessagePermit::NotNeeded) {
             let context = Rc::clone(&self.context);
-            let turn = async move {
-                let turn = context.api.body_turn(len).await?;
-                context.api.reserve_body(len).await.map(|()| turn)
+            let permit = async move {
+                let permit = context.api.body_permit(len).await?;
+                context.api.reserve_body(len).await.map(|()| permit)
             };
-            self.turn = MessageTurn::Waiting(Box::pin(turn));
+            self.permit = MessagePermit::Waiting(Box::pin(permit));
         }
-        if let MessageTurn::Waiting(turn) = &mut self.turn {
-            let turn = ready!(turn.as_mut().poll(cx));
-            self.turn = MessageTurn::Rejected;
-            self.turn = MessageTurn::Granted(turn?);
+        if let MessagePermit::Waiting(permit) = &mut self.permit {
+            let permit = ready!(permit.as_mut().poll(cx));
+            self.permit = MessagePermit::Rejected;
+            self.permit = MessagePermit::Granted(permit?);
             self.decoder.reserve();
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Passes the turn, if there is one, to the complete message.
-    fn with_turn(&mut self, message: Bytes) -> Bytes {
-        match mem::take(&mut self.turn) {
-            MessageTurn::Granted(turn) => turn.attach_to(message),
+    /// Passes the permit, if there is one, to the complete message.
+    fn with_permit(&mut self, message: Bytes) -> Bytes {
+        match mem::take(&mut self.permit) {
+            MessagePermit::Granted(permit) => permit.attach_to(message),
             _ => message,
         }
     }
@@ -174,7 +175,7 @@ impl GrpcRequestStream {
     pub async fn finish(&mut self) {
         const BYTES_MAX: usize = 64 << 10;
         const TIME_MAX: Duration = Duration::from_secs(5);
-        self.turn = MessageTurn::NotNeeded;
+        self.permit = MessagePermit::NotNeeded;
         let bytes_max = BYTES_MAX + self.decoder.announced_len().unwrap_or(0);
         let discard = async {
             let mut discarded = 0;

@@ -1,7 +1,7 @@
 //! Runs an HTTP/2 connection: configures its limits and spawns a task per request.
 //!
 //! All of a connection's tasks run on the same thread. The connection task is woken after the
-//! request tasks, and writes everything they sent in one turn as a single batch.
+//! request tasks, and writes everything they sent during one poll as a single batch.
 
 use std::{
     cell::Cell,
@@ -32,7 +32,7 @@ use crate::service::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow control window of a stream, which bounds its unread data.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-/// The window of a connection. It grows by the unread data of the requests that wait for their turn,
+/// The window of a connection. It grows by the unread data of the requests that wait for a permit,
 /// which would otherwise stop all others.
 const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
 /// Maximum unsent data that h2 buffers per stream. Kept small because one write may notify a
@@ -121,7 +121,7 @@ async fn accept_requests<S>(
     from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
     tracked.window_bytes.set(Some(STREAM_WINDOW_BYTES as usize));
     let (mut client_version, mut waiting_bytes) = (None, 0);
-    // h2 limits only the resets that it reads in one turn.
+    // h2 limits only the resets that it reads in one poll.
     let mut excess_resets = 0_usize;
     poll_fn(|cx| {
         if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
@@ -138,7 +138,7 @@ async fn accept_requests<S>(
         loop {
             let accepted = connection.poll_accept(cx);
             if !matches!(accepted, Poll::Ready(Some(Ok(_)))) {
-                // End of the turn: flush the buffered writes.
+                // End of the poll: flush the buffered writes.
                 if let Poll::Ready(Err(_)) = write_buffer.poll_send(cx) {
                     return Poll::Ready(());
                 }

@@ -1,4 +1,4 @@
-//! Coalesces the frames that a connection writes in one turn of its task. h2 writes one frame of at
+//! Coalesces the frames that a connection writes in one poll of its task. h2 writes one frame of at
 //! most 16 KiB at a time, and a system call per frame would cost more than copying it. Small writes
 //! are passed through immediately.
 
@@ -32,7 +32,7 @@ const HEADER_BYTES: usize = 256;
 const SLICES_MAX: usize = 64;
 
 /// A connection with a write buffer. Clones share both: h2 writes to one clone, and the connection
-/// task flushes the buffer through another ([`WriteBuffer::poll_send`]) at the end of each turn.
+/// task flushes the buffer through another ([`WriteBuffer::poll_send`]) at the end of each poll.
 #[derive(Debug)]
 pub struct WriteBuffer<S>(Rc<RefCell<Inner<S>>>);
 
@@ -190,7 +190,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteBuffer<S> {
         self.0.borrow().io.is_write_vectored()
     }
 
-    /// Data remains buffered until [`WriteBuffer::poll_send`] is called at the end of the turn.
+    /// Data remains buffered until [`WriteBuffer::poll_send`] is called at the end of the poll.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
         if inner.len == 0 { Pin::new(&mut inner.io).poll_flush(cx) } else { Poll::Ready(Ok(())) }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[actix::test]
-    async fn writes_in_one_turn_are_coalesced_in_order() {
+    async fn writes_in_one_poll_are_coalesced_in_order() {
         const K: usize = 1024;
         for (lens, takes, expected) in [
             (vec![100, 200], usize::MAX, vec![100, 200]),

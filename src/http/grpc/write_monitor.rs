@@ -1,6 +1,6 @@
 //! Notices when the socket of an HTTP/2 connection does not accept everything that is written.
 //!
-//! h2 writes all frames that flow control allows in each turn of the connection's task. If no write
+//! h2 writes all frames that flow control allows in each poll of the connection's task. If no write
 //! had to wait, nothing that the calls have sent remains in a buffer.
 
 use std::{

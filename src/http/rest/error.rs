@@ -132,7 +132,7 @@ impl From<BodyError> for RestError {
         match error {
             BodyError::TooLarge => RpcError::RequestTooLarge.into(),
             BodyError::Broken => RestError::bad("the request body is incomplete"),
-            BodyError::NoTurn(error) => RpcError::from(error).into(),
+            BodyError::NoPermit(error) => RpcError::from(error).into(),
             BodyError::Slow => {
                 RestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
             }

@@ -133,7 +133,7 @@ impl ServicesRequest {
         let mut listing = self.register(&shared);
         if !must_wait {
             if query.waits {
-                Box::pin(pacing::take_turn()).await;
+                Box::pin(pacing::wait_for_slice()).await;
             }
             return self.response(is_known, &shared, view, listing).await;
         }

@@ -32,7 +32,7 @@ use crate::{
     service::{
         ApiContext,
         access::Confirm,
-        budget::Turn,
+        budget::BudgetPermit,
         error::RequestError,
         quota,
         v2_access::{Credentials, ReadGrant, ReadScope},
@@ -178,7 +178,7 @@ async fn form_body(
     match read {
         Ok(bytes) if is_form => Ok(bytes),
         Ok(_) => Ok(Bytes::new()),
-        Err(BodyError::NoTurn(error)) => Err(error.into()),
+        Err(BodyError::NoPermit(error)) => Err(error.into()),
         Err(error @ (BodyError::TooLarge | BodyError::Broken | BodyError::Slow)) => {
             Err(bad_form(error.to_string()))
         }
@@ -305,7 +305,7 @@ async fn read_on_blocking_pool(
     let result =
         async { api.limits.large_reads.enter(client, nodes * NODE_BYTES).await?.run(read).await };
     match result.await {
-        Ok((Ok((revision, body)), turn)) => read_response(&api, revision, body, Some(turn)),
+        Ok((Ok((revision, body)), permit)) => read_response(&api, revision, body, Some(permit)),
         Ok((Err(error), _)) => error_response(&api, &error),
         Err(error) => error_response(&api, &error.into()),
     }
@@ -315,10 +315,10 @@ fn read_response(
     api: &ApiContext,
     revision: Revision,
     body: Result<EncodedResponse, V2StoreError>,
-    turn: Option<Turn>,
+    permit: Option<BudgetPermit>,
 ) -> ApiResponse {
     api.monitoring.v2_stats.gets.count(body.is_ok());
-    match body.map(|body| body.track(&api.limits.read_responses, turn)) {
+    match body.map(|body| body.track(&api.limits.read_responses, permit)) {
         Ok(body) => {
             let mut response =
                 response::with_body(StatusCode::OK, response::JSON, body.into_body());
@@ -396,7 +396,7 @@ async fn write(
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
         let client = || credentials.budget_client(&grant);
         let cost = quota::v2_cost(&command).unwrap_or(0);
-        let turn = api.write_turn(client, cost, quota::v2_copied_bytes(api, &command)).await?;
+        let permit = api.write_permit(client, cost, quota::v2_copied_bytes(api, &command)).await?;
         if attempt == 0 {
             check_depth_and_quota(api, &command).await?;
             check_target(api, &command).await?;
@@ -409,10 +409,10 @@ async fn write(
             other => unreachable!("a v2 command was applied as {other:?}"),
         };
         if let Err(error) = &result {
-            // It can hold a copy of the value, which the turn covers until it is a response.
+            // It can hold a copy of the value, which the permit covers until it is a response.
             api.limits.write_responses.wait_for_room(error.cause.len()).await;
         }
-        drop(turn);
+        drop(permit);
         let record = result?;
         let versions =
             record.changes.iter().take(1).flat_map(|it| it.before.iter().chain(&it.after));

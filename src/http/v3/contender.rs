@@ -157,7 +157,7 @@ impl RpcHandlers {
     /// Waits until no key under `name` is older than the contender's. Returns the revision at which
     /// that was true, or `None` if the contender's own key was deleted. Fails if the caller loses
     /// permission to read the keys.
-    pub(super) async fn wait_for_turn(
+    pub(super) async fn wait_until_first(
         &self,
         authorization: &StreamAuthorization,
         name: &[u8],

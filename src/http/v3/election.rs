@@ -71,12 +71,12 @@ impl RpcHandlers {
         if existing.is_some_and(|own| own.value() != value.as_ref()) {
             self.write_as_leader(caller, &contender, value, lease).await?;
         }
-        let turn =
-            self.wait_for_turn(&authorization, &name, &contender).await.map_err(without_code)?;
+        let elected_at =
+            self.wait_until_first(&authorization, &name, &contender).await.map_err(without_code)?;
         if let Some(guard) = guard {
             guard.disarm();
         }
-        turn.ok_or(NOT_LEADER)?;
+        elected_at.ok_or(NOT_LEADER)?;
         // Use the revision of the caller's own write, so that a watch starting there misses
         // nothing.
         let header = self.header(revision);

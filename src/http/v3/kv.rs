@@ -126,11 +126,11 @@ impl RpcHandlers {
         let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
         if v3::writes(&txn) {
             self.check_size(size)?;
-            let mut turn = None;
+            let mut permit = None;
             if keys_read > INLINE_WORK_MAX {
                 let authorize = || self.api.authorize_txn(caller, &txn);
                 self.api.confirm_denial(Confirm::Always, authorize).await?;
-                turn = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
+                permit = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
             }
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
             let outcome = match outcome {
@@ -142,7 +142,7 @@ impl RpcHandlers {
             };
             return Ok(WithPermit {
                 message: txn_response(self.header(revision), outcome),
-                permit: turn,
+                permit,
             });
         }
         let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);

@@ -40,10 +40,10 @@ impl RpcHandlers {
         let Some(guard) = guard else {
             return Ok(LockResponse { header: self.header(revision), key });
         };
-        let turn =
-            self.wait_for_turn(&authorization, &name, &contender).await.map_err(without_code)?;
+        let acquired_at =
+            self.wait_until_first(&authorization, &name, &contender).await.map_err(without_code)?;
         guard.disarm();
-        let revision = turn.ok_or(SESSION_EXPIRED)?;
+        let revision = acquired_at.ok_or(SESSION_EXPIRED)?;
         Ok(LockResponse { header: self.header(revision), key })
     }
 

@@ -175,7 +175,7 @@ impl RpcHandlers {
         self.api.require_root(caller, Confirm::Briefly).await?;
         let authorization =
             self.api.stream_authorization(self.api.stream_user(caller)?, Access::Root);
-        let turn = JOBS
+        let permit = JOBS
             .snapshots
             .try_enter(BudgetClient::connection(), 0)
             .ok_or(RpcError::TooManyRequests)?;
@@ -189,7 +189,7 @@ impl RpcHandlers {
         tokio::task::spawn_blocking(move || {
             let _timer = timer;
             export(&meta, &state, &parts);
-            drop(turn);
+            drop(permit);
         });
         Ok(Box::pin(stream::unfold(Some((authorization, receiver, 0)), move |state| async move {
             let (authorization, mut receiver, sent) = state?;

@@ -106,7 +106,7 @@ impl RpcHandlers {
         let caller =
             self.api.confirm_denial(Confirm::Always, || self.api.authorize(caller, &op)).await?;
         let copied_bytes = quota::v3_copied_bytes(&self.api, &op);
-        let _turn = self.api.write_turn(client, cost.unwrap_or(0), copied_bytes).await?;
+        let _permit = self.api.write_permit(client, cost.unwrap_or(0), copied_bytes).await?;
         if let Some(bytes) = cost
             && !quota::has_room(&self.api, bytes).await
         {

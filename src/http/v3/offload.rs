@@ -14,7 +14,9 @@ use super::{
 };
 use crate::{
     http::chunked::{EncodedResponse, WHOLE_BYTES_MAX},
-    service::{ApiContext, access::Confirm, budget::Turn, caller::RequestContext, jobs::JOBS},
+    service::{
+        ApiContext, access::Confirm, budget::BudgetPermit, caller::RequestContext, jobs::JOBS,
+    },
     storage::{mvcc::State, v3::V3Error},
 };
 
@@ -23,12 +25,12 @@ pub const INLINE_WORK_MAX: usize = 400;
 /// A response of at most this many bytes is encoded inline.
 const INLINE_BYTES_MAX: usize = 1 << 18;
 
-/// The result of a read and, for an expensive read, its turn, which lasts until the response is
+/// The result of a read and, for an expensive read, its permit, which lasts until the response is
 /// encoded.
 #[derive(Debug)]
 pub struct WithPermit<M> {
     pub message: M,
-    pub(super) permit: Option<Turn>,
+    pub(super) permit: Option<BudgetPermit>,
 }
 
 impl<M> From<M> for WithPermit<M> {
@@ -74,16 +76,16 @@ impl RpcHandlers {
         &self,
         caller: &RequestContext,
         keys: usize,
-    ) -> Result<Turn, RpcError> {
+    ) -> Result<BudgetPermit, RpcError> {
         // The encoding may take twice as much, but that would never fit in the budget's reserve.
         let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX / 2);
-        let mut turn =
+        let mut permit =
             self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
-        turn.finish(bytes);
-        Ok(turn)
+        permit.finish(bytes);
+        Ok(permit)
     }
 
-    /// Runs `read` on the current state: inline, or in the caller's turn on the blocking pool if
+    /// Runs `read` on the current state: inline, or with a permit on the blocking pool if
     /// `cost` exceeds [`INLINE_WORK_MAX`]. `authorize` is called just before, and its result is
     /// passed to the others, as is `query`.
     pub(super) async fn run_read<Q: Send + 'static, A: Send + 'static, T: Send + 'static>(
@@ -107,12 +109,12 @@ impl RpcHandlers {
         // Boxed so that it does not enlarge the future of an inline read.
         Box::pin(async move {
             let bytes = work.saturating_mul(size_of::<KeyValue>());
-            let turn =
+            let permit =
                 self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
             // A waiting read holds no state, which would keep compacted versions in memory.
             let (granted, state) = (authorize(&query)?, self.state()?);
-            let (message, turn) = turn.run(move || read(&state, &query, &granted)).await?;
-            Ok(WithPermit { message: message?, permit: Some(turn) })
+            let (message, permit) = permit.run(move || read(&state, &query, &granted)).await?;
+            Ok(WithPermit { message: message?, permit: Some(permit) })
         })
         .await
     }
@@ -124,7 +126,7 @@ pub async fn encode(
     api: &ApiContext,
     caller: &RequestContext,
     codec: &'static dyn Codec,
-    WithPermit { message, permit: turn }: WithPermit<Box<dyn Encode>>,
+    WithPermit { message, permit }: WithPermit<Box<dyn Encode>>,
     only_read: bool,
 ) -> Result<EncodedResponse, RpcError> {
     let limits = &api.limits;
@@ -132,15 +134,15 @@ pub async fn encode(
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
-        if turn.is_none() {
+        if permit.is_none() {
             budget.wait_for_room(len).await;
         }
-        return Ok(EncodedResponse::from(codec.encode(&*message)).track(budget, turn));
+        return Ok(EncodedResponse::from(codec.encode(&*message)).track(budget, permit));
     }
     let encode = move || encode_long(codec, message);
     Box::pin(async move {
-        let turn = match turn {
-            Some(turn) => turn,
+        let permit = match permit {
+            Some(permit) => permit,
             None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
             None => {
                 budget.wait_for_room(WHOLE_BYTES_MAX).await;
@@ -148,8 +150,8 @@ pub async fn encode(
                 return Ok(JOBS.encodings.run(encode).await?.track(budget, None));
             }
         };
-        let (encoded, turn) = turn.run(encode).await?;
-        Ok(encoded.track(budget, Some(turn)))
+        let (encoded, permit) = permit.run(encode).await?;
+        Ok(encoded.track(budget, Some(permit)))
     })
     .await
 }

@@ -60,7 +60,7 @@ pub struct TrackedConnection {
     /// How much of a body the transport accepts before it is read. `None` if it leaves the body in the
     /// socket.
     pub window_bytes: Cell<Option<usize>>,
-    /// The size of the bodies that wait for their turn, each up to `window_bytes`.
+    /// The size of the bodies that wait for a permit, each up to `window_bytes`.
     waiting_bytes: Cell<usize>,
     /// Wakes the transport when that size changes.
     transport: AtomicWaker,

@@ -44,7 +44,7 @@ pub enum Stage {
     /// A proposal, until it is applied.
     Consensus,
     ReadIndex,
-    /// The request's turn among the large reads.
+    /// A permit for a large read.
     Queue,
     /// Reading and encoding on the blocking pool.
     Read,

@@ -274,7 +274,7 @@ impl Authenticator {
     }
 }
 
-/// Runs `work` on the blocking pool. Addresses take turns.
+/// Runs `work` on the blocking pool. Addresses are served round-robin.
 async fn run_bcrypt<R: Send + 'static>(
     address: Option<IpAddr>,
     work: impl FnOnce() -> R + Send + 'static,

@@ -1,10 +1,10 @@
-//! Tests of the order and the limits of turns.
+//! Tests of the order and the limits of permits.
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 
 use super::*;
 
-type Read<'a> = LocalBoxFuture<'a, Result<Turn, RequestError>>;
+type Read<'a> = LocalBoxFuture<'a, Result<BudgetPermit, RequestError>>;
 
 fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
     let queue = Budget::new(MailboxLimiter::of_bytes("test", capacity, 100), None);
@@ -12,7 +12,7 @@ fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
     queue
 }
 
-fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> Turn {
+fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> BudgetPermit {
     queue.enter(BudgetClient::User(user.into()), bytes).now_or_never().unwrap().unwrap()
 }
 
@@ -23,14 +23,14 @@ fn wait<'a>(queue: &'a Arc<Budget>, user: &str) -> Read<'a> {
 }
 
 #[test]
-fn a_flood_delays_another_client_by_one_turn() {
+fn a_flood_delays_another_client_by_one_request() {
     let queue = queue(100, 1, 100);
     let first = start(&queue, "flood", 0);
     let mut flood: Vec<_> = (0..50).map(|_| wait(&queue, "flood")).collect();
     let other = wait(&queue, "other");
     drop(first);
     drop(flood.remove(0).now_or_never().unwrap());
-    let _turn = other.now_or_never().unwrap().unwrap();
+    let _permit = other.now_or_never().unwrap().unwrap();
     assert_eq!(queue.waiting(), [(BudgetClient::User("flood".into()), 49)]);
 }
 

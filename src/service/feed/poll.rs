@@ -88,14 +88,14 @@ impl ChangePoll {
         }
         let change = cursor.read(api).await?;
         if let Some(change) = &change {
-            // The poll may time out before its turn, and must not skip the change then.
+            // The poll may time out before its slice, and must not skip the change then.
             cursor.after = Revision(change.record.revision.0 - 1);
         }
         // Later revisions were read as live ones, which have fewer events than in a replay.
         let replayed = start..cursor.after.min(cursor.started);
         QUIET_SPANS.with_borrow_mut(|spans| spans.record(&cursor.topic, replayed));
         let Some(change) = change else { return Ok(None) };
-        Box::pin(pacing::take_turn()).await; // boxing keeps waiting futures small
+        Box::pin(pacing::wait_for_slice()).await; // boxing keeps waiting futures small
         Ok(Some(PolledChange::new(change)))
     }
 

@@ -241,7 +241,7 @@ proptest! {
             prop_assert_eq!(tree.contains(&key), model.contains_key(&key));
             prop_assert_eq!(tree.from(&key).next(), model.range(key..).next().map(|(_, e)| e));
         }
-        for (start, end, turns) in ranges {
+        for (start, end, directions) in ranges {
             let expected = model_range(&model, start.as_ref(), end.as_ref());
             let range = || tree.range(start.as_ref(), end.as_ref());
             prop_assert!(range().eq(&expected), "{:?} {:?}", start, end);
@@ -250,7 +250,7 @@ proptest! {
             prop_assert!(range().rev().eq(expected.iter().rev()), "{:?} {:?}", start, end);
             // Takes items from both ends in turn until none is left, and then twice more.
             let (mut actual, mut expected_items) = (range(), expected.iter());
-            for &from_front in turns.iter().cycle().take(expected.len() + 2) {
+            for &from_front in directions.iter().cycle().take(expected.len() + 2) {
                 let (one, other) = if from_front {
                     (actual.next(), expected_items.next())
                 } else {

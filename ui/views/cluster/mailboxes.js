@@ -22,7 +22,7 @@ export const MAILBOXES = {
     level: "",
   },
   "large-reads": {
-    holds: "Large reads awaiting their turn",
+    holds: "Large reads waiting to run",
     whenFull: "large reads are rejected",
   },
   peer: { holds: "Batches to other members", whenFull: "batches are dropped and resent" },

@@ -29,15 +29,15 @@ export class FolderTable {
     this.times = new Map(); // by revision; `undefined` if the revision has been compacted
     this.stop = new AbortController();
     this.content = h("div", { class: "folder-table" });
-    this.previous = button("Previous page", () => this.turn(this.routes.slice(0, -1)));
-    this.next = button("Next page", () => this.turn([...this.routes, nextRoute(this.page)]));
+    this.previous = button("Previous page", () => this.goToPage(this.routes.slice(0, -1)));
+    this.next = button("Next page", () => this.goToPage([...this.routes, nextRoute(this.page)]));
     this.pager = h("div", { class: "buttons", hidden: true }, this.previous, this.next);
     this.element = h("div", null, this.content, this.pager);
     this.timer = setInterval(() => this.tick(), 1000);
     this.load();
   }
 
-  turn(routes) {
+  goToPage(routes) {
     this.routes = routes;
     this.previous.disabled = this.next.disabled = true;
     this.load();

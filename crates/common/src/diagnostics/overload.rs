@@ -16,7 +16,7 @@ const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
 const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
 const REJECTIONS_BEFORE_CHANGE: &str = "callboard_config_rejections_before_change";
 
-/// Stands in for an option when large writes time out waiting for their turn, which none controls.
+/// Stands in for an option when large writes time out waiting for a permit, which none controls.
 pub const LARGE_WRITES: &str = "large-writes";
 
 /// The fraction of a mailbox at which action is needed.

@@ -48,8 +48,8 @@ impl ActivityClient {
     pub async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, CommandError> {
         let count = self.endpoints.len();
         let order = (0..count).map(|offset| (self.preferred.get() + offset) % count);
-        let attempts = order.zip(0..).map(|(index, turn)| async move {
-            sleep(HEDGE_DELAY * turn).await;
+        let attempts = order.zip(0..).map(|(index, attempt)| async move {
+            sleep(HEDGE_DELAY * attempt).await;
             (index, self.get_from(&self.endpoints[index], target).await)
         });
         let (mut attempts, mut causes) = (attempts.collect::<FuturesUnordered<_>>(), Vec::new());

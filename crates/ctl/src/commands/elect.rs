@@ -77,12 +77,12 @@ async fn lead(
         CommandError::failure("elect: session expired")
             .with_hint("the lease expired or was revoked, so another client may now be the leader")
     };
-    let turn = tokio::select! {
-        turn = session.wait_turn(name, value) => turn?.ok_or_else(expired)?,
+    let head = tokio::select! {
+        head = session.wait_until_first(name, value) => head?.ok_or_else(expired)?,
         () = &mut lost => return Err(expired()),
         _ = signals.next() => return Err(interrupted()),
     };
-    let elected = session.get(turn.key).await?;
+    let elected = session.get(head.key).await?;
     if context.output.is_human_readable && context.output.format == Format::Simple {
         let name = without_control_characters(name);
         context.note(format_args!("elected leader of {name}; press Ctrl-C to resign"));

@@ -118,18 +118,18 @@ async fn hold(
     let renewer = LeaseRenewer::new(context.client().await?, id, ttl);
     let lease = Lease { ttl, deadline: Cell::new(renewer.deadline()) };
     let mut renewals = pin!(lease.keep_alive(renewer).fuse());
-    let turn = tokio::select! {
-        turn = session.wait_turn(name, Bytes::new()) => turn?,
+    let head = tokio::select! {
+        head = session.wait_until_first(name, Bytes::new()) => head?,
         _ = &mut renewals => None,
         _ = signals.next() => return Err(interrupted()),
     };
-    let Some(turn) = turn else {
+    let Some(head) = head else {
         return Err(CommandError::failure("mutex: session is expired"));
     };
     if !command.is_empty() {
-        return run_program(context, &lease, renewals, signals, &turn, command).await;
+        return run_program(context, &lease, renewals, signals, &head, command).await;
     }
-    let held = session.get(turn.key.clone()).await?;
+    let held = session.get(head.key.clone()).await?;
     if held.kvs.is_empty() {
         return Err(CommandError::failure("lock lost on init"));
     }
@@ -143,7 +143,7 @@ async fn hold(
     let loss = tokio::select! {
         _ = signals.next() => return Ok(()),
         loss = renewals => loss,
-        () = deletion::wait(context, &turn.key, turn.revision), if is_callboard => LockLoss::Released,
+        () = deletion::wait(context, &head.key, head.revision), if is_callboard => LockLoss::Released,
     };
     Err(CommandError::failure("session expired").with_hint(format!("the lock is lost: {loss}")))
 }
@@ -154,12 +154,12 @@ async fn run_program(
     lease: &Lease,
     mut renewals: Pin<&mut impl FusedFuture<Output = LockLoss>>,
     signals: &mut StopSignals,
-    turn: &QueueHead,
+    head: &QueueHead,
     command: &[OsString],
 ) -> Result<(), CommandError> {
-    let revision = turn.revision.to_string();
+    let revision = head.revision.to_string();
     let variables = [
-        ("ETCD_LOCK_KEY", Some(OsStr::from_bytes(&turn.key))),
+        ("ETCD_LOCK_KEY", Some(OsStr::from_bytes(&head.key))),
         ("ETCD_LOCK_REV", Some(revision.as_ref())),
     ];
     let is_callboard = context.program == Program::Callboard;
@@ -178,7 +178,7 @@ async fn run_program(
         tokio::select! {
             loss = &mut renewals => loss,
             () = lease.expiring() => LockLoss::NotRenewed,
-            () = deletion::wait(context, &turn.key, turn.revision) => LockLoss::Released,
+            () = deletion::wait(context, &head.key, head.revision) => LockLoss::Released,
         }
     };
     let loss = tokio::select! {

@@ -213,7 +213,7 @@ impl<'a> LeaseSession<'a> {
 
     /// Adds a key to the queue `name` and waits until it reaches the head. Returns `None` if the
     /// lease expired.
-    pub async fn wait_turn(
+    pub async fn wait_until_first(
         &self,
         name: &[u8],
         value: Bytes,

@@ -103,12 +103,12 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         // Keys are created one at a time, so that they have the same order in both clusters.
         let mut writes: Vec<_> = writes.into_values().collect();
         let is_behind = writes.iter().filter(|write| write.created_at != 0).count() > ORDERED_MAX;
-        let turn = |write: &ClientWrite| match write.change.content {
+        let rank = |write: &ClientWrite| match write.change.content {
             Some((_, 0)) | None if is_behind => 0,
             _ => write.created_at,
         };
-        writes.sort_by_key(turn);
-        let (changed, created) = writes.split_at(writes.partition_point(|it| turn(it) == 0));
+        writes.sort_by_key(rank);
+        let (changed, created) = writes.split_at(writes.partition_point(|it| rank(it) == 0));
         let read = |write| self.read_source(write);
         let merge = |(write, entry)| self.merge_key(write, entry, may_write, claim.clone());
         let merges = stream::iter(changed).map(|it| read(it).and_then(merge)).buffered(PARALLEL);

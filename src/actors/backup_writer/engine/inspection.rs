@@ -111,7 +111,7 @@ impl BackupEngine {
     /// Starts writing to the surveyed destination, unless it belongs to another cluster.
     fn adopt(&mut self, now: &Observation, listing: &Listing, lineage: Lineage) {
         let applied = now.state.applied_index;
-        // A copy of this cluster that is also running would otherwise take turns with it forever.
+        // A copy of this cluster that is also running would otherwise alternate with it forever.
         let is_contested =
             self.diverged_at.is_some_and(|at| now.uptime < at + self.options.backoff_max);
         let next_generation = |end: &FileName| {

@@ -168,7 +168,7 @@ fn deposed_leader_does_not_supersede_its_successor() {
 }
 
 #[test]
-fn running_copies_of_a_cluster_do_not_take_turns_forever() {
+fn running_copies_of_a_cluster_do_not_alternate_forever() {
     let mut first = Fixture::new();
     assert!(first.commit(1, 1));
     let mut second = Fixture::on(&first.disk);

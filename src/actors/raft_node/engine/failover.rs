@@ -145,8 +145,8 @@ impl RaftEngine {
         }
     }
 
-    /// Campaigns if it is this member's turn, and ends a suspicion that has led nowhere. Called on
-    /// every tick.
+    /// Campaigns if this member is the next candidate, and ends a suspicion that has led nowhere.
+    /// Called on every tick.
     pub(super) fn tick_failover(&mut self) {
         self.elections.failover.links.retain(|&id, _| self.membership.member(id).is_some());
         let Some(suspicion) = self.suspicion() else { return };

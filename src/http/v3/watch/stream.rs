@@ -93,9 +93,9 @@ pub struct WatchStream {
     /// The most recently read history chunk, for reuse by watches with the same keys.
     chunk: Option<HistoryChunk>,
     /// Whether a watch in `catching_up` may take a step before the task yields.
-    has_turn: bool,
-    /// The size of the events that such steps have sent in this turn.
-    turn_bytes: usize,
+    may_catch_up: bool,
+    /// The size of the events that such steps have sent since the task last yielded.
+    bytes_since_yield: usize,
     /// Whether `poll_next` polls the external events before the channel. Alternates so that neither
     /// starves.
     external_first: bool,
@@ -151,8 +151,8 @@ impl WatchStream {
             denial: None,
             catching_up: VecDeque::new(),
             chunk: None,
-            has_turn: false,
-            turn_bytes: 0,
+            may_catch_up: false,
+            bytes_since_yield: 0,
             external_first: true,
             progress: ProgressNotifier::default(),
         }
@@ -214,13 +214,13 @@ impl WatchStream {
         }
     }
 
-    /// Picks what to handle next. Catch-up, external events and Store messages each get a turn,
+    /// Picks what to handle next. Catch-up, external events and Store messages all make progress,
     /// however busy the others are.
     fn poll_next(&mut self, external: &mut ExternalEvents, cx: &Context<'_>) -> Poll<Next> {
-        if std::mem::take(&mut self.has_turn) && !self.catching_up.is_empty() {
+        if std::mem::take(&mut self.may_catch_up) && !self.catching_up.is_empty() {
             return Poll::Ready(Next::CatchUp);
         }
-        (self.has_turn, self.turn_bytes) = (true, 0);
+        (self.may_catch_up, self.bytes_since_yield) = (true, 0);
         let (external_first, wants_ticks) = (self.external_first, self.progress.notify_count > 0);
         let mut poll_external = || external.poll(cx, wants_ticks).map(Next::External);
         if external_first && let Poll::Ready(next) = poll_external() {

@@ -82,9 +82,10 @@ impl WatchStream {
                 Err(error) => return Err(error.into()),
             }
         };
-        // With only one small chunk per turn, a watch might never catch up with busy writers.
-        self.turn_bytes += events.len();
-        self.has_turn = events.len() >= watch.chunk_bytes && self.turn_bytes < RESPONSE_BYTES_MAX;
+        // With only one small chunk between yields, a watch might never catch up with busy writers.
+        self.bytes_since_yield += events.len();
+        self.may_catch_up =
+            events.len() >= watch.chunk_bytes && self.bytes_since_yield < RESPONSE_BYTES_MAX;
         let is_initial = is_initial_done || watch.initial.is_some();
         let up_to = (!is_initial).then(|| Revision(watch.next.0 - 1));
         drop(state); // a slow client must not keep old versions alive

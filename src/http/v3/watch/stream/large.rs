@@ -85,7 +85,7 @@ impl WatchStream {
         } else {
             watch.chunk_bytes
         };
-        let (mut is_first, mut turn_bytes) = (true, 0);
+        let (mut is_first, mut bytes_since_yield) = (true, 0);
         while !cursor.positions.is_empty() {
             let (positions, len) = cursor.take(bytes_max);
             if len == 0 {
@@ -106,9 +106,9 @@ impl WatchStream {
             }
             self.sender.wait_for_room().await;
             (is_first, watch.is_idle) = (false, false);
-            turn_bytes += len.max(bytes_max);
-            if is_last || turn_bytes >= RESPONSE_BYTES_MAX {
-                turn_bytes = 0;
+            bytes_since_yield += len.max(bytes_max);
+            if is_last || bytes_since_yield >= RESPONSE_BYTES_MAX {
+                bytes_since_yield = 0;
                 yield_now().await;
             }
         }

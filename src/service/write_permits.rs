@@ -1,5 +1,6 @@
-//! Limits the memory of writes. Each waits for a turn before its body is received, and for another
-//! before it is proposed. The queues are bounded by the memory that the writes in them take.
+//! Limits the memory of writes. Each waits for a permit before its body is received, and for
+//! another before it is proposed. The queues are bounded by the memory that the writes in them
+//! take.
 
 use std::{
     sync::{
@@ -18,7 +19,7 @@ use tokio::{
 use super::{
     ApiContext,
     activity::{connection::WaitingBody, trace},
-    budget::{Budget, BudgetClient, Turn, attach},
+    budget::{Budget, BudgetClient, BudgetPermit, attach},
     error::RequestError,
     memory::{reserve, throttle},
 };
@@ -29,7 +30,7 @@ use crate::{
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
-/// A body up to this size needs no turn, because it fits in its connection's buffer.
+/// A body up to this size needs no permit, because it fits in its connection's buffer.
 pub const BUFFERED_BODY_BYTES: usize = 8 << 10;
 /// Writes up to this size do not wait for larger ones.
 pub const SMALL_WRITE_BYTES: usize = 32 << 10;
@@ -42,26 +43,26 @@ const HOLD_TIME_MAX: Duration = Duration::from_secs(5);
 /// A body is slow if less than `PROGRESS_BYTES` arrive in `PROGRESS_INTERVAL`.
 const PROGRESS_BYTES: usize = 128 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// The value of [`BodyTurn::received`] for a complete body.
+/// The value of [`BodyPermit::received`] for a complete body.
 const COMPLETE: usize = usize::MAX;
 
 /// The right to receive and hold a request body. It ends when it is dropped, or if the sender is slow
 /// and has sent little.
 #[derive(Debug)]
-pub struct BodyTurn {
+pub struct BodyPermit {
     /// The bytes so far.
     received: Arc<AtomicUsize>,
     guard: oneshot::Sender<()>,
 }
 
-impl BodyTurn {
-    /// Records that the body has grown to `len` bytes. Returns `false` if that needs a new turn.
+impl BodyPermit {
+    /// Records that the body has grown to `len` bytes. Returns `false` if that needs a new permit.
     pub fn grow_to(&self, len: usize) -> bool {
         self.received.store(len, Relaxed);
         len <= SMALL_WRITE_BYTES || !self.guard.is_closed()
     }
 
-    /// Makes the turn last as long as the complete body.
+    /// Makes the permit last as long as the complete body.
     pub fn attach_to(self, body: Bytes) -> Bytes {
         self.received.store(COMPLETE, Relaxed);
         attach(body, self)
@@ -70,12 +71,12 @@ impl BodyTurn {
 
 impl ApiContext {
     /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
-    /// many clients can share an address, so connections take turns.
-    pub async fn body_turn(&self, bytes: usize) -> Result<BodyTurn, RequestError> {
+    /// many clients can share an address, so connections are served round-robin.
+    pub async fn body_permit(&self, bytes: usize) -> Result<BodyPermit, RequestError> {
         let is_small = bytes <= SMALL_WRITE_BYTES;
         let budget = if is_small { &self.limits.small_bodies } else { &self.limits.large_bodies };
-        let turn = if let Some(turn) = budget.try_enter(BudgetClient::connection(), bytes) {
-            turn
+        let permit = if let Some(permit) = budget.try_enter(BudgetClient::connection(), bytes) {
+            permit
         } else {
             let waiting = trace::with(|figures| WaitingBody::new(&figures.connection, bytes));
             let unread = waiting.as_ref().and_then(WaitingBody::unread_bytes);
@@ -86,36 +87,36 @@ impl ApiContext {
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         let slow_bodies = Arc::clone(&self.limits.slow_bodies);
         let count_as_slow = move || slow_bodies.try_acquire_bytes(bytes).ok();
-        actix::spawn(hold_body(turn, count_as_slow, Arc::clone(&received), dropped));
-        Ok(BodyTurn { received, guard })
+        actix::spawn(hold_body(permit, count_as_slow, Arc::clone(&received), dropped));
+        Ok(BodyPermit { received, guard })
     }
 
     /// Reserves the memory for a write that brings `own_bytes`, and copies `copied_bytes` of stored
     /// values. The result must last until the write has been applied.
-    pub async fn write_turn(
+    pub async fn write_permit(
         &self,
         client: impl FnOnce() -> BudgetClient,
         own_bytes: u64,
         copied_bytes: usize,
-    ) -> Result<Option<Turn>, RequestError> {
-        let (bytes, mut turn) = (own_bytes as usize + copied_bytes, None);
+    ) -> Result<Option<BudgetPermit>, RequestError> {
+        let (bytes, mut permit) = (own_bytes as usize + copied_bytes, None);
         if bytes > UNCOUNTED_BYTES {
             let budget = &self.limits.proposals;
             // A small write does not queue behind its client's large ones.
             let client =
                 if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
-            turn = budget.try_enter(client.clone(), bytes);
-            if turn.is_none() {
+            permit = budget.try_enter(client.clone(), bytes);
+            if permit.is_none() {
                 let entered = self.enter(budget, client, bytes, own_bytes as usize + REQUEST_BYTES);
                 // Boxed, so that it does not enlarge the future of every write.
-                turn = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
-                    Ok(turn) => Some(turn?),
+                permit = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
+                    Ok(permit) => Some(permit?),
                     Err(_) if self.has_no_leader() => return Err(RequestError::NoLeader),
                     Err(_) => return Err(self.reject_write()),
                 };
             }
         }
-        if throttle(self, bytes as u64).await { Ok(turn) } else { Err(self.reject_write()) }
+        if throttle(self, bytes as u64).await { Ok(permit) } else { Err(self.reject_write()) }
     }
 
     /// Waits until the process has room for the copies of a write of `bytes` that fits in the store.
@@ -134,18 +135,19 @@ impl ApiContext {
         if reserve(self, bytes).await { Ok(()) } else { Err(self.reject_write()) }
     }
 
-    /// Waits for a turn, unless the leader is lost. Clients must then be able to try another member.
+    /// Waits for a permit, unless the leader is lost. Clients must then be able to try another
+    /// member.
     async fn enter(
         &self,
         budget: &Arc<Budget>,
         client: BudgetClient,
         bytes: usize,
         queued_bytes: usize,
-    ) -> Result<Turn, RequestError> {
+    ) -> Result<BudgetPermit, RequestError> {
         tokio::select! {
             biased;
-            turn = budget.enter_holding(client, bytes, queued_bytes) => {
-                turn.map_err(|_| self.reject_write())
+            permit = budget.enter_holding(client, bytes, queued_bytes) => {
+                permit.map_err(|_| self.reject_write())
             }
             () = self.leader_lost() => Err(RequestError::NoLeader),
         }
@@ -157,10 +159,10 @@ impl ApiContext {
     }
 }
 
-/// Accounts for a body until it is dropped. A slow one passes its turn on if it is still small, or if
-/// there is room for it among the slow bodies.
+/// Accounts for a body until it is dropped. A slow one passes its permit on if it is still small,
+/// or if there is room for it among the slow bodies.
 async fn hold_body(
-    mut turn: Turn,
+    mut permit: BudgetPermit,
     count_as_slow: impl Fn() -> Option<MailboxPermit>,
     received: Arc<AtomicUsize>,
     mut dropped: oneshot::Receiver<()>,
@@ -175,7 +177,7 @@ async fn hold_body(
             ..=SMALL_WRITE_BYTES => return,
             len if len < before + PROGRESS_BYTES && slow.is_none() => {
                 // More bodies from the same connection would only make all of them slower.
-                slow = count_as_slow().inspect(|_| turn.yield_to_others());
+                slow = count_as_slow().inspect(|_| permit.yield_to_others());
                 before = len;
             }
             len => before = len,
@@ -189,20 +191,21 @@ mod tests {
     use crate::actors::mailbox::MailboxLimiter;
 
     #[actix::test]
-    async fn a_slow_body_keeps_its_turn_unless_it_is_small_or_counted_elsewhere() {
+    async fn a_slow_body_keeps_its_permit_unless_it_is_small_or_counted_elsewhere() {
         let budget = Budget::new(MailboxLimiter::new("test", 1), None);
         budget.set_limits(usize::MAX, usize::MAX);
-        for (len, has_room, turns, slow) in
+        for (len, has_room, permits, slow) in
             [(100, true, 0, 0), (50_000, true, 0, 1), (50_000, false, 1, 0), (COMPLETE, true, 1, 0)]
         {
             let pool = MailboxLimiter::new("test", 1);
-            let turn = budget.try_enter(BudgetClient::connection(), 1).unwrap();
+            let permit = budget.try_enter(BudgetClient::connection(), 1).unwrap();
             let (received, (guard, dropped)) = (Arc::new(len.into()), oneshot::channel());
             let count_as_slow = || has_room.then(|| pool.force_acquire());
-            let mut held = Box::pin(hold_body(turn, count_as_slow, Arc::clone(&received), dropped));
+            let mut held =
+                Box::pin(hold_body(permit, count_as_slow, Arc::clone(&received), dropped));
             _ = timeout(3 * PROGRESS_INTERVAL, &mut held).await;
-            assert_eq!((budget.bytes(), pool.depth()), (turns, slow), "{len} {has_room}");
-            assert_eq!(BodyTurn { received, guard }.grow_to(60_000), turns + slow == 1);
+            assert_eq!((budget.bytes(), pool.depth()), (permits, slow), "{len} {has_room}");
+            assert_eq!(BodyPermit { received, guard }.grow_to(60_000), permits + slow == 1);
         }
     }
 }
