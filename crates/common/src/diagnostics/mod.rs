@@ -44,6 +44,9 @@ pub struct Problem {
     pub explanation: String,
     /// The steps that fix the problem, in order.
     pub steps: Vec<RepairStep>,
+    /// For overload, the option whose limit the load reaches, or [`overload::LARGE_WRITES`].
+    #[serde(skip)]
+    pub limit: Option<String>,
 }
 
 /// How urgent a problem is.
@@ -142,7 +145,7 @@ pub fn needs_second_measurement(state: &ClusterState) -> bool {
 impl Problem {
     fn new(severity: Severity, check: &'static str, message: impl Into<String>) -> Problem {
         let (message, explanation) = (message.into(), String::new());
-        Problem { severity, check, message, explanation, steps: Vec::new() }
+        Problem { severity, check, message, explanation, steps: Vec::new(), limit: None }
     }
 
     fn because(mut self, explanation: impl Into<String>) -> Problem {

@@ -196,6 +196,7 @@ fn with_remedy(
     value: impl std::fmt::Display,
 ) -> Problem {
     let slow_disk = members.iter().map(|member| DiskLoad::of(member)).find(|it| it.limits(option));
+    problem.limit = Some(option.to_owned());
     problem.message += "; ";
     problem.message += &remedy(option, slow_disk.unwrap_or_default());
     if slow_disk.is_some() || option == LARGE_WRITES {

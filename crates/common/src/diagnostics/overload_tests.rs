@@ -1,7 +1,7 @@
 //! Tests the checks that compare two measurements of a member.
 
 use super::{
-    needs_second_measurement,
+    find, needs_second_measurement,
     overload::{current, has_rejections},
     tests::{cluster, described, recorded},
 };
@@ -40,6 +40,22 @@ fn a_growing_counter_is_a_warning_with_its_remedy() {
         assert_eq!(described(&state), [expected]);
     }
     assert!(!has_rejections(&cluster(&[])));
+}
+
+#[test]
+fn overload_names_its_limit_but_not_in_json() {
+    for (line, limit) in [
+        ("callboard_mailbox_rejected_total{mailbox=\"store\"} 9", "mailbox-store"),
+        ("callboard_requests_refused_total{class=\"writes\"} 9", "max-requests-writes"),
+    ] {
+        let mut state = cluster(&[line]);
+        let member = &mut state.members[1];
+        let metrics = member.metrics.since(&Metrics::parse(&recorded(1)));
+        member.changes = Some(MetricsDelta { metrics, seconds: 1.0 });
+        let problem = &find(&state)[0];
+        assert_eq!(problem.limit.as_deref(), Some(limit));
+        assert_eq!(serde_json::to_value(problem).unwrap().get("limit"), None);
+    }
 }
 
 #[test]

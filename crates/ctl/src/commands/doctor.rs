@@ -138,9 +138,9 @@ fn range_end_argument(end: &[u8]) -> String {
 /// if the user may see them.
 async fn name_contributors(client: &ActivityClient, problems: &mut [Problem]) {
     for problem in problems.iter_mut().filter(|problem| problem.severity != Severity::Advice) {
-        let sentence = match problem.check {
-            "quota" | "memory" | "alarm-nospace" => largest_prefix(client).await,
-            "full-mailbox" | "refused-requests" => busiest_client(client, &problem.message).await,
+        let sentence = match (problem.check, &problem.limit) {
+            ("quota" | "memory" | "alarm-nospace", _) => largest_prefix(client).await,
+            (_, Some(option)) => busiest_client(client, option).await,
             _ => None,
         };
         if let Some(sentence) = sentence {
@@ -160,11 +160,9 @@ async fn largest_prefix(client: &ActivityClient) -> Option<String> {
     ))
 }
 
-/// `message` names the option or the mailbox whose limit is exceeded.
-async fn busiest_client(client: &ActivityClient, message: &str) -> Option<String> {
-    let mailbox = message.contains("large-reads").then_some("mailbox-large-reads");
-    let option = message.split(' ').find(|word| word.starts_with("max-")).or(mailbox);
-    let order = ClientOrder::of_option(option.unwrap_or_default());
+/// Names the client that uses most of what `option` limits.
+async fn busiest_client(client: &ActivityClient, option: &str) -> Option<String> {
+    let order = ClientOrder::of_option(option);
     let (sort, _) = ClientOrder::NAMES.into_iter().find(|(_, named)| *named == order)?;
     let report: ClientsReport = client.get(&format!("/clients?sort={sort}&limit=1")).await.ok()?;
     Some(format!("The busiest client is {}", one_line(&report.clients.first()?.client.to_string())))
