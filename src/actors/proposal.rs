@@ -6,7 +6,7 @@ use crate::{storage::apply::Applied, types::Version};
 /// Sends the outcome of a proposal to the proposer.
 pub type ProposeReply = ReplySender<Result<Applied, ProposeError>>;
 
-/// Why a proposal was not applied.
+/// Why a proposal has no result. Only [`ProposeError::TimedOut`] leaves its outcome unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader is known; nothing was proposed.

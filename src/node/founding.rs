@@ -42,5 +42,8 @@ async fn try_raise(api: &ApiContext, founders: &[MemberId]) -> bool {
     if is_settled || !announced().all(|is_founding| is_founding == Some(true)) {
         return is_settled;
     }
-    matches!(api.propose(Command::RaiseClusterVersion).await, Ok(_) | Err(RequestError::Stopped))
+    matches!(
+        api.propose(Command::RaiseClusterVersion).await,
+        Ok(_) | Err(RequestError::Stopped | RequestError::Interrupted)
+    )
 }

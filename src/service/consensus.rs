@@ -49,7 +49,9 @@ impl ApiContext {
             }
             .inspect(|seconds| seconds.observe(took.as_secs_f64()));
             match outcome {
-                Ok(outcome) => outcome?.map_err(|error| self.with_cause(started, error.into())),
+                Ok(Ok(result)) => result.map_err(|error| self.with_cause(started, error.into())),
+                // The entry may be in a log already, and the other members can commit it.
+                Ok(Err(_)) => Err(RequestError::Interrupted),
                 Err(_) => Err(self.timed_out(started)),
             }
         }

@@ -6,8 +6,9 @@ use crate::{
     types::Version,
 };
 
-/// The reason why a request has no result. After [`RequestError::TimedOut`], a write may have been
-/// applied or may be applied later; after any other error, it is never applied.
+/// The reason why a request has no result. A proposal that fails with [`RequestError::TimedOut`] or
+/// [`RequestError::Interrupted`] may have been applied or may be applied later. One that fails with
+/// any other error is never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The concurrency limit for the request's class was exceeded.
@@ -42,6 +43,10 @@ pub enum RequestError {
     /// The member is shutting down.
     #[error("etcdserver: server stopped")]
     Stopped,
+    /// An actor stopped while the proposal was in flight. etcd has one text for this case and for
+    /// [`RequestError::Stopped`], so clients must take that text as an unknown outcome.
+    #[error("etcdserver: server stopped")]
+    Interrupted,
 }
 
 /// The probable cause of a timeout.
@@ -72,6 +77,8 @@ impl From<LimitExceeded> for RequestError {
     }
 }
 
+/// For requests that change nothing or were not sent. A proposal that loses its response is
+/// [`RequestError::Interrupted`] instead.
 impl From<MailboxError> for RequestError {
     fn from(error: MailboxError) -> RequestError {
         match error {
@@ -117,6 +124,7 @@ mod tests {
         for (error, expected) in [
             (RequestError::from(MailboxError::Full), "etcdserver: too many requests"),
             (MailboxError::Stopped.into(), "etcdserver: server stopped"),
+            (RequestError::Interrupted, "etcdserver: server stopped"),
             (ProposeError::NoLeader.into(), "etcdserver: no leader"),
             (ProposeError::TooManyRequests.into(), "etcdserver: too many requests"),
             (ProposeError::TooLarge.into(), "etcdserver: request is too large"),

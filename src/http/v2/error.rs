@@ -129,9 +129,11 @@ impl V2Error {
                 | RequestError::LearnerNotReady
                 | RequestError::Unwritable
                 | RequestError::Stopped => (RAFT, StatusCode::SERVICE_UNAVAILABLE),
-                RequestError::NoLeader | RequestError::TimedOut(_) | RequestError::NoSpace => {
-                    (RAFT, StatusCode::INTERNAL_SERVER_ERROR)
-                }
+                // An unknown outcome is never 503, after which a client may repeat a write.
+                RequestError::NoLeader
+                | RequestError::TimedOut(_)
+                | RequestError::Interrupted
+                | RequestError::NoSpace => (RAFT, StatusCode::INTERNAL_SERVER_ERROR),
             },
             V2Error::OverQuota | V2Error::Corrupt => (RAFT, StatusCode::INTERNAL_SERVER_ERROR),
         };
@@ -169,7 +171,9 @@ impl V2Error {
             V2Error::Failed(RequestError::MailboxFull | RequestError::LimitExceeded) => {
                 response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             }
-            V2Error::Failed(RequestError::Stopped | RequestError::Unwritable) => {
+            V2Error::Failed(
+                RequestError::Stopped | RequestError::Interrupted | RequestError::Unwritable,
+            ) => {
                 response.head_mut().set_connection_type(ConnectionType::Close);
             }
             _ => {}
@@ -228,6 +232,7 @@ mod tests {
             (RequestError::MailboxFull.into(), 300, raft, 503),
             (RequestError::LimitExceeded.into(), 300, raft, 429),
             (RequestError::Stopped.into(), 300, raft, 503),
+            (RequestError::Interrupted.into(), 300, raft, 500),
             (RequestError::NoLeader.into(), 300, raft, 500),
             (RequestError::TimedOut(TimeoutCause::LeaderLost).into(), 300, raft, 500),
             (V2Error::Corrupt, 300, raft, 500),

@@ -270,6 +270,7 @@ fn error_response(change: &MemberChange, error: MemberChangeError<V2AccessError>
             RequestError::LimitExceeded
             | RequestError::NoLeader
             | RequestError::TimedOut(_)
+            | RequestError::Interrupted
             | RequestError::TooLarge
             | RequestError::NoSpace
             | RequestError::LearnerNotReady

@@ -132,7 +132,7 @@ errors! {
     NotLeader = FailedPrecondition "etcdserver: not leader";
     /// The leader changed during the request.
     LeaderChanged = Unavailable "etcdserver: leader changed";
-    /// The member is shutting down.
+    /// The member is shutting down. As in etcd, a write may or may not have been applied.
     Stopped = Unavailable "etcdserver: server stopped";
     /// The member's disk is full or has stalled.
     Unwritable = Unavailable "this member cannot write to its disk; use another member";
@@ -288,7 +288,7 @@ impl From<RequestError> for RpcError {
             RequestError::Unsupported(_) => {
                 RpcError::with_text(Code::FailedPrecondition, error.to_string())
             }
-            RequestError::Stopped => RpcError::Stopped,
+            RequestError::Stopped | RequestError::Interrupted => RpcError::Stopped,
         }
     }
 }

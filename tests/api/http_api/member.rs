@@ -61,6 +61,7 @@ struct Log {
     published: Arc<PublishedState>,
     store: Addr<Store>,
     hold: Arc<AtomicBool>,
+    drops_replies: bool,
     kept: Vec<Envelope<Propose>>,
     overtaking: Arc<Mutex<VecDeque<Command>>>,
     last: Index,
@@ -101,7 +102,8 @@ impl Handler<Envelope<Propose>> for Log {
         self.commit_overtaking();
         let (id, entry) = self.append(command);
         let entries = vec![entry];
-        self.store.do_send(ApplyBatch { entries, waiting: AscendingMap::from_iter([(id, reply)]) });
+        let waiting = (!self.drops_replies).then_some((id, reply)).into_iter().collect();
+        self.store.do_send(ApplyBatch { entries, waiting });
     }
 }
 
@@ -172,6 +174,8 @@ pub struct Limits {
     pub learner: bool,
     /// Whether [`Member::overtake`] also applies to subscriptions and progress requests.
     pub overtakes_watches: bool,
+    /// Whether proposals are committed without a response, as if an actor had stopped.
+    pub drops_replies: bool,
 }
 
 impl Default for Limits {
@@ -183,6 +187,7 @@ impl Default for Limits {
             propose_capacity: 64,
             learner: false,
             overtakes_watches: false,
+            drops_replies: false,
         }
     }
 }
@@ -225,6 +230,7 @@ impl Member {
             published: Arc::clone(&published),
             store: store.clone(),
             hold: Arc::clone(&hold),
+            drops_replies: limits.drops_replies,
             kept: Vec::new(),
             overtaking: Arc::clone(&overtaking),
             last,

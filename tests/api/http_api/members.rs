@@ -22,7 +22,7 @@ use super::{
 const INTERNAL_ERROR: &str = r#"{"message":"Internal Server Error"}"#;
 
 /// Sends a request with a JSON body on a new connection.
-async fn send_json(member: &Member, method: &str, path: &str, body: &str) -> Response {
+pub async fn send_json(member: &Member, method: &str, path: &str, body: &str) -> Response {
     let mut client = Client::connect(member.clients).await;
     let kind = "Content-Type: application/json";
     let len = body.len();

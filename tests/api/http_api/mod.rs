@@ -9,6 +9,7 @@ mod member;
 mod members;
 mod other_paths;
 mod overtaken;
+mod unknown_outcome;
 mod watch_chunks;
 mod watch_v3;
 mod watch_v3_model;
