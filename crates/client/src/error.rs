@@ -5,7 +5,10 @@ use std::{fmt, io};
 use callboard_common::tls::TlsError;
 use tonic::Code;
 
-use crate::rpc::{ClientConfigError, RpcError, advice, server_error::ServerErrorKind};
+use crate::rpc::{
+    ClientConfigError, RpcError, advice,
+    server_error::{ServerErrorKind, is_unknown_outcome},
+};
 
 /// The exit status of a command. The numbers are etcdctl's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,6 +220,9 @@ fn explain_rejection(endpoint: &str, code: Code, message: &str) -> String {
         }
         (_, Code::Unimplemented) => "\nthis server does not support the command",
         (_, Code::ResourceExhausted) => "\n`callboard doctor` suggests a fix",
+        _ if is_unknown_outcome(message) => {
+            "\nif this was a write, it may have been applied; check that before you repeat it"
+        }
         _ => "",
     };
     format!("{message}\nreported by {endpoint}{next_step}")
@@ -233,4 +239,21 @@ fn explain_attempts(attempts: &[(String, String)]) -> String {
         }
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_outcome_warns_against_repeating_a_write() {
+        for (message, is_unknown) in [
+            ("etcdserver: server stopped", true),
+            ("etcdserver: request timed out, possibly due to connection lost", true),
+            ("etcdserver: no leader", false),
+        ] {
+            let explanation = explain_rejection("a:1", Code::Unavailable, message);
+            assert_eq!(explanation.contains("may have been applied"), is_unknown, "{message}");
+        }
+    }
 }

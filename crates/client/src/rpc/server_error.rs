@@ -97,6 +97,13 @@ impl ServerErrorKind {
     }
 }
 
+/// Whether a server's message means that a write may have been applied, or may be applied later.
+pub fn is_unknown_outcome(message: &str) -> bool {
+    ["etcdserver: request timed out", "etcdserver: server stopped"]
+        .iter()
+        .any(|text| message.contains(text))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
