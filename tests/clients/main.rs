@@ -27,7 +27,10 @@ fn script(name: &str) -> Command {
         .env("PYTHONPATH", clients.join("python"))
         .env("NODE_PATH", clients.join("node_modules"))
         .env("ETCDCTL", etcd::etcdctl())
-        .env("ETCD_CLIENT_DRIVER", programs::require_built("debug/etcd-client-driver"));
+        .env(
+            "ETCD_CLIENT_DRIVER",
+            programs::require_built("etcd-client", "debug/etcd-client-driver"),
+        );
     command
 }
 

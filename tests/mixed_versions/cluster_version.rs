@@ -1,91 +1,47 @@
 //! Which clusters get the latest cluster version, and what it means for the previous release.
 
-use std::{fs, path::Path, process::Command};
+use std::fs;
 
-use test_support::{
-    clock::poll,
-    cluster::{Cluster, SETTLE},
-    http::Request,
-    server::Server,
-};
+use test_support::{cluster::Cluster, http::Request, server::Server};
 
-use super::{CURRENT, previous_release, start_cluster};
+use super::commands::{expect, run, upgrade, wait_for};
+use super::{CURRENT, previous_release};
 
-/// Runs a client command, and returns all of its output.
-fn run(server: &Server, line: &str) -> String {
-    let mut command = Command::new(CURRENT);
-    command.env_clear().current_dir(server.dir()).env("CALLBOARD_ENDPOINTS", server.endpoint());
-    let output = command.args(line.split_whitespace()).output().unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-#[track_caller]
-fn expect(server: &Server, line: &str, expected: &str) {
-    let output = run(server, line);
-    assert!(output.contains(expected), "{line}: {output}");
-}
-
-/// Repeats a command whose output depends on timing.
-#[track_caller]
-fn wait_for(server: &Server, line: &str, expected: &str) {
-    if poll(SETTLE, || run(server, line).contains(expected).then_some(())).is_none() {
-        expect(server, line, expected);
+/// Returns a stopped member whose data the previous release wrote at cluster version 0.4.
+fn single_member_at_old_version(flags: &[&str]) -> Server {
+    let mut cluster = Cluster::stopped(3, flags);
+    // The version is not raised before the third founder has started.
+    for member in &mut cluster[..2] {
+        member.set_binary(&previous_release());
+        member.spawn();
     }
-}
-
-fn upgrade(server: &mut Server) {
-    server.set_binary(Path::new(CURRENT));
-    server.restart();
+    cluster[0].wait_ready();
+    let mut server = cluster.into_members().swap_remove(0).alone();
+    server.kill();
+    server.spawn_with(&["--force-new-cluster"]);
+    server.wait_ready();
+    server.kill();
+    server
 }
 
 #[test]
-fn a_late_founder_decides_the_version() {
-    for is_old in [false, true] {
+fn the_version_is_raised_when_the_last_founder_starts() {
+    for binary in [CURRENT.into(), previous_release()] {
         let mut cluster = Cluster::stopped(3, &[]);
         (0..2).for_each(|n| cluster.member(n).spawn());
         cluster.put(0, "/k", "v");
         wait_for(cluster.member(0), "cluster-version raise", "on every member");
-        if is_old {
-            cluster.member(2).set_binary(&previous_release());
-        }
+        cluster.member(2).set_binary(&binary);
         cluster.member(2).restart();
-        if is_old {
-            wait_for(cluster.member(0), "cluster-version raise", "on every member");
-            assert!(!run(cluster.member(0), "doctor").contains("cluster-version"));
-            upgrade(cluster.member(2));
-            wait_for(cluster.member(0), "doctor", "cluster-version raise");
-            wait_for(cluster.member(0), "cluster-version status", "is 0.4");
-            wait_for(cluster.member(0), "cluster-version raise", "is 0.5");
-        }
         wait_for(cluster.member(2), "status", "cluster version 0.5");
     }
 }
 
 #[test]
-fn an_older_member_joins_a_new_cluster_only_after_its_upgrade() {
-    let mut cluster = start_cluster(&previous_release(), &[]);
-    wait_for(cluster.member(0), "cluster-version status", "is 0.5");
-    let joiner = Server::named("n3");
-    let url = joiner.peer_url().to_owned();
-    wait_for(cluster.member(0), &format!("member add n3 --learner --peer-urls={url}"), "added");
-    let initial = format!("--initial-cluster={},n3={url}", cluster.initial_cluster());
-    let mut joiner = joiner.with([initial.as_str(), "--initial-cluster-state=existing"]);
-    joiner.set_binary(&previous_release());
-    joiner.spawn();
-    joiner.wait_for_log("install callboard 0.5.0 or later");
-    cluster.put(0, "/k", "replicated");
-    joiner.kill();
-    joiner.set_binary(Path::new(CURRENT));
-    joiner.spawn();
-    wait_for(&joiner, "get /k --consistency=s", "replicated");
-}
-
-#[test]
 fn only_the_command_raises_an_existing_cluster() {
-    let mut server = Server::prepare(&[]);
-    server.set_binary(&previous_release());
-    server.restart();
+    let mut server = single_member_at_old_version(&[]);
     upgrade(&mut server);
+    wait_for(&server, "doctor", "cluster-version raise");
     for (version, status) in [("0.4", 400), ("0.5", 200)] {
         server.kill();
         server.spawn_with(&["--force-new-cluster"]);
@@ -108,16 +64,16 @@ fn only_the_command_raises_an_existing_cluster() {
         // The previous release meets the version first in the log, and then in a snapshot.
         assert!(server.terminate().success());
         server.set_binary(&previous_release());
-        server.spawn();
-        assert!(!server.wait_exit().success());
+        server.restart();
+        expect(&server, "cluster-version status", "is 0.5");
+        expect(&server, "get /web", "owner");
         upgrade(&mut server);
     }
 }
 
 #[test]
 fn doctor_names_the_keys_that_old_permissions_expose() {
-    let mut server = Server::prepare(&["--bcrypt-cost=4"]);
-    server.set_binary(&previous_release());
+    let mut server = single_member_at_old_version(&["--bcrypt-cost=4"]);
     server.restart();
     for line in [
         "put /team secret",

@@ -11,7 +11,9 @@ use test_support::clock::poll;
 use test_support::cluster::{Cluster, SETTLE};
 use test_support::http::Request;
 use test_support::random::Random;
+use test_support::server::Server;
 
+use super::commands::wait_for;
 use super::requests::{self, base64, post};
 use super::{move_leader, previous_release};
 
@@ -71,13 +73,31 @@ fn assert_equal_hashes(cluster: &Cluster, user: Option<&User>, seed: u64) {
     assert!(are_equal.is_some(), "the hashes after seed {seed}: {:?}", [0, 1, 2].map(hash));
 }
 
-/// The previous release leads first, and then this build. The last third has authentication.
-#[test]
-fn both_versions_apply_generated_commands_alike() {
-    let seeds: u64 = std::env::var("CALLBOARD_SEEDS").map_or(18, |seeds| seeds.parse().unwrap());
+fn prepare_cluster() -> Cluster {
     let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
     cluster.member(0).set_binary(&previous_release());
-    let mut cluster = cluster.started();
+    cluster
+}
+
+#[test]
+fn both_releases_apply_commands_alike_at_the_old_cluster_version() {
+    let mut cluster = prepare_cluster();
+    cluster[..2].iter_mut().for_each(Server::spawn);
+    cluster[..2].iter_mut().for_each(Server::wait_ready);
+    // Founders that restart before all have met leave the version unchanged.
+    cluster.iter_mut().for_each(Server::kill);
+    apply_generated_commands(cluster.started(), "is 0.4");
+}
+
+#[test]
+fn both_releases_apply_commands_alike_at_the_latest_cluster_version() {
+    apply_generated_commands(prepare_cluster().started(), "is 0.5");
+}
+
+/// The previous release leads first, and then this build. The last third has authentication.
+fn apply_generated_commands(mut cluster: Cluster, version: &str) {
+    let seeds: u64 = std::env::var("CALLBOARD_SEEDS").map_or(18, |seeds| seeds.parse().unwrap());
+    wait_for(&cluster[0], "cluster-version status", version);
     move_leader(&mut cluster, 0);
     let mut clients = [0, 1, 2].map(|n| cluster.client(n));
     // This state only gives the generator plausible revisions and values.
@@ -99,7 +119,6 @@ fn both_versions_apply_generated_commands_alike() {
             let n = random.index(clients.len());
             let response = clients[n].send(&with_user(request, api, user));
             if response.is_ok_and(|response| response.status() < 300) {
-                assert_ne!(command, Command::RaiseClusterVersion, "n0 does not support it");
                 *accepted.entry((api, n)).or_default() += 1;
                 *accepted.entry((user.map_or("no user", |user| user.name), n)).or_default() += 1;
                 let (id, time) = (ProposalId(0), UnixNanos(1));
@@ -109,6 +128,7 @@ fn both_versions_apply_generated_commands_alike() {
         }
         assert_equal_hashes(&cluster, users.first(), seed);
     }
+    wait_for(&cluster[0], "--user=root:pass cluster-version status", version);
     for kind in ["v2", "v3", "kv", "root", USER] {
         assert!((0..3).all(|n| accepted.contains_key(&(kind, n))), "too few writes: {accepted:?}");
     }

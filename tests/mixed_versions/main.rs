@@ -2,7 +2,7 @@
 
 mod backup;
 mod cluster_version;
-mod folders;
+mod commands;
 mod generated;
 mod requests;
 

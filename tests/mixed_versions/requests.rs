@@ -22,7 +22,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 /// Returns a request and the name of its API. `None` for the commands that members propose by
-/// themselves, and for those that would lock the test out of the cluster.
+/// themselves, and for those that would lock the test out of the cluster or change its version.
 pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Request)> {
     Some(match command {
         Command::V2(command) => ("v2", v2(command, random.pick(&["", "/"]))),
@@ -33,8 +33,8 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
         Command::RaiseRevision { revision, .. } => {
             ("v3", post("migration/raiserevision", json!({"revision": revision.0})))
         }
-        Command::RaiseClusterVersion => ("v3", post("clusterversion/raise", json!({}))),
-        Command::Expire { .. }
+        Command::RaiseClusterVersion
+        | Command::Expire { .. }
         | Command::Compact { .. }
         | Command::PublishMember { .. }
         | Command::Members(_)

@@ -8,7 +8,7 @@ use test_support::{programs::require_built, server::Server};
 
 #[test]
 fn the_etcd_client_crate_works() {
-    let client = require_built("debug/etcd-client-calls");
+    let client = require_built("etcd-client", "debug/etcd-client-calls");
     let server = Server::start(&[]);
     let output = Command::new(client).arg(server.client_addr().to_string()).output().unwrap();
     assert!(

@@ -54,15 +54,16 @@ pub fn require_from(variable: &str, names: &[&str]) -> PathBuf {
 pub fn previous_release() -> PathBuf {
     match path_in("CALLBOARD_PREVIOUS") {
         Some(path) => require_any(&[path]),
-        None => require_built("previous-release/debug/callboard"),
+        None => require_built("previous-release", "previous-release/debug/callboard"),
     }
 }
 
-/// Returns a program that `tests/build-programs` builds in the target directory, or fails the test.
-pub fn require_built(name: &str) -> PathBuf {
-    let found = locate(&callboard().parent().unwrap().with_file_name(name));
+/// Returns a file that `tests/build-programs PROGRAM` builds in the target directory, or fails the
+/// test.
+pub fn require_built(program: &str, file: &str) -> PathBuf {
+    let found = locate(&callboard().parent().unwrap().with_file_name(file));
     found.unwrap_or_else(|| {
-        fail_prerequisite(&format!("{name} is not built; run tests/build-programs"))
+        fail_prerequisite(&format!("{file} is not built; run tests/build-programs {program}"))
     })
 }
 

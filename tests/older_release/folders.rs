@@ -4,12 +4,12 @@ use std::{fs, process::Command};
 
 use test_support::{gate, server::Server};
 
-use super::{CURRENT, previous_release};
+use super::{CURRENT, older_release};
 
 #[test]
 fn keys_are_deleted_only_after_their_directories_have_been_read() {
     let mut server = Server::prepare(&[]);
-    server.set_binary(&previous_release());
+    server.set_binary(&older_release());
     let server = server.started();
     let mut client = server.client();
     client.put("/app/ttl", &[("dir", "true"), ("ttl", "600")]).unwrap();
