@@ -16,10 +16,10 @@ use callboard::http::v3::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest
 use prost::Message;
 use test_support::{
     clock::{now, pause, poll},
-    cluster::{Cluster, FAST},
+    cluster::Cluster,
     grpc::{Call, Grpc, Status},
     http::{Client, Request, StreamingResponse, TIMEOUT},
-    server::Server,
+    server::{SHORT_TIMEOUTS, Server},
 };
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
@@ -86,7 +86,7 @@ fn assert_v2_shows_ttl(client: &mut Client, key: &str, ttl_min: i64) {
 }
 
 fn start_server() -> (Server, Grpc, Client) {
-    let server = Server::start(&FAST);
+    let server = Server::start(&SHORT_TIMEOUTS);
     let (grpc, client) = (Grpc::connect(server.client_addr()), Client::new(server.client_addr()));
     (server, grpc, client)
 }
@@ -220,7 +220,7 @@ fn renewed_leases_survive_a_killed_leader_and_others_expire() {
 /// limit for lease requests is.
 #[test]
 fn keep_alive_streams_survive_an_election() {
-    let mut cluster = Cluster::start(3, &[FAST[0], FAST[1], "--max-requests-leases=1"]);
+    let mut cluster = Cluster::start(3, &["--max-requests-leases=1"]);
     let leader = cluster.leader();
     let grpc = Grpc::connect(cluster.member(leader).client_addr());
     // On a busy machine, an election can interrupt the grant.

@@ -6,9 +6,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::{Client, Request, Response},
-    server::Server,
+    server::{SHORT_TIMEOUTS, Server},
 };
 
 pub fn send(addr: SocketAddr, request: &Request) -> Response {
@@ -95,7 +95,7 @@ fn a_repeated_put_renews_the_lease_and_writes_nothing() {
 
 #[test]
 fn an_expired_key_is_created_again() {
-    let server = Server::start(&FAST);
+    let server = Server::start(&SHORT_TIMEOUTS);
     let addr = server.client_addr();
     assert_eq!(outcome(&put(addr, "/kv/a?ttl=1", "up")), (201, Some("\"2\"")));
     assert_eq!(json_of(&get(addr, "/kv/a?wait&since=2"))["events"][0]["type"], "delete");

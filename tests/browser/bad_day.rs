@@ -2,7 +2,7 @@
 //! change, and what remains without a quorum.
 
 use test_support::{
-    cluster::{Cluster, FAST},
+    cluster::Cluster,
     http::{Client, Request},
 };
 
@@ -51,7 +51,7 @@ fn watchers_and_clients_are_shown_as_text() {
 #[test]
 fn local_data_is_shown_read_only_without_a_quorum() {
     let browser = Browser::shared();
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/app/mode", "fast");
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
     cluster.member(2).kill();

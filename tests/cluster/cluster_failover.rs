@@ -6,14 +6,14 @@ use std::thread;
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE, value_of},
+    cluster::{Cluster, SETTLE, value_of},
     http::{Request, Response, StreamingResponse, TIMEOUT},
     json::Json,
 };
 
 #[test]
 fn a_new_cluster_serves_the_same_data_from_all_members() {
-    let cluster = Cluster::start(3, &FAST);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     for n in 0..3 {
         let key = format!("/from-n{n}");
@@ -30,7 +30,7 @@ fn a_new_cluster_serves_the_same_data_from_all_members() {
 
 #[test]
 fn a_watch_at_a_follower_sees_writes_at_other_members() {
-    let cluster = Cluster::start(3, &FAST);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let watch = Request::new("GET", "/v2/keys/seen?wait=true");
@@ -46,7 +46,7 @@ fn open(cluster: &Cluster, n: usize, request: &Request) -> StreamingResponse {
 
 #[test]
 fn a_stopped_leader_is_replaced_and_comes_back_as_a_follower() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     cluster.put(leader, "/k", "before");
     cluster.member(leader).signal(Signal::STOP);
@@ -64,7 +64,7 @@ fn a_stopped_leader_is_replaced_and_comes_back_as_a_follower() {
 /// before.
 #[test]
 fn a_restarted_member_catches_up_before_it_responds() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     for round in 0..5 {
         let (leader, key) = (cluster.leader(), format!("/k{round}"));
         let restarted = (leader + 1) % 3;
@@ -82,7 +82,7 @@ fn a_restarted_member_catches_up_before_it_responds() {
 
 #[test]
 fn an_isolated_leader_serves_no_linearizable_reads_and_no_writes() {
-    let cluster = Cluster::start(3, &FAST);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     cluster.put(leader, "/k", "before");
     cluster.isolate(leader);
@@ -104,7 +104,7 @@ fn an_isolated_leader_serves_no_linearizable_reads_and_no_writes() {
 
 #[test]
 fn a_removed_member_exits_and_logs_the_reason() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let removed = (cluster.leader() + 1) % 3;
     let (id, member) = (cluster.id(removed), cluster.leader());
     let response = cluster.eventually(member, |client| {
@@ -122,7 +122,7 @@ fn a_removed_member_exits_and_logs_the_reason() {
 
 #[test]
 fn a_follower_confirms_its_own_removal() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]);
     let removed = (cluster.leader() + 1) % 3;
     let request = Request::new("DELETE", &format!("/v2/members/{}", cluster.id(removed)));
     cluster.put(removed, "/ready", "yes");
@@ -134,7 +134,7 @@ fn a_follower_confirms_its_own_removal() {
 /// one until it works.
 #[test]
 fn a_member_stays_reachable_after_its_url_was_changed() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let (moving, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let update = Request::new("PUT", &format!("/v2/members/{}", cluster.id(moving)))
@@ -148,7 +148,7 @@ fn a_member_stays_reachable_after_its_url_was_changed() {
 
 #[test]
 fn a_ttl_expires_once_and_in_time_after_a_leader_change() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let started = test_support::clock::now();
@@ -169,7 +169,7 @@ fn a_ttl_expires_once_and_in_time_after_a_leader_change() {
 
 #[test]
 fn local_reads_work_without_a_quorum() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");
     // The commit index is persisted with the next entry or a moment later. Nobody waits for that of
     // this last entry.
@@ -194,7 +194,7 @@ fn local_reads_work_without_a_quorum() {
 
 #[test]
 fn a_member_that_lost_its_data_can_be_replaced() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--snapshot-catchup-entries=10"]].concat());
+    let mut cluster = Cluster::start(3, &["--snapshot-catchup-entries=10"]);
     for n in 0..100 {
         cluster.put(n % 3, &format!("/k{}", n % 10), &n.to_string());
     }
@@ -222,7 +222,7 @@ fn a_member_that_lost_its_data_can_be_replaced() {
 
 #[test]
 fn a_learner_catches_up_and_is_promoted() {
-    let flags = [&FAST[..], &["--promote-learners=true"]].concat();
+    let flags = ["--promote-learners=true"];
     let mut cluster = Cluster::start(3, &flags);
     for n in 0..50 {
         cluster.put(n % 3, &format!("/k{n}"), "x");
@@ -246,7 +246,7 @@ fn a_learner_catches_up_and_is_promoted() {
 /// Both members see room for one learner, so the limit is checked again when the change is applied.
 #[test]
 fn only_one_of_two_simultaneous_learners_is_added() {
-    let cluster = Cluster::start(3, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    let cluster = Cluster::start(3, &["--strict-reconfig-check=false"]);
     for round in 0..5 {
         let add = |n: usize| {
             let mut client = cluster.client(n);

@@ -1,10 +1,7 @@
 //! `/cluster`: each member describes all of them.
 
 use serde_json::Value;
-use test_support::{
-    cluster::{Cluster, FAST},
-    server::free_addrs,
-};
+use test_support::{cluster::Cluster, server::free_addrs};
 
 fn describe(cluster: &Cluster, n: usize) -> Value {
     let response = cluster.client(n).get("/cluster").expect("a response");
@@ -51,7 +48,7 @@ fn each_member_describes_all() {
 #[test]
 fn unreachable_client_urls_are_not_a_loss_of_quorum() {
     let [unused] = free_addrs();
-    let mut cluster = Cluster::stopped(3, &FAST);
+    let mut cluster = Cluster::stopped(3, &[]);
     let flag = format!("--advertise-client-urls=http://{unused}");
     (0..3).for_each(|n| cluster.member(n).spawn_with(&[&flag]));
     cluster.eventually(0, |_| {

@@ -10,7 +10,7 @@ use callboard::storage::snapshot::{SnapshotDir, SnapshotName, SnapshotWriter};
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE, value_of},
+    cluster::{Cluster, SETTLE, value_of},
     grpc::Grpc,
     http::{Request, StreamingResponse},
 };
@@ -20,7 +20,7 @@ const WRONG: &str = "the-value-that-was-altered";
 
 #[test]
 fn a_member_with_different_data_stops_serving() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--corrupt-check-time=1s"]].concat());
+    let mut cluster = Cluster::start(3, &["--corrupt-check-time=1s"]);
     cluster.put(0, "/k", RIGHT);
     for n in 0..20 {
         cluster.put(n % 3, &format!("/d/k{n}"), "x");
@@ -84,7 +84,7 @@ fn a_member_with_different_data_stops_serving() {
 /// A corrupt leader is detected too, hands over leadership and stops serving.
 #[test]
 fn a_leader_with_different_data_is_replaced() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--corrupt-check-time=5s"]].concat());
+    let mut cluster = Cluster::start(3, &["--corrupt-check-time=5s"]);
     cluster.put(0, "/k", RIGHT);
     cluster.agree();
     let corrupt_member = (cluster.leader() + 1) % 3;

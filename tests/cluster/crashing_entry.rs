@@ -20,7 +20,7 @@ use callboard::types::{Index, MemberId, Term, UnixNanos};
 use serde_json::Value;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::Request,
     programs,
     server::Server,
@@ -51,7 +51,7 @@ fn forged_state() -> State {
 }
 
 fn start_forged(size: usize) -> Cluster {
-    let (cluster, disk): (_, Arc<dyn Disk>) = (Cluster::stopped(size, &FAST), Arc::new(RealDisk));
+    let (cluster, disk): (_, Arc<dyn Disk>) = (Cluster::stopped(size, &[]), Arc::new(RealDisk));
     for own in 0..size {
         let members = (0..size).map(|n| (format!("n{n}"), vec![cluster[n].peer_url().to_owned()]));
         let (members, seed) = (members.collect(), IdSeed::Snapshot);

@@ -13,7 +13,7 @@ use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE, value_of},
+    cluster::{Cluster, SETTLE, value_of},
     http::Request,
 };
 
@@ -21,7 +21,7 @@ const FORCE: &[&str] = &["--force-new-cluster"];
 
 #[test]
 fn one_of_three_members_can_continue_alone_after_a_crash() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     for n in 0..30 {
         cluster.put(n % 3, &format!("/k{n}"), &n.to_string());
     }
@@ -65,7 +65,7 @@ fn assert_only_member_with_all_data(cluster: &Cluster) {
 /// After a graceful shutdown, a member has every acknowledged write, including the last one.
 #[test]
 fn one_of_three_members_can_continue_alone_after_a_graceful_shutdown() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "early");
     let follower = (cluster.leader() + 1) % 3;
     cluster.put(follower, "/k", "last");
@@ -82,7 +82,7 @@ fn one_of_three_members_can_continue_alone_after_a_graceful_shutdown() {
 
 #[test]
 fn a_forced_sole_voter_keeps_its_last_write_after_a_crash() {
-    let mut cluster = Cluster::start(1, &FAST);
+    let mut cluster = Cluster::start(1, &[]);
     cluster.put(0, "/k", "last");
     for flags in [FORCE, &[]] {
         cluster.member(0).kill();
@@ -94,7 +94,7 @@ fn a_forced_sole_voter_keeps_its_last_write_after_a_crash() {
 /// The commit index is persisted with the next entries, or shortly afterward if there are none.
 #[test]
 fn a_member_without_a_quorum_serves_the_last_write() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "early");
     cluster.put(0, "/k", "last");
     cluster.agree();
@@ -122,7 +122,7 @@ fn a_member_without_a_quorum_serves_the_last_write() {
 
 #[test]
 fn a_lagging_member_catches_up_from_the_log_after_a_full_restart() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "all have it");
     cluster.agree();
     let behind = (cluster.leader() + 1) % 3;
@@ -154,7 +154,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// This happens when a volume is restored or a virtual machine is reverted to a snapshot.
 #[test]
 fn members_restored_from_an_older_copy_rejoin() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "early");
     cluster.agree();
     let leader = cluster.leader();

@@ -5,7 +5,7 @@ use std::{fs, thread};
 
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     grpc::Grpc,
 };
 
@@ -14,7 +14,7 @@ const WAITING: &str = "is waiting for these peers";
 #[test]
 fn quorum_founds_the_cluster_and_the_others_join_later() {
     for size in [3, 5] {
-        let mut cluster = Cluster::stopped(size, &FAST);
+        let mut cluster = Cluster::stopped(size, &[]);
         let quorum = size / 2 + 1;
         (0..quorum).for_each(|n| cluster.member(n).spawn());
         cluster.put(0, "/k", "v");
@@ -28,7 +28,7 @@ fn quorum_founds_the_cluster_and_the_others_join_later() {
 #[test]
 fn options_select_which_founders_are_needed() {
     for option in ["--wait-for-all-founders", "--auto-rejoin"] {
-        let mut cluster = Cluster::stopped(3, &[&FAST[..], &[option]].concat());
+        let mut cluster = Cluster::stopped(3, &[option]);
         (0..2).for_each(|n| cluster.member(n).spawn());
         cluster.member(0).wait_listening();
         // The request times out well after a quorum would have founded the cluster.
@@ -38,7 +38,7 @@ fn options_select_which_founders_are_needed() {
         cluster.member(2).spawn();
         (0..3).for_each(|n| cluster.member(n).wait_ready());
     }
-    let flags = [&FAST[..], &["--auto-rejoin", "--unsafe-quorum-bootstrap"]].concat();
+    let flags = ["--auto-rejoin", "--unsafe-quorum-bootstrap"];
     let mut cluster = Cluster::stopped(3, &flags);
     (0..2).for_each(|n| cluster.member(n).spawn());
     cluster.put(0, "/k", "v");
@@ -46,7 +46,7 @@ fn options_select_which_founders_are_needed() {
 
 #[test]
 fn requests_wait_for_the_member_and_time_out() {
-    let mut cluster = Cluster::stopped(2, &FAST);
+    let mut cluster = Cluster::stopped(2, &[]);
     cluster.member(0).spawn();
     cluster.member(0).wait_for_log(WAITING);
     let address = cluster.member(0).client_addr();
@@ -65,7 +65,7 @@ fn requests_wait_for_the_member_and_time_out() {
 
 #[test]
 fn cluster_is_rebuilt_in_place_with_a_new_token() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");
     for n in 0..3 {
         cluster.wipe(n);
@@ -80,7 +80,7 @@ fn cluster_is_rebuilt_in_place_with_a_new_token() {
 
 #[test]
 fn waiting_member_uses_a_volume_that_appears_late() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");
     (0..3).for_each(|n| cluster.member(n).kill());
     let data = cluster.member(0).data_dir();

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use test_support::{
-    cluster::{Cluster, FAST, value_of},
+    cluster::{Cluster, value_of},
     http::Request,
 };
 
@@ -33,7 +33,7 @@ fn local_value(cluster: &Cluster, n: usize, key: &str) -> Option<String> {
 /// Returns a cluster whose member 0 has `/old`, and whose other members have founded it again and
 /// have `/new`.
 fn refounded(survivor_flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     for n in 0..5 {
         cluster.put(0, &format!("/old{n}"), "1");
     }
@@ -97,7 +97,7 @@ fn grown_with_wiped_first_member() -> Cluster {
 }
 
 fn grown() -> Cluster {
-    let mut cluster = Cluster::start(1, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    let mut cluster = Cluster::start(1, &["--strict-reconfig-check=false"]);
     for _ in 0..2 {
         let added = cluster.join(0, "");
         cluster.member(added).wait_ready();
@@ -175,7 +175,7 @@ fn wiped_member_that_lists_only_itself_stops_and_can_rejoin() {
 #[test]
 fn reverted_majority_stays_apart_from_the_third_member() {
     for writes in [1, 40] {
-        let mut cluster = Cluster::start(3, &FAST);
+        let mut cluster = Cluster::start(3, &[]);
         let (copies, dirs) =
             (tempfile::tempdir().unwrap(), [0, 1].map(|n| cluster.member(n).data_dir()));
         (0..3).for_each(|n| cluster.member(n).kill());
@@ -212,7 +212,7 @@ fn reverted_majority_stays_apart_from_the_third_member() {
 /// The other two were never added, so they found an empty cluster that lists the first.
 #[test]
 fn single_member_next_to_an_empty_cluster_is_told_how_to_keep_its_data() {
-    let mut cluster = Cluster::stopped(3, &FAST);
+    let mut cluster = Cluster::stopped(3, &[]);
     let alone = format!("--initial-cluster=n0={}", cluster[0].peer_url());
     cluster.member(0).spawn_with(&[&alone]);
     cluster.put(0, "/old", "1");

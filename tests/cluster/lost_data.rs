@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use test_support::{
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::Request,
     process::Process,
     programs,
@@ -26,7 +26,7 @@ fn assert_fails_with(cluster: &mut Cluster, n: usize, text: &str) {
 #[test]
 fn wiped_member_does_not_elect_a_stale_one() {
     for state in ["--initial-cluster-state=new", "--initial-cluster-state=existing"] {
-        let mut cluster = Cluster::start(3, &FAST);
+        let mut cluster = Cluster::start(3, &[]);
         let leader = cluster.leader();
         let (wiped, stale) = ((leader + 1) % 3, (leader + 2) % 3);
         cluster.member(stale).kill();
@@ -46,7 +46,7 @@ fn wiped_member_does_not_elect_a_stale_one() {
 
 #[test]
 fn two_wiped_members_that_wait_for_all_founders_do_not_found_a_second_cluster() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--wait-for-all-founders"]].concat());
+    let mut cluster = Cluster::start(3, &["--wait-for-all-founders"]);
     cluster.put(0, "/k", "v");
     cluster.agree();
     cluster.member(0).kill();
@@ -81,7 +81,7 @@ fn member_that_never_published_itself_is_remembered() {
 
 #[test]
 fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup.db");
@@ -115,7 +115,7 @@ fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
 
 #[test]
 fn learner_joins_while_a_voter_is_down() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]);
     cluster.put(0, "/k", "v");
     cluster.member(2).kill();
     let learner = cluster.join(0, r#","isLearner":true"#);
@@ -124,7 +124,7 @@ fn learner_joins_while_a_voter_is_down() {
 
 #[test]
 fn replace_rejects_the_peer_url_of_another_member() {
-    let cluster = Cluster::start(2, &FAST);
+    let cluster = Cluster::start(2, &[]);
     for name in ["misspelled", "n1"] {
         let url = cluster[0].peer_url();
         let output =
@@ -137,7 +137,7 @@ fn replace_rejects_the_peer_url_of_another_member() {
 
 #[test]
 fn replace_replaces_a_lost_learner() {
-    let mut cluster = Cluster::start(1, &FAST);
+    let mut cluster = Cluster::start(1, &[]);
     let learner = cluster.join(0, r#","isLearner":true"#);
     let is_listed = |cluster: &Cluster| cluster.members_at(0).iter().any(|it| it.name == "n1");
     cluster.eventually(0, |_| is_listed(&cluster).then_some(()));

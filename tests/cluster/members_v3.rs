@@ -12,7 +12,7 @@ use callboard::http::v3::pb::etcdserverpb::{
 };
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     grpc::{Grpc, Status},
     http::Request,
     server::Server,
@@ -137,7 +137,7 @@ fn a_single_member_can_be_listed_and_changed() {
 
 #[test]
 fn a_learner_is_promoted_after_it_has_caught_up() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let follower = Grpc::connect(cluster.client((leader + 1) % 3).addr());
     // Writes enough entries that a member without any of them counts as behind.
@@ -223,7 +223,7 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
 /// do, three of six do not.
 #[test]
 fn a_member_is_added_while_another_is_down() {
-    let mut cluster = Cluster::start(4, &FAST);
+    let mut cluster = Cluster::start(4, &[]);
     let down = (cluster.leader() + 1) % 4;
     cluster.id(down); // waits until its name is known
     cluster.member(down).terminate();
@@ -250,7 +250,7 @@ fn a_member_is_added_while_another_is_down() {
 
 #[test]
 fn leadership_is_transferred_and_all_members_have_the_same_hash() {
-    let cluster = Cluster::start(3, &FAST);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let grpcs: Vec<Grpc> = (0..3).map(|n| Grpc::connect(cluster.client(n).addr())).collect();
     let target = (leader + 1) % 3;

@@ -11,7 +11,7 @@ use prost::Message;
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     grpc::{Grpc, Status, frame},
     http::Request,
     server::Server,
@@ -121,7 +121,7 @@ fn stop(member: &Server) {
 
 #[test]
 fn a_leader_without_a_quorum_serves_only_serializable_reads() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--bcrypt-cost=4"]].concat());
+    let mut cluster = Cluster::start(3, &["--bcrypt-cost=4"]);
     let leader = cluster.leader();
     cluster.put(leader, "/k", "v");
     let grpc = Grpc::connect(cluster.client(leader).addr());
@@ -182,7 +182,7 @@ fn old_reads_are_answered(cluster: &Cluster, grpc: &Grpc, leader: usize) {
 
 #[test]
 fn members_with_swapped_directories_say_so() {
-    let mut cluster = Cluster::start(2, &FAST);
+    let mut cluster = Cluster::start(2, &[]);
     let [one, other] = [0, 1].map(|n| cluster.member(n).data_dir());
     (0..2).for_each(|n| cluster.member(n).kill());
     let aside = one.with_extension("aside");
@@ -204,7 +204,7 @@ fn members_with_swapped_directories_say_so() {
 
 #[test]
 fn a_command_waits_for_a_leader_although_its_last_endpoint_is_a_learner() {
-    let mut cluster = Cluster::start(2, &FAST);
+    let mut cluster = Cluster::start(2, &[]);
     let learner = cluster.join(0, r#","isLearner":true"#);
     cluster[learner].wait_for_log("ready to serve client requests");
     cluster.member(1).kill();

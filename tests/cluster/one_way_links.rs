@@ -1,6 +1,6 @@
 //! Members that can connect to their peers, but cannot be reached by them.
 
-use test_support::cluster::{Cluster, FAST};
+use test_support::cluster::Cluster;
 
 fn wait_for_reversed_streams(cluster: &Cluster, n: usize, count: usize) {
     cluster.eventually(n, |client| {
@@ -14,7 +14,7 @@ fn wait_for_reversed_streams(cluster: &Cluster, n: usize, count: usize) {
 
 #[test]
 fn one_direction_keeps_the_quorum_until_the_other_returns() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     let [first, second] = [0, 1].map(|n| cluster.id(n));
     cluster.member(2).kill();
     cluster.links.cut(&first, &second);

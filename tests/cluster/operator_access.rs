@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use test_support::{
     certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::{Client, Request, Response},
     server::{Server, initial_cluster},
 };
@@ -49,8 +49,7 @@ impl SecureCluster {
         }
         fs::write(dir.path().join("jwt.key"), [b'k'; 32]).unwrap();
         let path = dir.path().display().to_string();
-        let flags: Vec<_> =
-            FAST.iter().chain(flags).map(|flag| flag.replace("DIR", &path)).collect();
+        let flags: Vec<_> = flags.iter().map(|flag| flag.replace("DIR", &path)).collect();
         let members = (0..size).map(|n| prepare_member(n, dir.path(), &flags));
         let cluster = SecureCluster { members: Cluster::founded_by(members).started(), flags, dir };
         for command in [

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     grpc::Grpc,
     http::{Client, Request},
     process::Process,
@@ -20,7 +20,7 @@ const MARKER: &str = "a value to corrupt";
 const READY: &str = "ready to serve client requests";
 
 fn start(size: usize) -> Cluster {
-    let cluster = Cluster::start(size, &[&FAST[..], &["--auto-rejoin"]].concat());
+    let cluster = Cluster::start(size, &["--auto-rejoin"]);
     cluster.put(0, "/marker", MARKER);
     cluster.agree();
     cluster
@@ -277,7 +277,7 @@ fn replacement_survives_crashes_of_both_sides() {
 /// A supervisor restarts the wiped member with its old flags throughout `member replace`.
 #[test]
 fn old_flags_leave_the_directory_usable_during_a_manual_replacement() {
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/marker", MARKER);
     cluster.agree();
     cluster.wipe(2);
@@ -309,7 +309,7 @@ fn old_flags_leave_the_directory_usable_during_a_manual_replacement() {
 
 #[test]
 fn waiting_member_is_alive_but_not_ready() {
-    let mut cluster = Cluster::stopped(2, &FAST);
+    let mut cluster = Cluster::stopped(2, &[]);
     let [metrics] = free_addrs();
     cluster.member(0).spawn_with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
     cluster.member(0).wait_for_log("is waiting for these peers");
@@ -359,7 +359,7 @@ fn founder_without_its_first_snapshot_rejoins_or_continues_alone() {
             }
         }
     }
-    let mut cluster = Cluster::start(3, &FAST);
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/marker", MARKER);
     cluster.agree();
     damage_snapshots(cluster.member(2));

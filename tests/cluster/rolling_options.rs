@@ -1,9 +1,6 @@
 //! Options that should be equal on all members survive a change that restarts one member at a time.
 
-use test_support::{
-    cluster::{Cluster, FAST},
-    http::Request,
-};
+use test_support::{cluster::Cluster, http::Request};
 
 const OLD: [&str; 4] = [
     "--max-request-bytes=100000",
@@ -15,8 +12,8 @@ const NEW: [&str; 13] = [
     "--max-request-bytes=8000000",
     "--max-txn-ops=16",
     "--quota-backend-bytes=200000000",
-    "--heartbeat-interval=50",
-    "--election-timeout=500",
+    "--heartbeat-interval=150",
+    "--election-timeout=1500",
     "--pre-vote=false",
     "--auto-compaction-mode=revision",
     "--auto-compaction-retention=2",
@@ -29,7 +26,7 @@ const NEW: [&str; 13] = [
 
 #[test]
 fn requests_that_only_the_changed_members_allow_reach_all() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &OLD].concat());
+    let mut cluster = Cluster::start(3, &OLD);
     // 5.1 MB, which is more than a frame had room for under the old limit.
     let large = format!(r#"{{"key":"bGFyZ2U=","value":"{}"}}"#, "AAAA".repeat(1_700_000));
     let puts = ('a'..='h').map(|key| format!(r#"{{"request_put":{{"key":"AAA{key}"}}}}"#));

@@ -3,7 +3,7 @@
 
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::Request,
     json::Json,
 };
@@ -76,7 +76,7 @@ fn facts(cluster: &Cluster, n: usize, token: &str) -> Vec<String> {
 #[test]
 fn a_member_that_got_a_snapshot_knows_what_the_others_know() {
     let flags = ["--snapshot-catchup-entries=10", "--bcrypt-cost=4"];
-    let mut cluster = Cluster::start(3, &[&FAST[..], &flags].concat());
+    let mut cluster = Cluster::start(3, &flags);
     let laggard = (cluster.leader() + 1) % 3;
     cluster.member(laggard).kill();
     let at = cluster.leader();

@@ -17,7 +17,7 @@ use rustls::pki_types::ServerName;
 use test_support::{
     certs::{self, TestCa, VALID},
     clock::poll,
-    cluster::{FAST, SETTLE},
+    cluster::SETTLE,
     http::{Client, Request},
     server::{Server, free_addrs},
 };
@@ -246,7 +246,7 @@ fn members_can_communicate_over_unix_sockets() {
     let url = |n: usize| format!("{}://{}", schemes[n], dir.path().join(format!("m{n}")).display());
     let start = |n: usize, state: &str| {
         let cluster = (0..=n).map(|n| format!("n{n}={}", url(n))).collect::<Vec<_>>();
-        let server = Server::at([clients[n]; 2]).with(FAST).with([
+        let server = Server::at([clients[n]; 2]).with([
             format!("--name=n{n}"),
             format!("--listen-peer-urls={}", url(n)),
             format!("--initial-advertise-peer-urls={}", url(n)),

@@ -28,9 +28,6 @@ pub struct Cluster {
     initial_members: String,
 }
 
-/// Election timeouts reduced tenfold, to keep tests short.
-pub const FAST: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
-
 impl Cluster {
     /// Starts a new cluster of `size` members and waits until each is ready.
     pub fn start(size: usize, flags: &[&str]) -> Cluster {

@@ -19,6 +19,10 @@ use crate::http::Client;
 use crate::process::{Process, WAIT, free_addr};
 use crate::programs;
 
+/// Flags that allow a TTL of one second, and let etcd start quickly. They are only for a single
+/// member: in a cluster, a busy machine would cause elections that the test does not expect.
+pub const SHORT_TIMEOUTS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
+
 /// A member whose ports and directory are preserved across restarts. It is killed when dropped.
 #[derive(Debug)]
 pub struct Server {

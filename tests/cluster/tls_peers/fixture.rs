@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 use test_support::{
     certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::Client,
     server::Server,
 };
@@ -60,7 +60,7 @@ impl Fixture {
                     "--peer-client-cert-auth".to_owned(),
                 ]),
             };
-            member.with(FAST).with(flags)
+            member.with(flags)
         });
         Fixture { cluster: Cluster::founded_by(members).started(), dir, authority, client }
     }

@@ -14,7 +14,7 @@ use std::{
 use test_support::{
     certs::{self, TestCa, VALID},
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::{Client, Request},
     json::Json,
     server::{Server, free_addrs},
@@ -171,7 +171,7 @@ fn a_cluster_can_migrate_from_http_to_https() {
     let ports: [[SocketAddr; 3]; 3] = [free_addrs(), free_addrs(), free_addrs()];
     let mut members =
         Cluster::founded_by(ports.iter().enumerate().map(|(n, &[client, plain, _])| {
-            Server::at([client, plain]).with([format!("--name=n{n}")]).with(FAST)
+            Server::at([client, plain]).with([format!("--name=n{n}")])
         }))
         .started();
     let write = |ports_of: usize, value: &str| {
@@ -225,7 +225,7 @@ fn members_can_switch_to_https_with_one_restart_each() {
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "member", VALID);
     let path = dir.path().display();
-    let members = (0..3).map(|n| Server::named(&format!("n{n}")).with(FAST));
+    let members = (0..3).map(|n| Server::named(&format!("n{n}")));
     let mut cluster = Cluster::founded_by(members).started();
     for n in 0..3 {
         let url = format!("https://{}", cluster[n].peer_addr());

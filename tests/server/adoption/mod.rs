@@ -18,7 +18,10 @@ use std::{
     time::Duration,
 };
 
-use test_support::{cluster::FAST, etcd, server::Server};
+use test_support::{
+    etcd,
+    server::{SHORT_TIMEOUTS, Server},
+};
 
 const WAIT: Duration = Duration::from_secs(60);
 const CALLBOARD: &str = env!("CARGO_BIN_EXE_callboard");
@@ -39,7 +42,7 @@ impl Member {
 
     /// Starts etcd as the only member of a cluster, and waits until it serves.
     fn single(flags: &[&str]) -> Member {
-        let mut member = Member::new(Server::prepare(&FAST), flags);
+        let mut member = Member::new(Server::prepare(&SHORT_TIMEOUTS), flags);
         member.start_etcd(&[]);
         member.wait_serving();
         member

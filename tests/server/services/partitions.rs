@@ -4,7 +4,7 @@ use std::process::Command;
 
 use test_support::{
     clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
+    cluster::{Cluster, SETTLE},
     http::Request,
     process::free_addr,
     server::{Server, free_addrs},
@@ -17,7 +17,7 @@ use super::{
 
 #[test]
 fn a_member_without_a_leader_rejects_what_needs_one() {
-    let (mut cluster, dns) = (Cluster::stopped(2, &FAST), free_addr());
+    let (mut cluster, dns) = (Cluster::stopped(2, &[]), free_addr());
     let listen = format!("--listen-dns={dns}");
     cluster.member(0).spawn_with(&[&listen]);
     cluster.member(1).spawn();
@@ -67,7 +67,7 @@ fn a_member_without_a_leader_rejects_what_needs_one() {
 
 #[test]
 fn dns_stops_answering_after_its_staleness_limit() {
-    let (mut cluster, dns) = (Cluster::stopped(2, &FAST), free_addr());
+    let (mut cluster, dns) = (Cluster::stopped(2, &[]), free_addr());
     cluster.member(0).spawn_with(&[&format!("--listen-dns={dns}"), "--dns-max-stale=1s"]);
     cluster.member(1).spawn();
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
@@ -81,14 +81,14 @@ fn dns_stops_answering_after_its_staleness_limit() {
 
 #[test]
 fn a_member_that_has_never_had_data_does_not_serve_an_empty_store() {
-    let mut cluster = Cluster::start(1, &FAST);
+    let mut cluster = Cluster::start(1, &[]);
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
     // The leader cannot reach the new member, because nothing listens at its advertised address.
     let [client, peer, blocked, dns] = free_addrs();
     let add = Request::new("POST", "/v3/cluster/member/add")
         .body(format!(r#"{{"peerURLs":["http://{blocked}"],"isLearner":true}}"#));
     poll(SETTLE, || (send(cluster.member(0), &add).status() == 200).then_some(())).unwrap();
-    let mut server = Server::at([client, peer]).with(FAST).with([
+    let mut server = Server::at([client, peer]).with([
         "--name=new",
         &format!("--listen-dns={dns}"),
         &format!("--initial-advertise-peer-urls=http://{blocked}"),
