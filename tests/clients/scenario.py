@@ -13,7 +13,7 @@ from processes import WAIT, poll, spawn
 TTL = 30
 INTERVAL = 5
 
-# Starting the clients takes most of the CPU time, so scenarios take turns.
+# Starting the clients takes most of the CPU time, so scenarios start one at a time.
 STARTING = threading.Lock()
 
 
@@ -56,7 +56,7 @@ class Scenario:
             working.update(cell for cell in self.cells - leases - working if self.is_working(*cell))
             return (awaited & self.cells) - leases <= working
 
-        # Each client gets a turn, also if it is expected to fail.
+        # Each client gets time for a request, also if it is expected to fail.
         time.sleep(INTERVAL + 2)
         poll(are_awaited_working, timeout, interval=2)
         self.cluster.wait_until_healthy()

@@ -1,4 +1,4 @@
-//! Bursts of large writes wait for their turn, and their history fits in every member's memory.
+//! Bursts of large writes wait for memory, and their history fits in every member's memory.
 
 use std::fs;
 

@@ -242,18 +242,19 @@ async fn raft_messages(member: &mut TestMember) -> Vec<Message> {
 
 #[actix::test]
 async fn many_messages_arrive_in_order_in_both_directions() {
-    const TURNS: u64 = 20_000;
+    const ROUNDS: u64 = 20_000;
     let (mut a, mut b) = pair(4096);
     wait_until_connected(&a, 2).await;
     wait_until_connected(&b, 1).await;
     let mut next = [0, 0];
-    for turn in 0..TURNS {
-        let two = |from, to| vec![heartbeat(from, to, 2 * turn), heartbeat(from, to, 2 * turn + 1)];
+    for round in 0..ROUNDS {
+        let two =
+            |from, to| vec![heartbeat(from, to, 2 * round), heartbeat(from, to, 2 * round + 1)];
         a.peers.send(MemberId(2), OutboundMessage::Raft(two(1, 2)));
         b.peers.send(MemberId(1), OutboundMessage::Raft(two(2, 1)));
-        if turn % 100 == 99 {
+        if round % 100 == 99 {
             for (at, member) in [&mut a, &mut b].into_iter().enumerate() {
-                while next[at] < 2 * turn + 2 {
+                while next[at] < 2 * round + 2 {
                     for message in raft_messages(member).await {
                         assert_eq!(message.commit, next[at]);
                         next[at] += 1;
@@ -262,12 +263,12 @@ async fn many_messages_arrive_in_order_in_both_directions() {
             }
         }
     }
-    assert_eq!(next, [2 * TURNS; 2]);
+    assert_eq!(next, [2 * ROUNDS; 2]);
     let status = a.published.peers.load_full()[&MemberId(2)].clone();
     assert_eq!(status.sent_failures.load(Ordering::Relaxed), 0);
     assert!(status.round_trips().count >= 1);
-    assert!(status.sent_bytes.load(Ordering::Relaxed) > 2 * TURNS);
-    assert!(status.received_bytes.load(Ordering::Relaxed) > 2 * TURNS);
+    assert!(status.sent_bytes.load(Ordering::Relaxed) > 2 * ROUNDS);
+    assert!(status.received_bytes.load(Ordering::Relaxed) > 2 * ROUNDS);
 }
 
 #[actix::test]

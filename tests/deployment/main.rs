@@ -90,7 +90,7 @@ fn in_sandbox(description: &str, run: impl FnOnce()) {
         require(name);
     }
     let previous = previous_release();
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let binary = path_in("CALLBOARD_BINARY").unwrap_or(env!("CARGO_BIN_EXE_callboard").into());
     let directory = tempfile::Builder::new().prefix("callboard-deployment-").tempdir().unwrap();
     eprintln!("{description}\nlogs: {}", directory.path().display());

@@ -1,4 +1,4 @@
-//! Members of both versions take turns writing to one backup destination.
+//! Members of both versions alternate in writing to one backup destination.
 
 use std::{fs, path::Path, process::Command};
 
@@ -31,13 +31,13 @@ fn leaders_of_both_versions_continue_one_encrypted_backup() {
         cluster.member(n).spawn();
     }
     (0..3).for_each(|n| cluster.member(n).wait_ready());
-    for (turn, next) in [0, 1, 2, 1, 0, 1].into_iter().enumerate() {
+    for (round, next) in [0, 1, 2, 1, 0, 1].into_iter().enumerate() {
         let (leader, id) = (cluster.leader(), cluster.id(next));
         let endpoints = format!("--endpoints=http://{}", cluster.member(leader).client_addr());
         if leader != next {
             run(&binaries[1], &["move-leader", &id, &endpoints]).expect("leadership moves");
         }
-        let response = cluster.put(next, &format!("/turn{turn}"), "x");
+        let response = cluster.put(next, &format!("/round{round}"), "x");
         let revision = format!("revision {}", response.header("X-Etcd-Index").unwrap());
         for binary in &binaries {
             let verify =
@@ -45,7 +45,7 @@ fn leaders_of_both_versions_continue_one_encrypted_backup() {
             poll(SETTLE, || verify().filter(|said| said.starts_with(&revision)))
                 .unwrap_or_else(|| panic!("{} does not verify {revision}", binary.display()));
         }
-        if turn % 3 == 1 {
+        if round % 3 == 1 {
             run(&binaries[1], &["backup", "now", &endpoints]).expect("a verified full backup");
         }
     }

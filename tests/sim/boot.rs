@@ -274,7 +274,7 @@ impl World {
             next_lease_request: 0,
             wal,
             persisted: Vec::new(),
-            wal_turns: 0,
+            wal_steps: 0,
             snapshotter,
             taken,
             uploads,

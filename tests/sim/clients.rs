@@ -187,7 +187,7 @@ impl World {
             Some(command) => self.propose(m, op, command),
             None if is_of_leases => self.request_lease(op, 0),
             None if is_serial => {
-                let delay = self.settings.turn_delay;
+                let delay = self.settings.scheduling_delay;
                 self.after(delay, Event::ServeRead { m, life, op, index: 0 });
             }
             None if self.options.planted == Some(Planted::StaleRead) => {
@@ -196,7 +196,7 @@ impl World {
             None => {
                 let (caller, reply) = ReplySender::channel();
                 self.tell_raft(m, |raft, outputs| raft.read_index(caller, outputs));
-                self.on_reply(reply, self.settings.turn_delay, move |reply| match reply {
+                self.on_reply(reply, self.settings.scheduling_delay, move |reply| match reply {
                     Ok(Ok(index)) => Event::ServeRead { m, life, op, index: index.0 },
                     Ok(Err(_)) => Event::Response { op, response: Response::ReadFailed },
                     Err(_) => Event::Response { op, response: Response::Stopped },

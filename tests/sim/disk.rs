@@ -23,12 +23,12 @@ impl World {
         if !std::mem::replace(&mut mailboxes.is_wal_due, true) {
             let delay = member.latency / 2 + member.random.below(member.latency);
             let life = member.life;
-            self.after(delay, Event::WalTurn { m, life });
+            self.after(delay, Event::WalStep { m, life });
         }
     }
 
     /// WalWriter writes what waits for it.
-    pub fn wal_turn(&mut self, m: usize) {
+    pub fn wal_step(&mut self, m: usize) {
         if let Some(mailboxes) = &mut self.members[m].mailboxes {
             mailboxes.is_wal_due = false;
             if std::mem::take(&mut mailboxes.wal_bytes) > TORN_BYTES_MIN {
@@ -51,9 +51,9 @@ impl World {
     }
 
     /// WalWriter uses a quiet moment, unless it ran since that was planned.
-    pub fn wal_quiet(&mut self, m: usize, turns: u64) {
+    pub fn wal_quiet(&mut self, m: usize, steps: u64) {
         let run = self.members[m].run.as_ref();
-        if run.is_some_and(|run| run.wal_turns == turns && run.wal.is_idle()) {
+        if run.is_some_and(|run| run.wal_steps == steps && run.wal.is_idle()) {
             self.use_wal(m, |run| run.wal.do_idle_work(&mut run.persisted));
         }
     }
@@ -61,17 +61,17 @@ impl World {
     fn use_wal(&mut self, m: usize, work: impl FnOnce(&mut Running) -> Result<(), WalError>) {
         let life = self.members[m].life;
         let Some(run) = &mut self.members[m].run else { return };
-        run.wal_turns += 1;
+        run.wal_steps += 1;
         if let Err(error) = work(run) {
             return self.disk_failed(m, &error.to_string());
         }
-        let (turns, idle_delay) = (run.wal_turns, run.wal.idle_work_delay().as_micros() as u64);
+        let (steps, idle_delay) = (run.wal_steps, run.wal.idle_work_delay().as_micros() as u64);
         let is_idle = run.wal.is_idle();
         for batch in std::mem::take(&mut run.persisted) {
             self.tell_persisted(m, batch.number);
         }
         if is_idle {
-            self.after(idle_delay, Event::WalQuiet { m, life, turns });
+            self.after(idle_delay, Event::WalQuiet { m, life, steps });
         } else {
             self.wal_soon(m);
         }

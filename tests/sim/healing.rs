@@ -200,7 +200,7 @@ impl World {
         let term = published.raft.term();
         let (caller, reply) = ReplySender::channel();
         self.tell_raft(m, |raft, outputs| raft.read_index(caller, outputs));
-        self.on_reply(reply, self.settings.turn_delay, move |reply| {
+        self.on_reply(reply, self.settings.scheduling_delay, move |reply| {
             let is_confirmed = matches!(reply, Ok(Ok(_)))
                 && published.is_leader()
                 && published.raft.term() == term;
@@ -276,7 +276,7 @@ impl World {
         self.tell_raft(m, move |raft, outputs| {
             raft.propose(Command::Members(change), Some(caller), outputs);
         });
-        self.on_reply(reply, self.settings.turn_delay, move |reply| {
+        self.on_reply(reply, self.settings.scheduling_delay, move |reply| {
             let role =
                 if matches!(reply, Ok(Ok(_))) { Role::Leader } else { Role::UnconfirmedLeader };
             Event::Healing(Box::new(HealingEvent::Request { m, life, process, request, role }))

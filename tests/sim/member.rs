@@ -39,7 +39,7 @@ pub type StoreMessage = Box<dyn FnOnce(&mut StoreDriver, &mut Outputs<'_>)>;
 /// A client that waits for LeaseKeeper's response.
 pub type LeaseCaller = ReplySender<Result<Vec<LeaseState>, LeaseRequestError>>;
 
-/// The mailboxes of a process. Each `is_due` flag means that the actor's next turn is scheduled.
+/// The mailboxes of a process. Each `is_due` flag means that the actor's next step is scheduled.
 pub struct Mailboxes {
     pub raft: VecDeque<RaftMessage>,
     pub is_raft_due: bool,
@@ -62,7 +62,7 @@ pub struct Running {
     /// Batches that WalWriter reports as persisted.
     pub persisted: Vec<Persisted>,
     /// How often WalWriter ran.
-    pub wal_turns: u64,
+    pub wal_steps: u64,
     pub snapshotter: SnapshotterDriver,
     /// Snapshots that Snapshotter offers to peers.
     pub taken: Vec<SnapshotTaken>,
@@ -192,7 +192,7 @@ impl World {
         let Some(mailboxes) = &mut self.members[m].mailboxes else { return };
         mailboxes.raft.push_back(Box::new(message));
         if !mem::replace(&mut mailboxes.is_raft_due, true) {
-            let delay = self.members[m].random.below(self.settings.turn_delay);
+            let delay = self.members[m].random.below(self.settings.scheduling_delay);
             let life = self.members[m].life;
             self.after(delay, Event::RaftTurn { m, life });
         }
@@ -248,7 +248,7 @@ impl World {
         if !mem::replace(&mut mailboxes.is_store_due, true) {
             let delay = self.members[m].random.below(self.settings.apply_delay);
             let life = self.members[m].life;
-            self.after(delay, Event::StoreTurn { m, life });
+            self.after(delay, Event::StoreStep { m, life });
         }
     }
 
@@ -268,7 +268,7 @@ impl World {
     }
 
     /// The Store handles the messages in its mailbox.
-    pub fn store_turn(&mut self, m: usize) {
+    pub fn store_step(&mut self, m: usize) {
         let Some(mut run) = self.members[m].run.take() else { return };
         let mut messages = VecDeque::new();
         if let Some(mailboxes) = &mut self.members[m].mailboxes {

@@ -180,7 +180,7 @@ impl World {
     /// Puts an input into LeaseKeeper's mailbox.
     pub fn tell_lease_keeper(&mut self, m: usize, input: LeaseKeeperInput) {
         let life = self.members[m].life;
-        let delay = self.members[m].random.below(self.settings.turn_delay);
+        let delay = self.members[m].random.below(self.settings.scheduling_delay);
         self.after(delay, Event::LeaseKeeper { m, life, input });
     }
 
@@ -263,7 +263,7 @@ impl World {
         reply: ReplyReceiver<T>,
         input: impl FnOnce(Result<T, MailboxError>) -> LeaseKeeperInput + 'static,
     ) {
-        let (life, delay) = (self.members[m].life, self.settings.turn_delay);
+        let (life, delay) = (self.members[m].life, self.settings.scheduling_delay);
         self.on_reply(reply, delay, move |reply| {
             let input = input(reply);
             Event::LeaseKeeper { m, life, input }

@@ -100,7 +100,7 @@ pub struct Settings {
     pub net_jitter: u64,
     pub net_ordered: bool,
     pub disk_latency: u64,
-    pub turn_delay: u64,
+    pub scheduling_delay: u64,
     pub apply_delay: u64,
     /// How much faster or slower the members' clocks run, at most.
     pub drift_percent: u64,
@@ -152,7 +152,7 @@ impl Settings {
             net_jitter: r.pick(&[50, MS, 20 * MS, 200 * MS]),
             net_ordered: r.per_mille(500),
             disk_latency: r.pick(&[50, MS, 10 * MS, 60 * MS]),
-            turn_delay: r.pick(&[10, 200, 5 * MS]),
+            scheduling_delay: r.pick(&[10, 200, 5 * MS]),
             apply_delay: r.pick(&[10, MS, 20 * MS, 300 * MS]),
             drift_percent: r.pick(&[0, 2, 20]),
             skew: r.pick(&[0, 0, 2 * SECOND]),
@@ -175,7 +175,7 @@ impl Settings {
         }
         // Raft requires messages to be much faster than elections. If responses took as long as a
         // leader waits for them, every leader would step down.
-        let one_way = settings.net_delay + settings.net_jitter + 2 * settings.turn_delay;
+        let one_way = settings.net_delay + settings.net_jitter + 2 * settings.scheduling_delay;
         let round_trip = 2 * (one_way + settings.disk_latency);
         let least = (2 * round_trip).div_ceil(HEARTBEAT) as usize;
         settings.election_ticks = settings.election_ticks.max(least);

@@ -43,9 +43,9 @@ pub enum Event {
     Tick { m: usize, life: u64 },
     StoreTick { m: usize, life: u64 },
     RaftTurn { m: usize, life: u64 },
-    StoreTurn { m: usize, life: u64 },
-    WalTurn { m: usize, life: u64 },
-    WalQuiet { m: usize, life: u64, turns: u64 },
+    StoreStep { m: usize, life: u64 },
+    WalStep { m: usize, life: u64 },
+    WalQuiet { m: usize, life: u64, steps: u64 },
     CheckSnapshot { m: usize, life: u64 },
     Snapshotter { m: usize, life: u64, command: SnapshotterCommand },
     LeaseKeeper { m: usize, life: u64, input: LeaseKeeperInput },
@@ -245,7 +245,7 @@ impl World {
     pub fn run(&mut self) {
         self.trace.line(0, || format!("{:?}", self.settings));
         for m in 0..self.members.len() {
-            self.after(self.settings.turn_delay, Event::Boot { m });
+            self.after(self.settings.scheduling_delay, Event::Boot { m });
         }
         for c in 0..self.clients.len() {
             self.after(100 * MS, Event::Client { c });
@@ -336,9 +336,9 @@ impl World {
                 self.after(self.members[m].beat(100 * MS), Event::StoreTick { m, life });
             }
             Event::RaftTurn { m, .. } => self.raft_turn(m),
-            Event::StoreTurn { m, .. } => self.store_turn(m),
-            Event::WalTurn { m, .. } => self.wal_turn(m),
-            Event::WalQuiet { m, turns, .. } => self.wal_quiet(m, turns),
+            Event::StoreStep { m, .. } => self.store_step(m),
+            Event::WalStep { m, .. } => self.wal_step(m),
+            Event::WalQuiet { m, steps, .. } => self.wal_quiet(m, steps),
             Event::CheckSnapshot { m, life } => {
                 self.snapshotter(m, SnapshotterCommand::CheckDue);
                 self.after(100 * MS, Event::CheckSnapshot { m, life });
@@ -392,8 +392,8 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::Tick { m, life } => (2, Some((m, Some(life)))),
         Event::StoreTick { m, life } => (3, Some((m, Some(life)))),
         Event::RaftTurn { m, life } => (4, Some((m, Some(life)))),
-        Event::StoreTurn { m, life } => (5, Some((m, Some(life)))),
-        Event::WalTurn { m, life } => (6, Some((m, Some(life)))),
+        Event::StoreStep { m, life } => (5, Some((m, Some(life)))),
+        Event::WalStep { m, life } => (6, Some((m, Some(life)))),
         Event::WalQuiet { m, life, .. } => (7, Some((m, Some(life)))),
         Event::CheckSnapshot { m, life } => (8, Some((m, Some(life)))),
         Event::Snapshotter { m, life, .. } => (9, Some((m, Some(life)))),

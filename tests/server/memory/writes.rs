@@ -6,7 +6,7 @@ use test_support::{clock::now, grpc::frame};
 
 use super::*;
 
-/// The longest that one write may take beside stalled ones. Their turns would last 30 seconds.
+/// The longest that one write may take beside stalled ones. Their permits would last 30 seconds.
 const UNBLOCKED_WAIT: Duration = Duration::from_secs(15);
 
 /// Returns how many times a key has been written.
@@ -23,7 +23,7 @@ fn assert_lease_not_found(message: &str) {
 
 /// Together, the requests are larger than the bound.
 #[test]
-fn a_burst_of_large_writes_is_received_in_turns() {
+fn a_burst_of_large_writes_is_received_a_few_at_a_time() {
     const WRITES: usize = 200;
     let (server, grpc) = start(32 * MIB);
     let value = Bytes::from(vec![b'v'; MIB + MIB / 3]);
@@ -132,7 +132,7 @@ fn senders_that_stall_do_not_block_large_writes() {
 }
 
 #[test]
-fn uploads_that_stall_before_their_bodies_take_no_turns() {
+fn uploads_that_stall_before_their_bodies_hold_no_permits() {
     let (server, _grpc) = start(32 * MIB);
     let put = Request::new("PUT", "/kv/k").body(vec![b'v'; MIB + MIB / 3]);
     let start = &put.to_bytes("localhost")[..1000];
@@ -164,7 +164,7 @@ fn a_connection_outlasts_the_rejection_of_many_large_writes() {
 }
 
 #[test]
-fn compressed_writes_are_decompressed_in_turns() {
+fn compressed_writes_are_decompressed_a_few_at_a_time() {
     let (server, grpc) = start(32 * MIB);
     let value = vec![b'v'; MIB + MIB / 3].into();
     let put = pb::PutRequest { key: "k".into(), value, lease: 7, ..Default::default() };
@@ -184,7 +184,7 @@ fn compressed_writes_are_decompressed_in_turns() {
 }
 
 #[test]
-fn tiny_writes_that_copy_a_large_value_take_turns() {
+fn tiny_writes_that_copy_a_large_value_wait_for_permits() {
     let (server, grpc) = start(32 * MIB);
     put_all(&grpc, ["/k".to_owned()].into_iter(), MIB);
     let touch =
