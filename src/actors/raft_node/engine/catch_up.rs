@@ -224,9 +224,16 @@ impl RaftEngine {
     /// Returns whether this member is the leader and is bringing `peer` up to date by a snapshot.
     pub fn is_sending_snapshot_to(&self, peer: MemberId) -> bool {
         let Followers { by_id, caught_up_at } = &self.replication.followers;
+        // A peer whose acknowledgment overtakes the end of the upload is probed once more, although
+        // it lacks nothing.
+        let needed = self.node.store().offset().max(*caught_up_at);
+        let is_current = |progress: &Progress| match progress.state {
+            ProgressState::Probe => progress.matched >= needed.0 && progress.next_idx > needed.0,
+            _ => has_caught_up(progress, *caught_up_at),
+        };
         by_id.get(&peer.0).is_some_and(|follower| {
             follower.needed_snapshot
-                && !self.node.progress(peer.0).is_some_and(|it| has_caught_up(it, *caught_up_at))
+                && !self.node.progress(peer.0).is_some_and(is_current)
                 && self.now - follower.responded_at < self.config.election_ticks as u64
         })
     }

@@ -44,6 +44,35 @@ fn log_after_a_snapshot_is_retained_until_the_follower_has_it() {
 }
 
 #[test]
+fn a_transfer_ends_with_the_acknowledgment_even_if_the_upload_has_not() {
+    for reports_uploads in [true, false] {
+        let mut cluster = Cluster::of(3, false, 5);
+        cluster.reports_uploads = reports_uploads;
+        let leader = cluster.leaders()[0];
+        let follower = (leader + 1) % 3;
+        cluster.stop(follower);
+        cluster.put(20);
+        cluster.unfinished_snapshots = Some(Vec::new());
+        cluster.start(follower);
+        cluster.run(3);
+        let id = MemberId(follower as u64 + 1);
+        assert!(cluster.engine(leader).is_sending_snapshot_to(id));
+
+        let (_, snapshot) = cluster.unfinished_snapshots.take().unwrap().remove(0);
+        cluster.engine(leader).handle(RaftInput::SnapshotTaken(snapshot));
+        cluster.settle();
+        // A heartbeat after the snapshot would end the probe.
+        for _ in 0..5 {
+            if cluster.snapshots_sent == 0 {
+                cluster.run(1);
+            }
+        }
+        assert_eq!(cluster.snapshots_sent, 1);
+        assert!(!cluster.engine(leader).is_sending_snapshot_to(id), "{reports_uploads}");
+    }
+}
+
+#[test]
 fn follower_beyond_the_retention_limit_gets_a_newer_snapshot() {
     let mut cluster = Cluster::of(3, false, 5);
     catch_up_under_load(

@@ -42,6 +42,8 @@ pub struct Cluster {
     catch_up_entries: u64,
     proposals: u64,
     pub snapshots_sent: usize,
+    /// Whether the sender of a snapshot learns that the upload has ended.
+    pub reports_uploads: bool,
     pub lacking: usize,
     pub snapshots_taken: usize,
     pub wal_reads: usize,
@@ -79,6 +81,7 @@ impl Cluster {
             catch_up_entries,
             proposals: 0,
             snapshots_sent: 0,
+            reports_uploads: true,
             lacking: 0,
             snapshots_taken: 0,
             wal_reads: 0,
@@ -245,7 +248,9 @@ impl Cluster {
         if is_snapshot && let Some(engine) = &mut self.nodes[from].engine {
             self.snapshots_sent += 1;
             let outcome = if arrived { UploadOutcome::Delivered } else { UploadOutcome::Failed };
-            engine.handle(RaftInput::SnapshotSent { to: MemberId(to as u64 + 1), outcome });
+            if self.reports_uploads {
+                engine.handle(RaftInput::SnapshotSent { to: MemberId(to as u64 + 1), outcome });
+            }
         }
     }
 
