@@ -26,12 +26,6 @@ class Exemption:
 
 EXCEPTIONS = [
     Exemption(
-        "upgrade",
-        "python-etcd",
-        "watch",
-        "When a member of 0.4.0 stops, it sends an empty response, on which `eternal_watch` fails",
-    ),
-    Exemption(
         "transaction",
         "etcdctl-v2 python-etcd node-etcd",
         "watch",

@@ -21,9 +21,8 @@ SERVER = Server(os.environ["CLIENTS_SERVER"])
 PREVIOUS = Server(os.environ["CALLBOARD_PREVIOUS"])
 FREE_PORTS = SimpleQueue()
 
-# Clients choose members at random and have fixed timeouts, so on a busy machine one can stop on any
-# server. An activity fails the test if it stops in each attempt.
-ATTEMPTS = 3
+# A graceful restart across releases, a crash, changes that must disturb no client, and a revocation.
+DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,same-password"
 
 # How many seconds a recording waits for the activities. Most events stop some of them.
 RECORDING_WAIT = 15
@@ -47,22 +46,10 @@ def record(event, directory):
 def check(event, directory):
     """Returns a description of each activity that does not behave as expected."""
     required = expectations.required(event)
-    stopped = set(required)
-    for attempt in range(1, ATTEMPTS + 1):
-        logs = directory / f"attempt-{attempt}"
-        logs.mkdir()
-        try:
-            working = observe(event, logs, required, WAIT)
-        except TimeoutError as error:
-            errors = [str(error)]
-        else:
-            if leaks := working & expectations.forbidden(event):
-                return [f"{client.name}: the {it} continues without access" for client, it in leaks]
-            stopped -= working
-            errors = sorted(describe_stop(event, logs, *cell) for cell in stopped)
-        if not errors or attempt == ATTEMPTS:
-            return errors
-        report(event, "trying again", errors)
+    working = observe(event, directory, required, WAIT)
+    leaks = working & expectations.forbidden(event)
+    errors = [f"{client.name}: the {it} continues without access" for client, it in leaks]
+    return errors + sorted(describe_stop(event, directory, *cell) for cell in required - working)
 
 
 def describe_stop(event, logs, client, activity):
@@ -95,7 +82,9 @@ def main():
     for end in range(PORTS_PER_CLUSTER, len(ports) + 1, PORTS_PER_CLUSTER):
         FREE_PORTS.put(ports[end - PORTS_PER_CLUSTER : end])
     events = {event.name: event for event in EVENTS}
-    names = (os.environ.get("CLIENTS_EVENTS") or ",".join(events)).split(",")
+    wants_all = os.environ.get("CALLBOARD_ALL_ROWS") or os.environ.get("CLIENTS_RECORD")
+    default = ",".join(events) if wants_all else DEFAULT_EVENTS
+    names = (os.environ.get("CLIENTS_EVENTS") or default).split(",")
     if unknown := set(names) - set(events):
         sys.exit(f"unknown events {sorted(unknown)}; choose from {', '.join(events)}")
     with ThreadPoolExecutor(FREE_PORTS.qsize()) as pool:
