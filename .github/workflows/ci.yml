@@ -14,8 +14,12 @@ permissions:
 jobs:
   check:
     if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        groups: [lint, quick, manual packages, slow]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     # The deployment and packaging tests need namespaces, loop devices and cgroups.
     container: &debian
       image: rust:1.95-bookworm
@@ -32,14 +36,26 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ strategy.job-index }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: .ci/run ./check ${{ matrix.groups }}
+      # The cache would keep only parts of these directories.
+      - run: rm -rf target/{clients,previous-release,tools}
+        shell: bash
 
   scheduled:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
-        command: [cargo deny --locked check advisories, tests/long-runs]
+        # The part `capacity` needs more disk space than a hosted runner has.
+        command:
+          - cargo deny --locked check advisories
+          - tests/long-runs rows
+          - tests/long-runs seeds
+          - tests/long-runs faults
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container: *debian
