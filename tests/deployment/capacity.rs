@@ -21,6 +21,7 @@ use test_support::{
     clock::poll,
     grpc::{Grpc, Status, framed},
     http::Client,
+    matrix::few_or_all,
     programs::previous_release,
     random::Random,
 };
@@ -33,7 +34,9 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str =
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,connections,watches-on-one";
+/// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
+const SMALL_ROWS: &str =
     "fill-1-256-large,oversized-1,history,fragmented,smallest,raised,connections,crowded,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
@@ -65,7 +68,8 @@ fn rows() -> Vec<Row> {
 
 #[test]
 fn members_accept_only_what_they_can_hold() {
-    let selection = env::var("CALLBOARD_CAPACITY").unwrap_or(DEFAULT_ROWS.into());
+    let selection =
+        env::var("CALLBOARD_CAPACITY").unwrap_or(few_or_all(DEFAULT_ROWS, SMALL_ROWS).into());
     let mut rows = rows();
     rows.retain(|(name, _)| selection.split(',').any(|it| it == "all" || name.starts_with(it)));
     assert!(!rows.is_empty(), "no row matches {selection}");

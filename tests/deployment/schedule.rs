@@ -2,7 +2,7 @@
 
 use std::{env, fmt, iter, time::Duration};
 
-use test_support::random::Random;
+use test_support::{matrix, random::Random};
 
 use crate::{overlap::Overlap, timeline};
 
@@ -104,6 +104,19 @@ const FAULTS: [(Fault, Option<(usize, u64)>); 27] = [
     (Fault::Reload, Some((0, 0))),
 ];
 
+/// The short form of the fixed schedule, with each fault's target and length. It loses processes,
+/// data, links and disk space. A stopped member stays down for longer than the instances' TTL.
+const SHORT_SCHEDULE: [(Fault, usize, u64); 8] = [
+    (Fault::KillAll, 0, 1),
+    (Fault::KillClients, 0, 0),
+    (Fault::FlipBit, 1, 0),
+    (Fault::StopInTurn, 0, 18),
+    (Fault::RollingReplacement, 0, 0),
+    (Fault::Freeze, 0, 3),
+    (Fault::Isolate, 0, 15),
+    (Fault::FullDisk, 0, 2),
+];
+
 pub struct Schedule {
     /// Without a seed, the schedule is the fixed one.
     seed: Option<u64>,
@@ -137,6 +150,11 @@ impl Schedule {
             selected = self.names.split(',').map(|name| find(name).expect("a fault")).collect();
         }
         let steps: Box<dyn Iterator<Item = Step>> = match self.seed {
+            None if self.names.is_empty() && !matrix::is_complete() => {
+                let step =
+                    |(fault, target, seconds)| Step { fault, target, seconds, overlap: None };
+                Box::new(SHORT_SCHEDULE.into_iter().map(step))
+            }
             None => Box::new(selected.into_iter().filter_map(|(fault, fixed)| {
                 fixed.map(|(target, seconds)| Step { fault, target, seconds, overlap: None })
             })),
@@ -167,6 +185,7 @@ impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.seed {
             Some(seed) => write!(f, "CALLBOARD_SEED={seed} CALLBOARD_MINUTES={}", self.minutes)?,
+            None if matrix::is_complete() => write!(f, "CALLBOARD_ALL_ROWS=1")?,
             None => write!(f, "the fixed schedule")?,
         }
         if self.names.is_empty() { Ok(()) } else { write!(f, " CALLBOARD_FAULTS={}", self.names) }

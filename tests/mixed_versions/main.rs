@@ -15,6 +15,7 @@ use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
     http::{Client, Request},
+    matrix::few_or_all,
     programs::previous_release,
 };
 
@@ -97,11 +98,11 @@ fn start_cluster(release: &Path, previous: &[usize]) -> Cluster {
     cluster
 }
 
-/// Member 0 runs the previous release and member 1 this build; member 2 runs each in turn.
+/// Member 0 runs the previous release and member 1 this build; the rows differ in member 2.
 #[test]
 fn each_version_leads_and_sends_snapshots_to_the_other() {
     let release = previous_release();
-    for previous in [&[0][..], &[0, 2]] {
+    for previous in [&[0][..], &[0, 2]].into_iter().take(few_or_all(1, 2)) {
         let mut cluster = start_cluster(&release, previous);
         let load = Load::start(&mut cluster);
         for (leader, follower) in [(0, 1), (1, 0)] {

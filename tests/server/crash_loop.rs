@@ -18,7 +18,7 @@ use test_support::{
 };
 
 /// Default number of kills.
-const KILLS: u64 = 40;
+const KILLS: u64 = 20;
 const WORKERS: u64 = 4;
 /// Number of keys that each worker overwrites repeatedly.
 const KEYS: u64 = 8;

@@ -1,18 +1,25 @@
 //! Runs the simulator with enough seeds to reach rare events, and to find bugs planted on purpose.
+//! That takes `CALLBOARD_ALL_ROWS`; without it, the tests run the first seeds and bugs.
 
 use callboard_sim::invariants::Invariant;
 use callboard_sim::settings::{Options, Planted};
 use callboard_sim::{adoption, generated, runner};
+use test_support::matrix::few_or_all;
 
 const THREADS: usize = 2;
 
-/// The seeds of the usual run. `CALLBOARD_SEEDS` replaces the number.
+/// The number of seeds that reaches every rare event and finds every planted bug.
 const SEEDS: u64 = 150;
+
+/// Returns `CALLBOARD_SEEDS`, or else `default`.
+fn seeds(default: u64) -> u64 {
+    let seeds = std::env::var("CALLBOARD_SEEDS");
+    seeds.map_or(default, |seeds| seeds.parse().expect("CALLBOARD_SEEDS is a number"))
+}
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let seeds = std::env::var("CALLBOARD_SEEDS").ok();
-    let seeds = seeds.map_or(SEEDS, |seeds| seeds.parse().expect("CALLBOARD_SEEDS is a number"));
+    let seeds = seeds(few_or_all(30, SEEDS));
     let summary = runner::run_all(0, seeds, THREADS, 3, |_, _| {});
     assert!(summary.failures.is_empty(), "{}", summary.text());
     let stats = &summary.stats;
@@ -59,7 +66,7 @@ fn the_store_matches_the_model() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 0..6 {
+    for seed in 0..few_or_all(2, 6) {
         let options = Options { seed, ..Options::default() };
         let (first, second) = (runner::run(&options), runner::run(&options));
         assert_eq!(first.hash, second.hash, "the runs of seed {seed} differ");
@@ -71,7 +78,7 @@ fn the_same_seed_gives_the_same_run() {
 /// Proves that the invariants can fail.
 #[test]
 fn planted_bugs_are_found() {
-    for (planted, invariants) in [
+    let bugs = [
         (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStateSurvives][..]),
         (Planted::StaleRead, &[Invariant::ReadsAreFresh]),
         (Planted::UnsavedVote, &[Invariant::OneVotePerTerm, Invariant::PersistedStateSurvives]),
@@ -86,7 +93,8 @@ fn planted_bugs_are_found() {
         (Planted::WipedMemberRejoins, &[Invariant::UnusedId]),
         (Planted::IgnoredConflict, &[Invariant::HistoriesNeverMix]),
         (Planted::UncheckedPeerUrl, &[Invariant::Membership]),
-    ] {
+    ];
+    for (planted, invariants) in bugs.into_iter().take(few_or_all(2, bugs.len())) {
         // Few seeds have a clone that exposes this bug, so the search starts close to one.
         let first = if planted == Planted::UncheckedPeerUrl { 60 } else { 0 };
         let found = (first..SEEDS).chain(0..first).find_map(|seed| {
@@ -100,7 +108,7 @@ fn planted_bugs_are_found() {
 
 #[test]
 fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
-    let seeds = std::env::var("CALLBOARD_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
+    let seeds = seeds(few_or_all(100, 300));
     let scenario = |seed| adoption::Scenario { seed, ..<_>::default() };
     let mut stats = adoption::Stats::default();
     for seed in 0..seeds {

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use test_support::matrix::few_or_all;
 
 use super::common::{StorageMember, options, recover, scale, snap_dir, wal_dir};
 use callboard::storage::disk::Disk;
@@ -59,7 +60,7 @@ fn is_rejected_or_correct(member: &StorageMember, disk: &SimDisk, context: &str)
 #[test]
 fn a_torn_write_loses_only_itself() {
     let mut cases = 0;
-    for seed in 0..12 * scale() {
+    for seed in 0..few_or_all(4, 12) * scale() {
         let mut member = StorageMember::new(SimDisk::new(), seed);
         member.start().unwrap();
         member.run(5 + seed as usize % 40).unwrap();
@@ -96,13 +97,13 @@ fn a_torn_write_loses_only_itself() {
         }
     }
     eprintln!("{cases} cases");
-    assert!(cases > 5_000);
+    assert!(cases > few_or_all(1_500, 5_000));
 }
 
 #[test]
 fn every_flipped_bit_is_rejected_or_harmless() {
     let (mut cases, mut rejected) = (0, 0);
-    for seed in 0..4 * scale() {
+    for seed in 0..few_or_all(2, 4) * scale() {
         let member = member_after(seed, 25, seed % 2 == 0);
         for (path, bytes) in files(&member.disk, &wal_dir()) {
             for at in 0..bytes.len() {

@@ -1,4 +1,4 @@
-//! Crashes storage at every step of a series of operations, in every way that a disk can lose data.
+//! Crashes storage at every step of a series of operations, in the ways that a disk can lose data.
 //! It must recover everything that was acknowledged, and only a prefix of the unfinished
 //! operations. `CALLBOARD_CRASH_SCALE=10` runs ten times as many operations.
 
@@ -7,16 +7,21 @@ use callboard::storage::disk::Operation;
 use callboard::storage::sim_disk::{Crash, InjectedFault, SimDisk};
 use callboard::storage::wal::WalError;
 use callboard::types::Index;
+use test_support::matrix::few_or_all;
 
 /// The number of operations, each of which takes a few disk steps.
 fn operation_count() -> usize {
     40 * scale() as usize
 }
 
-fn crashes(step: u64) -> Vec<Crash> {
+/// Returns the ways to crash at a step: all ten, or `usual` and one other that `step` selects.
+fn crashes(step: u64, usual: Crash) -> Vec<Crash> {
     let random = (0..5).map(|n| Crash::Random { seed: step * 5 + n });
     let torn = (0..2).map(|n| Crash::Torn { seed: step * 2 + n });
-    [Crash::Process, Crash::LoseAll, Crash::KeepAll].into_iter().chain(random).chain(torn).collect()
+    let all =
+        [Crash::Process, Crash::LoseAll, Crash::KeepAll].into_iter().chain(random).chain(torn);
+    let others: Vec<_> = all.clone().filter(|&crash| crash != usual).collect();
+    few_or_all(vec![usual, others[step as usize % others.len()]], all.collect())
 }
 
 /// Recovers from the disk and compares the result with the model.
@@ -91,7 +96,7 @@ fn a_crash_at_any_step_loses_nothing_acknowledged() {
         let mut member = StorageMember::new(disk, 3);
         let result = member.start().and_then(|()| member.run(operation_count()));
         assert_eq!(result.is_ok(), step == steps);
-        for crash in crashes(step) {
+        for crash in crashes(step, Crash::LoseAll) {
             cases += crash_and_check(&member, crash, &format!("step {step}, {crash:?}"));
         }
     }
@@ -140,7 +145,7 @@ fn after_an_io_error_the_log_rejects_writes_and_loses_nothing() {
                 fault == InjectedFault::NoSpace || result.is_err(),
                 "{context}: an error was ignored"
             );
-            for crash in crashes(step) {
+            for crash in crashes(step, Crash::Process) {
                 crash_and_check(&member, crash, &format!("{context}, {crash:?}"));
             }
         }

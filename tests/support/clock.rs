@@ -33,23 +33,30 @@ pub fn unix_seconds() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970").as_secs_f64()
 }
 
+const PAUSE: Duration = Duration::from_millis(20);
+
 /// Sleeps 20 ms between two polls.
+pub fn pause() {
+    sleep(PAUSE);
+}
+
 #[allow(
     clippy::disallowed_methods,
     reason = "a started process sends no notification when it is ready"
 )]
-pub fn pause() {
-    std::thread::sleep(Duration::from_millis(20));
+fn sleep(length: Duration) {
+    std::thread::sleep(length);
 }
 
-/// Calls `check` every 20 ms until it returns `Some`. Returns `None` after `wait`.
+/// Calls `check` until it returns `Some`. Returns `None` after `wait`. The pauses grow from 20 to
+/// 200 ms, so that a long wait leaves the CPU to the processes for which it waits.
 pub fn poll<T>(wait: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Deadline::after(wait);
+    let (started, deadline) = (now(), Deadline::after(wait));
     loop {
         if let Some(value) = check() {
             return Some(value);
         }
         deadline.left()?;
-        pause();
+        sleep((started.elapsed() / 8).clamp(PAUSE, 10 * PAUSE));
     }
 }

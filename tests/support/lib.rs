@@ -15,6 +15,7 @@ pub mod grpc;
 pub mod http;
 pub mod json;
 pub mod links;
+pub mod matrix;
 pub mod minio;
 pub mod normal;
 pub mod process;
