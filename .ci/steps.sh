@@ -2,11 +2,11 @@
 # Runs and times the steps of ./check, and prints the summary. The directory $results keeps the
 # output of each step.
 
-rm -rf "${results:?}" && mkdir -p "$results" && touch "$results/steps" || return
-is_background=false
+is_background=false has_failed=false background_jobs=()
 
 # Each background job has a process group, so that all of its processes end with this script.
 trap 'for job in $(jobs -p); do kill -- "-$job" 2> /dev/null; done' EXIT
+trap 'exit 130' INT
 
 # step NAME COMMAND...: runs a command, and records its result and its time.
 step() {
@@ -23,18 +23,29 @@ step() {
         { time "$@" 2>&1 | tee "$file.log"; } 2> "$file.time"
         status=$?
     fi
-    # Only success leaves a mark, so a step that is killed counts as failed.
-    [ $status -eq 0 ] && touch "$file.passed"
+    # Only success leaves a mark, so the summary also names a step that was killed.
+    if [ $status -eq 0 ]; then touch "$file.passed"; else has_failed=true; fi
+    return $status
 }
 
 # skip NAME REASON
 skip() { echo "skipped: $1 $2" >> "$results/skipped"; }
 
-# Runs a function that has steps, until `wait` or `finish`.
+# Runs a function that has steps, until `wait_for_background` or `finish`.
 in_background() {
     set -m
-    is_background=true "$@" < /dev/null &
+    {
+        is_background=true "$@"
+        ! $has_failed
+    } < /dev/null &
+    background_jobs+=($!)
     set +m
+}
+
+wait_for_background() {
+    local job
+    for job in "${background_jobs[@]}"; do wait "$job" || has_failed=true; done
+    background_jobs=()
 }
 
 # Limits the current background job to the CPU time that the other steps leave.
@@ -58,7 +69,7 @@ minutes() { printf '%d:%02d' $(($1 / 60)) $(($1 % 60)); }
 # Waits for the background jobs, prints the summary, and exits.
 finish() {
     local name start elapsed user system failed=() row='%-18s %7s %8s %7s\n'
-    wait
+    wait_for_background
     # shellcheck disable=SC2059
     printf "\n$row" STEP START ELAPSED CPU
     while read -r name start; do
@@ -73,7 +84,10 @@ finish() {
 
     [ ! -e "$results/skipped" ] || cat "$results/skipped"
     for name in "${failed[@]}"; do echo "FAILED: $name; see $results/$name.log"; done
-    [ ${#failed[@]} -eq 0 ] || exit 1
+    if $has_failed; then
+        echo "a check failed or did not finish"
+        exit 1
+    fi
     echo "no check failed"
     exit 0
 }
