@@ -230,6 +230,7 @@ fn keep_alive_streams_survive_an_election() {
         assert_eq!(keep_alive(stream, renewed), 60);
     }
     cluster.isolate(leader);
+    cluster.leader_among(&[(leader + 1) % 3, (leader + 2) % 3]);
     for stream in &mut streams {
         stream.send(&LeaseKeepAliveRequest { id: renewed });
     }

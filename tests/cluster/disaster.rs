@@ -13,7 +13,7 @@ use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
 use test_support::{
     clock::poll,
-    cluster::{Cluster, SETTLE, value_of},
+    cluster::{Cluster, SETTLE, has_started, value_of},
     http::Request,
 };
 
@@ -114,7 +114,8 @@ fn a_member_without_a_quorum_serves_the_last_write() {
     (0..3).for_each(|n| cluster.member(n).kill());
     for n in 0..3 {
         cluster.member(n).spawn();
-        let local = cluster.eventually(n, |client| client.get("/v2/keys/k").ok());
+        let local =
+            cluster.eventually(n, |client| client.get("/v2/keys/k").ok().filter(has_started));
         assert_eq!(value_of(&local).as_deref(), Some("last"), "n{n}");
         cluster.member(n).kill();
     }

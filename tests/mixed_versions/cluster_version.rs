@@ -2,7 +2,11 @@
 
 use std::fs;
 
-use test_support::{cluster::Cluster, http::Request, server::Server};
+use test_support::{
+    cluster::Cluster,
+    http::{Client, Request},
+    server::Server,
+};
 
 use super::commands::{expect, run, upgrade, wait_for};
 use super::{CURRENT, previous_release};
@@ -35,6 +39,23 @@ fn the_version_is_raised_when_the_last_founder_starts() {
         cluster.member(2).restart();
         wait_for(cluster.member(2), "status", "cluster version 0.5");
     }
+}
+
+#[test]
+fn a_release_before_the_cluster_version_cannot_connect() {
+    let cluster = Cluster::start(2, &[]);
+    wait_for(&cluster[0], "cluster-version status", "is 0.5");
+    let members = cluster.client(0).get("/v2/members").unwrap();
+    let request = Request::new("GET", "/raft/stream")
+        .header("Connection", "upgrade")
+        .header("Upgrade", "callboard-peer")
+        .header("X-Callboard-Cluster-ID", members.header("X-Etcd-Cluster-Id").unwrap())
+        .header("X-Callboard-From", &cluster.id(1))
+        .header("X-Callboard-To", &cluster.id(0))
+        .header("X-Callboard-Protocol", "1")
+        .header("X-Callboard-Server-Version", "0.4.0");
+    let response = Client::new(cluster[0].peer_addr()).send(&request).unwrap();
+    assert!(response.text().contains("install callboard 0.5.0 or later"), "{}", response.text());
 }
 
 #[test]

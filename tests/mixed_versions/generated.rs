@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard::command::{Command, Proposal, ProposalId};
+use callboard::command::{Proposal, ProposalId};
 use callboard::storage::mvcc::State;
 use callboard::types::{Term, UnixNanos};
 use keyspace_test::generator::{Generator, MEMBER, ROLE, USER};
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use test_support::clock::poll;
 use test_support::cluster::{Cluster, SETTLE};
 use test_support::http::Request;
+use test_support::matrix::few_or_all;
 use test_support::random::Random;
 use test_support::server::Server;
 
@@ -96,7 +97,8 @@ fn both_releases_apply_commands_alike_at_the_latest_cluster_version() {
 
 /// The previous release leads first, and then this build. The last third has authentication.
 fn apply_generated_commands(mut cluster: Cluster, version: &str) {
-    let seeds: u64 = std::env::var("CALLBOARD_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    let seeds: u64 =
+        std::env::var("CALLBOARD_SEEDS").map_or(few_or_all(12, 18), |seeds| seeds.parse().unwrap());
     wait_for(&cluster[0], "cluster-version status", version);
     move_leader(&mut cluster, 0);
     let mut clients = [0, 1, 2].map(|n| cluster.client(n));

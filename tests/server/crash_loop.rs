@@ -13,6 +13,7 @@ use test_support::{
     clock::{pause, poll},
     http::{Client, Request, Response, TIMEOUT},
     json::Json,
+    matrix::few_or_all,
     random::Random,
     server::Server,
 };
@@ -213,7 +214,7 @@ impl Worker {
 
 #[test]
 fn acknowledged_writes_survive_kills() {
-    let kills = env_number("CALLBOARD_KILLS", KILLS);
+    let kills = env_number("CALLBOARD_KILLS", few_or_all(KILLS, 2 * KILLS));
     let seed = env_number("CALLBOARD_SEED", 1);
     eprintln!("CALLBOARD_SEED={seed} CALLBOARD_KILLS={kills}");
     let mut random = Random(seed);

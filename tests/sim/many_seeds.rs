@@ -10,6 +10,7 @@ const THREADS: usize = 2;
 
 /// The number of seeds that reaches every rare event and finds every planted bug.
 const SEEDS: u64 = 150;
+const FEW_SEEDS: u64 = 30;
 
 /// Returns `CALLBOARD_SEEDS`, or else `default`.
 fn seeds(default: u64) -> u64 {
@@ -19,11 +20,17 @@ fn seeds(default: u64) -> u64 {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let seeds = seeds(few_or_all(30, SEEDS));
+    let seeds = seeds(few_or_all(FEW_SEEDS, SEEDS));
     let summary = runner::run_all(0, seeds, THREADS, 3, |_, _| {});
     assert!(summary.failures.is_empty(), "{}", summary.text());
     let stats = &summary.stats;
     assert!(stats.acknowledged > 10 * seeds, "too few writes: {}", summary.text());
+    if seeds >= FEW_SEEDS {
+        let events = [stats.torn_logs, stats.auth_changes, stats.wal_reads, stats.rejoined];
+        assert!(events.iter().all(|&count| count > 0), "events are missing: {}", summary.text());
+        // Every change to the order of events draws the runs anew, so a short series needs a margin.
+        assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
+    }
     if seeds >= SEEDS {
         let restored_disks = stats.faults.get("rolled-back disk").copied().unwrap_or(0);
         let rare =
@@ -51,8 +58,6 @@ fn no_seed_breaks_an_invariant() {
         }
         let histories = [stats.diverged, stats.superseded, stats.handed_over];
         assert!(histories.iter().all(|&many| many > 5), "too rare: {}", summary.text());
-        // Every change to the order of events draws the runs anew, so a short series needs a margin.
-        assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }
 }
@@ -120,6 +125,8 @@ fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
         assert!(stats.delayed_claims > 5 && stats.unconfirmed_claims > 0, "{stats:?}");
         assert!(stats.outdated_joins.min(stats.unusable_joins) > 5, "{stats:?}");
         assert!(stats.late_failures > 0, "{stats:?}");
+    }
+    if seeds >= 100 {
         // Random crashes can miss the end of the longest step, so its run is repeated for the rest.
         let adoption::Step { seed, number, disk_steps } = stats.longest_step;
         assert!(disk_steps > 0, "{stats:?}");

@@ -48,15 +48,16 @@ fn sleep(length: Duration) {
     std::thread::sleep(length);
 }
 
-/// Calls `check` until it returns `Some`. Returns `None` after `wait`. The pauses grow from 20 to
-/// 200 ms, so that a long wait leaves the CPU to the processes for which it waits.
+/// Calls `check` until it returns `Some`. Returns `None` after `wait`. It pauses for 20 ms, and for
+/// up to 200 ms after a slow check, which leaves the CPU to the processes for which it waits.
 pub fn poll<T>(wait: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let (started, deadline) = (now(), Deadline::after(wait));
+    let deadline = Deadline::after(wait);
     loop {
+        let started = now();
         if let Some(value) = check() {
             return Some(value);
         }
         deadline.left()?;
-        sleep((started.elapsed() / 8).clamp(PAUSE, 10 * PAUSE));
+        sleep((4 * started.elapsed()).clamp(PAUSE, 10 * PAUSE));
     }
 }

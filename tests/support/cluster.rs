@@ -251,6 +251,12 @@ fn behind_proxy(n: usize, links: &Links) -> Server {
     member.with([format!("--initial-advertise-peer-urls=http://{proxy}")])
 }
 
+/// Returns false for the response of a member that is still starting. Without a quorum, that lasts
+/// for longer than the request timeout.
+pub fn has_started(response: &Response) -> bool {
+    response.status() != 503
+}
+
 /// Returns the value in a `/v2/keys` response.
 pub fn value_of(response: &Response) -> Option<String> {
     let json = Json::parse(response.text().trim_end())?;

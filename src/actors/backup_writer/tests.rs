@@ -22,7 +22,9 @@ use crate::{
 #[test]
 fn every_restore_point_restores_exactly() {
     let (mut restored, mut faults) = (0, 0);
-    for fault_step in 0..90_u64 {
+    // Every fifth row still has each round and each kind of fault, with and without a crash.
+    let stride = test_support::matrix::few_or_all(5, 1);
+    for fault_step in (0..90_u64).step_by(stride) {
         let mut backup = Fixture::new();
         backup.cluster.in_memory = 12;
         let (disk, mut second) = (backup.disk.clone(), 1000);
@@ -53,7 +55,10 @@ fn every_restore_point_restores_exactly() {
         assert_eq!(backup.ranges().last().unwrap().1, newest, "nothing is missing");
         assert_eq!(backup.engine().lag_seconds(), 0);
     }
-    assert!(faults > 30 && restored > 500, "{faults} faults, {restored} restored revisions");
+    assert!(
+        faults > 30 / stride && restored > 500 / stride,
+        "{faults} faults, {restored} restored revisions"
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::json;
-use test_support::{clock::poll, random::Random};
+use test_support::{clock::poll, matrix::few_or_all, random::Random};
 
 use super::{
     Member, WAIT, run,
@@ -18,9 +18,11 @@ use super::{
 #[test]
 fn an_adoption_equals_a_restart_of_etcd() {
     let setting = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (first, count) = (setting("CALLBOARD_SEED", 0), setting("CALLBOARD_SEEDS", 2));
+    let (first, count) =
+        (setting("CALLBOARD_SEED", 0), setting("CALLBOARD_SEEDS", few_or_all(2, 6)));
     let replayed: Vec<u64> = (first..first + count).map(compare).collect();
     eprintln!("entries that only the log had: {replayed:?}");
+    assert!(count < 2 || replayed.iter().any(|&entries| entries > 0), "the logs were not needed");
     assert!(count < 6 || replayed.iter().sum::<u64>() > 100, "too few: {replayed:?}");
 }
 
