@@ -58,10 +58,11 @@ fn a_transfer_ends_with_the_acknowledgment_even_if_the_upload_has_not() {
         let id = MemberId(follower as u64 + 1);
         assert!(cluster.engine(leader).is_sending_snapshot_to(id));
 
+        // The response to any later append or heartbeat would end the probe.
+        cluster.is_lost = Box::new(|message| message.get_msg_type() == MessageType::MsgAppend);
         let (_, snapshot) = cluster.unfinished_snapshots.take().unwrap().remove(0);
         cluster.engine(leader).handle(RaftInput::SnapshotTaken(snapshot));
         cluster.settle();
-        // A heartbeat after the snapshot would end the probe.
         for _ in 0..5 {
             if cluster.snapshots_sent == 0 {
                 cluster.run(1);
