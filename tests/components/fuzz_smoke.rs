@@ -11,7 +11,7 @@ mod fuzz;
 
 use std::{env, fs, path::Path};
 
-use test_support::random::Random;
+use test_support::{matrix::few_or_all, random::Random};
 
 use fuzz::Target;
 
@@ -110,8 +110,10 @@ fn fuzz_targets_accept_their_seeds_and_mutations() {
     for name in only.split_terminator(',') {
         assert!(fuzz::TARGETS.iter().any(|target| target.name == name), "no target {name:?}");
     }
-    let (runs, seed) =
-        (env_number("CALLBOARD_FUZZ_RUNS", 2000), env_number("CALLBOARD_FUZZ_SEED", 1));
+    let (runs, seed) = (
+        env_number("CALLBOARD_FUZZ_RUNS", few_or_all(500, 2000)),
+        env_number("CALLBOARD_FUZZ_SEED", 1),
+    );
     std::thread::scope(|scope| {
         for target in fuzz::TARGETS {
             if only.is_empty() || only.split(',').any(|name| name == target.name) {
