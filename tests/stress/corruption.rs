@@ -4,7 +4,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use test_support::matrix::few_or_all;
 
 use super::common::{StorageMember, options, recover, scale, snap_dir, wal_dir};
 use callboard::storage::disk::Disk;
@@ -14,6 +13,7 @@ use callboard::storage::snapshot::{SnapshotName, SnapshotReader};
 use callboard::storage::wal::{HardState, WalBatch, WalReplay};
 use callboard::types::{Index, MemberId, Term};
 use proptest::prelude::*;
+use test_support::matrix::few_or_all;
 use test_support::random::Random;
 
 const SECTOR: usize = 512;
