@@ -26,7 +26,7 @@ fn no_seed_breaks_an_invariant() {
     let stats = &summary.stats;
     assert!(stats.acknowledged > 10 * seeds, "too few writes: {}", summary.text());
     if seeds >= FEW_SEEDS {
-        let events = [stats.torn_logs, stats.auth_changes, stats.wal_reads, stats.rejoined];
+        let events = [stats.torn_logs, stats.auth_changes, stats.wal_reads, stats.denied];
         assert!(events.iter().all(|&count| count > 0), "events are missing: {}", summary.text());
         // Every change to the order of events draws the runs anew, so a short series needs a margin.
         assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
