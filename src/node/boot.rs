@@ -24,6 +24,7 @@ use crate::{
         store::{
             apply_timer::ApplyTimer,
             compactor::{Compactor, HistoryLimit, Retention},
+            deferral::Deferral,
             driver::{StoreDriver, StoreDriverConfig},
             engine::StoreEngine,
         },
@@ -377,7 +378,11 @@ pub fn store_driver(
     metrics: &Arc<Metrics>,
 ) -> StoreDriver {
     let state = State::clone(&published.state.load());
-    let compactor = Compactor::with_limit(retention(config.auto_compaction), history_limit(config));
+    let mut compactor =
+        Compactor::with_limit(retention(config.auto_compaction), history_limit(config));
+    if matches!(config.auto_compaction, AutoCompaction::Revisions(_)) {
+        compactor = compactor.deferred(Deferral::new(config.quota_backend_bytes));
+    }
     metrics
         .memory
         .compacts_automatically

@@ -15,9 +15,13 @@ use std::{
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    actors::{raft_node::Propose, store::compactor::HistoryLimit},
+    actors::{
+        raft_node::Propose,
+        store::compactor::{HistoryLimit, by_revisions},
+    },
     clock::wall_clock,
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
+    config::AutoCompaction,
     published::{PublishedState, Unavailable},
     service::{
         ApiContext,
@@ -217,8 +221,15 @@ fn decide(api: &ApiContext, cost: Cost, limit: u64) -> Option<bool> {
         !state.is_full()
     } else {
         api.quota.is_making_room(&api.published, &state, cost.memory)
+            || exceeds_retention(api, &state)
     };
     if fits_without_history && is_freeing { None } else { Some(false) }
+}
+
+/// Whether the history has revisions whose compaction is only deferred. A waiting write ends that.
+fn exceeds_retention(api: &ApiContext, state: &State) -> bool {
+    matches!(api.settings.auto_compaction, AutoCompaction::Revisions(keep)
+        if by_revisions(state.revision, state.compacted, keep).is_some())
 }
 
 /// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.

@@ -6,7 +6,10 @@
 
 use std::collections::VecDeque;
 
-use super::TICKS_PER_SECOND;
+use super::{
+    TICKS_PER_SECOND,
+    deferral::{Deferral, Space},
+};
 use crate::{storage::mvcc::State, types::Revision};
 
 /// How much history is kept.
@@ -80,6 +83,8 @@ fn room(size: u64, live_bytes: u64) -> u64 {
 pub struct Compactor {
     retention: Retention,
     limit: HistoryLimit,
+    /// Unset if the history is cut to the retention continuously.
+    deferral: Option<Deferral>,
     now: u64,
     /// When the limit last cut the history shorter than the retention.
     shortened_at: Option<u64>,
@@ -135,13 +140,23 @@ impl Compactor {
     /// Creates a compactor that keeps `retention` within `limit`.
     pub fn with_limit(retention: Retention, limit: HistoryLimit) -> Self {
         let (samples, shortened_at, proposed) = (VecDeque::new(), None, None);
-        Compactor { retention, limit, now: 0, shortened_at, samples, proposed }
+        Compactor { retention, limit, deferral: None, now: 0, shortened_at, samples, proposed }
     }
 
-    /// Sets [`HistoryLimit::memory`] and [`HistoryLimit::capacity`]. A configured history ignores them.
-    pub fn set_store_limit(&mut self, bytes: u64, capacity: Option<u64>) {
-        self.limit.capacity = capacity;
-        self.limit.memory = self.limit.memory.and(Some(bytes));
+    /// Lets the history exceed the retention for as long as `deferral` allows.
+    #[must_use]
+    pub fn deferred(self, deferral: Deferral) -> Self {
+        Compactor { deferral: Some(deferral), ..self }
+    }
+
+    /// Sets [`HistoryLimit::memory`], and the space that the members have. Neither shortens a
+    /// configured retention.
+    pub fn set_space(&mut self, store_limit: Option<u64>, space: Space) {
+        self.limit.capacity = space.capacity;
+        self.limit.memory = self.limit.memory.map(|own| store_limit.unwrap_or(own));
+        if let Some(deferral) = &mut self.deferral {
+            deferral.space = space;
+        }
     }
 
     /// Returns whether the limit has recently cut the history shorter than the retention.
@@ -162,15 +177,19 @@ impl Compactor {
         if by_bytes > by_mode {
             self.shortened_at = Some(self.now);
         }
-        let target = if is_leader {
-            by_mode.max(by_bytes)
+        let by_mode = match &mut self.deferral {
+            Some(deferral) => deferral.target(self.now, size, by_mode, is_leader),
+            None => by_mode.filter(|_| is_leader),
+        };
+        let by_bytes = if is_leader {
+            by_bytes
         } else {
             let fills_capacity = size.bytes / 3 * 2 > self.limit.capacity_bytes(size.live_bytes);
             by_bytes.filter(|_| {
                 fills_capacity || self.limit.outgrows_memory(size.bytes, size.live_bytes)
             })
         };
-        let target = target.filter(|&to| to > size.compacted)?;
+        let target = by_mode.max(by_bytes).filter(|&to| to > size.compacted)?;
         let is_proposed =
             self.proposed.is_some_and(|(to, at)| to >= target && self.now - at < RETRY_TICKS);
         if is_proposed {
@@ -183,11 +202,11 @@ impl Compactor {
     fn by_mode(&mut self, size: HistorySize) -> Option<Revision> {
         match self.retention {
             Retention::Off => None,
-            Retention::Revisions(keep) => by_revisions(size, keep),
+            Retention::Revisions(keep) => by_revisions(size.revision, size.compacted, keep),
             Retention::Seconds(keep) => self.by_seconds(size, keep),
-            Retention::AtLeast(revisions, seconds) => {
-                self.by_seconds(size, seconds).min(by_revisions(size, revisions))
-            }
+            Retention::AtLeast(revisions, seconds) => self
+                .by_seconds(size, seconds)
+                .min(by_revisions(size.revision, size.compacted, revisions)),
         }
     }
 
@@ -229,10 +248,11 @@ impl Compactor {
     }
 }
 
-/// Compacts in steps of 10%, to avoid a log entry per revision.
-fn by_revisions(size: HistorySize, keep: u64) -> Option<Revision> {
-    let target = size.revision.0.checked_sub(keep)?;
-    (target >= size.compacted.0 + (keep / 10).max(1)).then_some(Revision(target))
+/// Returns the compaction that keeps `keep` revisions. It moves in steps of 10%, to avoid a log entry
+/// per revision.
+pub fn by_revisions(revision: Revision, compacted: Revision, keep: u64) -> Option<Revision> {
+    let target = revision.0.checked_sub(keep)?;
+    (target >= compacted.0 + (keep / 10).max(1)).then_some(Revision(target))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::{
     LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
     apply_timer::ApplyTimer,
+    deferral::Space,
     engine::{
         Committed, LeaseEvent, LocalLeaseResponse, StatEvent, StoreEffect, StoreEngine, StoreInput,
     },
@@ -178,11 +179,13 @@ impl StoreDriver {
         let is_leader = self.published.is_leader()
             && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);
         let term = self.published.raft.term();
-        if let Some(bytes) = self.published.store_limit() {
-            let wanted = self.published.memory.wanted_bytes.swap(0, Ordering::Relaxed);
-            let capacity = self.published.memory.size_at_capacity(self.engine.state(), wanted);
-            self.engine.set_store_limit(bytes, capacity);
-        }
+        let memory = &self.published.memory;
+        let wanted = memory.wanted_bytes.swap(0, Ordering::Relaxed);
+        let space = Space {
+            capacity: memory.size_at_capacity(self.engine.state(), wanted),
+            is_short: wanted > 0 || memory.is_near_limit.load(Ordering::Relaxed),
+        };
+        self.engine.set_space(self.published.store_limit(), space);
         self.handle(StoreInput::Tick { is_leader, term }, output);
         let (gauge, is_shortened) =
             (&self.timer.metrics.memory.history_shortened, self.engine.is_history_shortened());

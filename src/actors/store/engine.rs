@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use super::{
     SubscribeError, SubscriptionId, TICKS_PER_SECOND,
     compactor::{Compactor, HistorySize, MEASURED_CHANGES_MAX, revision_sizes},
+    deferral::Space,
     lessor::Lessor,
     range_hub::RangeHub,
     v3_lessor::V3Lessor,
@@ -214,9 +215,9 @@ impl StoreEngine {
         self.patterns.len()
     }
 
-    /// See [`Compactor::set_store_limit`].
-    pub fn set_store_limit(&mut self, bytes: u64, capacity: Option<u64>) {
-        self.compactor.set_store_limit(bytes, capacity);
+    /// See [`Compactor::set_space`].
+    pub fn set_space(&mut self, store_limit: Option<u64>, space: Space) {
+        self.compactor.set_space(store_limit, space);
     }
 
     /// Returns whether a size limit has recently cut the history shorter than its retention.

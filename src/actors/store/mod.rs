@@ -9,6 +9,7 @@
 pub mod actor;
 pub mod apply_timer;
 pub mod compactor;
+pub mod deferral;
 pub mod driver;
 pub mod engine;
 mod lessor;
