@@ -26,7 +26,13 @@ paths:
         - { $ref: "#/components/parameters/prefix" }
         - { name: rev, in: query, description: Reads the state at this revision., schema: { type: integer, format: int64, minimum: 0 } }
         - { name: serializable, in: query, allowEmptyValue: true, description: "Reads from this member without asking the cluster. The result may be out of date.", schema: { type: boolean } }
-        - { name: limit, in: query, description: The maximum number of keys on one page of a listing., schema: { type: integer, minimum: 1, maximum: 10000, default: 1000 } }
+        - { $ref: "#/components/parameters/max_stale" }
+        - name: limit
+          in: query
+          description: >
+            The maximum number of keys on one page of a listing (1000 by default) or in a polled folder (10000 by
+            default). A poll for changes returns all waiting revisions up to this number of events, instead of one.
+          schema: { type: integer, minimum: 1, maximum: 10000 }
         - { name: after, in: query, description: Lists only the keys after this one., schema: { type: string } }
         - { name: keys_only, in: query, allowEmptyValue: true, description: Lists the keys without their values., schema: { type: boolean } }
         - { name: folders, in: query, allowEmptyValue: true, description: "Lists what is directly below a folder.", schema: { type: boolean } }
@@ -39,7 +45,8 @@ paths:
           allowEmptyValue: true
           description: >
             Waits for the next change. With `If-None-Match`, waits until the key's entity tag differs; the tag `"0"`
-            stands for a key that does not exist.
+            stands for a key that does not exist. With `prefix` too, returns the list once the folder's tag differs;
+            `"0"` matches no folder.
           schema: { type: boolean }
         - { $ref: "#/components/parameters/timeout" }
         - { name: since, in: query, description: Returns changes after this revision., schema: { type: integer, format: int64, minimum: 0 } }
@@ -56,8 +63,9 @@ paths:
         "200":
           description: The value, a list of keys, or changes.
           headers:
-            ETag: { description: "The revision that last changed the key, in quotes.", schema: { type: string } }
-            Callboard-Revision: { description: "The current revision of the store. For changes, their revision.", schema: { type: integer, format: int64 } }
+            ETag: { description: "The revision that last changed the key, in quotes, or the opaque tag of a polled folder.", schema: { type: string } }
+            Callboard-Stale: &stale { description: "With `max_stale`, the seconds since this member last knew that it was current. Absent if it is current.", schema: { type: integer } }
+            Callboard-Revision: { description: "The current revision of the store. For changes, that of the last one.", schema: { type: integer, format: int64 } }
             Callboard-Create-Revision: { schema: { type: integer, format: int64 } }
             Callboard-Version: { schema: { type: integer, format: int64 } }
             Callboard-Lease: { schema: { type: string } }
@@ -73,7 +81,7 @@ paths:
                   - { $ref: "#/components/schemas/Changes" }
             text/event-stream: { schema: { type: string } }
         "204": { $ref: "#/components/responses/timedOut" }
-        "304": { description: The key has not changed since the revision in `If-None-Match`. }
+        "304": { description: The key or the folder still matches `If-None-Match`., headers: { Callboard-Stale: *stale } }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
@@ -163,11 +171,13 @@ paths:
       - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
       - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
       - { name: service, in: query, description: "Selects these services.", explode: false, schema: { type: array, items: { type: string } } }
+      - { $ref: "#/components/parameters/max_stale" }
     get: &services-operation
       summary: Lists the services with their instance counts, or the instances of one service. See service-discovery.md.
       responses:
         "200":
           description: The result in the requested format, with an ETag.
+          headers: { Callboard-Stale: *stale }
           content: { application/json: { schema: {} } }
         "204": { description: "A wait without If-None-Match has timed out. Callboard-Revision is the next `since`." }
         "304": { description: "The result still matches If-None-Match." }
@@ -189,6 +199,7 @@ paths:
       - { $ref: "#/paths/~1services/parameters/6" }
       - { $ref: "#/paths/~1services/parameters/7" }
       - { $ref: "#/paths/~1services/parameters/8" }
+      - { $ref: "#/components/parameters/max_stale" }
     get: *services-operation
     head: *services-operation
   /cluster:
@@ -427,6 +438,11 @@ components:
       allowEmptyValue: true
       description: Applies the request to all keys that begin with `key`.
       schema: { type: boolean }
+    max_stale:
+      name: max_stale
+      in: query
+      description: Without a leader, accepts this member's own copy up to this age, in seconds or with units.
+      schema: { type: string, example: 24h }
     timeout:
       name: timeout
       in: query
@@ -437,6 +453,7 @@ components:
       description: Nothing changed before the timeout.
       headers:
         Callboard-Revision: { description: "There are no changes up to this revision. Use it as `since` in the next request.", schema: { type: integer, format: int64 } }
+        Callboard-Stale: *stale
         Callboard-Hint: { description: "Present if the key ends with a slash and does not exist, because `prefix` is then probably missing.", schema: { type: string } }
     rejected:
       description: The reason for the error.
@@ -478,6 +495,7 @@ components:
       type: object
       properties:
         revision: { type: integer, format: int64 }
+        more: { type: boolean, description: "With `limit`, whether further changes are waiting." }
         events:
           type: array
           items:

@@ -16,6 +16,7 @@ mod directory_watch;
 mod dns;
 mod force_new_cluster;
 mod founding;
+mod freshness;
 mod greeting;
 mod http_setup;
 mod listening;

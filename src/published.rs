@@ -18,6 +18,7 @@ pub use self::{
     availability::{Availability, Obstacles, Unavailable},
     catalog::{CatalogError, SharedCatalog},
     disk::DiskStatus,
+    freshness::{Freshness, Moment},
     history::HistoryStatus,
     leader_absence::LeaderAbsence,
     memory::MemoryStatus,
@@ -33,6 +34,7 @@ use crate::{
 mod availability;
 mod catalog;
 mod disk;
+mod freshness;
 pub mod headroom;
 mod history;
 mod leader_absence;
@@ -60,6 +62,8 @@ pub struct PublishedState {
     /// clients' permissions.
     pub auth_stamp: watch::Sender<u64>,
     pub raft: RaftStatus,
+    /// When the state was last known to be current.
+    pub freshness: Freshness,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
     pub memory: MemoryStatus,
@@ -87,6 +91,7 @@ impl PublishedState {
             auth_stamp: watch::Sender::new(state.auth().stamp()),
             state: ArcSwap::from_pointee(state),
             raft: RaftStatus::default(),
+            freshness: Freshness::default(),
             disk: DiskStatus::default(),
             memory: MemoryStatus::default(),
             history,

@@ -6,15 +6,17 @@ use std::pin::Pin;
 use super::v3::error::RpcError;
 use crate::service::ApiContext;
 
-/// Runs a read that may need the leader. Fails if it has to wait while the member is cut off.
+/// Runs a read that may need the leader. Fails if it has to wait while the member is cut off. A read
+/// that `accepts_stale` data decides that itself.
 pub async fn read<T, E: From<RpcError>>(
     api: &ApiContext,
+    accepts_stale: bool,
     read: Pin<&mut impl Future<Output = Result<T, E>>>,
 ) -> Result<T, E> {
     tokio::select! {
         biased;
         result = read => result,
-        () = api.cut_off() => Err(RpcError::NoLeader.into()),
+        () = api.cut_off(), if !accepts_stale => Err(RpcError::NoLeader.into()),
     }
 }
 

@@ -149,7 +149,8 @@ const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
 /// The headers that pages may read in addition to the CORS-safelisted ones.
 const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
     "ETag, Callboard-Revision, Callboard-Create-Revision, Callboard-Version, Callboard-Lease, \
-     Callboard-Ttl, X-Etcd-Index, X-Etcd-Cluster-Id, X-Raft-Index, X-Raft-Term, Allow, Retry-After",
+     Callboard-Ttl, X-Etcd-Index, X-Etcd-Cluster-Id, X-Raft-Index, X-Raft-Term, Allow, Retry-After, \
+     Callboard-Stale",
 );
 
 /// Adds the CORS headers to a response.

@@ -32,6 +32,7 @@ pub fn caller(request: &HttpRequest) -> RequestContext {
     RequestContext {
         token: token.map(bare_token),
         has_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
+        max_stale: None,
         is_go_client: false,
         remote: request.peer_addr(),
         certificate: common_name(request),

@@ -18,6 +18,7 @@ use super::{
 use crate::service::{
     ApiContext,
     limits::{RequestClass, ScopedPermit},
+    staleness::MaxStale,
 };
 
 /// The header with the store's revision at the time of a response.
@@ -58,27 +59,51 @@ impl LongPoll {
 
     /// Returns the result of `event`, or `None` at the timeout. Fails instead if the member then has
     /// no leader, because it cannot tell whether anything has changed.
+    ///
+    /// A poll with `max_stale` fails only beyond that bound. It times out early when the member
+    /// becomes stale or current, so that its client learns of that.
     pub async fn wait<T>(
         self,
         api: &ApiContext,
+        max_stale: Option<&MaxStale>,
         event: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
     ) -> Result<Option<T>, RpcError> {
-        let Some(deadline) = self.deadline else { return event.await.map(Some) };
-        match timeout_at(deadline, event).await {
-            Ok(result) => result.map(Some),
-            Err(_) if api.has_no_leader() => Err(RpcError::NoLeader),
-            Err(_) => Ok(None),
+        if let Some(max_stale) = max_stale {
+            // Boxed, so that it does not enlarge the future of every poll.
+            return Box::pin(async move {
+                let result = tokio::select! {
+                    biased;
+                    result = self.until_deadline(event) => result?,
+                    () = max_stale.changed(api, api.published.freshness.is_stale()) => None,
+                };
+                max_stale.check(api)?;
+                Ok(result)
+            })
+            .await;
+        }
+        match self.until_deadline(event).await? {
+            None if api.has_no_leader() => Err(RpcError::NoLeader),
+            result => Ok(result),
         }
     }
 
-    /// Returns the result of a read that may need the leader. Fails at the timeout, and when the
-    /// member is cut off.
+    async fn until_deadline<T>(
+        self,
+        event: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
+    ) -> Result<Option<T>, RpcError> {
+        let Some(deadline) = self.deadline else { return event.await.map(Some) };
+        timeout_at(deadline, event).await.ok().transpose()
+    }
+
+    /// Returns the result of [`availability::read`]. Fails at the timeout.
     pub async fn read<T>(
         self,
         api: &ApiContext,
+        max_stale: Option<&MaxStale>,
         read: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
     ) -> Result<T, RpcError> {
-        self.wait(api, pin!(availability::read(api, read))).await?.ok_or(RpcError::Timeout)
+        let read = pin!(availability::read(api, max_stale.is_some(), read));
+        self.wait(api, None, read).await?.ok_or(RpcError::Timeout)
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) mod routing;
 pub(crate) mod scrape;
 pub mod server;
 pub(crate) mod services;
+mod stale;
 pub mod stall;
 pub(crate) mod startup;
 mod ui;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 
 use super::json;
-use crate::service::activity::trace;
+use crate::service::{activity::trace, responses::SHORT_BYTES};
 
 /// An HTTP API response.
 pub type ApiResponse = HttpResponse<ApiBody>;
@@ -178,6 +178,20 @@ pub fn empty(status: StatusCode) -> ApiResponse {
 
 pub fn json(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
     whole(status, JSON, body)
+}
+
+/// Builds a JSON response from its own `start`, and a `rest` that other responses share.
+pub fn shared_json(mut start: Vec<u8>, rest: Bytes) -> ApiResponse {
+    if rest.len() <= SHORT_BYTES {
+        start.extend_from_slice(&rest);
+        return json(StatusCode::OK, start);
+    }
+    let length = (start.len() + rest.len()) as u64;
+    let start = (!start.is_empty()).then(|| Bytes::from(start));
+    let chunks = (0..rest.len()).step_by(CHUNK_BYTES);
+    let chunks = chunks.map(move |at| rest.slice(at..rest.len().min(at + CHUNK_BYTES)));
+    let body = Box::pin(stream::iter(start.into_iter().chain(chunks)));
+    with_body(StatusCode::OK, JSON, ApiBody::Chunked(length, body))
 }
 
 /// Builds a plain-text response.

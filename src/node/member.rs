@@ -10,7 +10,7 @@ use super::{
     backup::{self, BackupHandle},
     boot::{self, OpenedStorage},
     dns::{BoundDns, DnsHandle},
-    founding, greeting, http_setup, machine,
+    founding, freshness, greeting, http_setup, machine,
     ports::Ports,
     publish, reload,
     runtime::{MemberRuntime, PeerTransport},
@@ -145,6 +145,8 @@ impl<'a> RunningMember<'a> {
         if has_data || api.published.state.load().revision > Revision(1) {
             api.monitoring.activity.watchers.record_restart();
         }
+        let raft_node = runtime.actors.raft_node.clone();
+        client_arbiter.spawn(freshness::track(Arc::clone(api), raft_node, &runtime.locked));
         let (start, socket_files) = ports.into_client_ports().await;
         server
             .send(start)

@@ -59,7 +59,7 @@ pub(super) struct MemberRuntime {
     stats: Arc<V2Stats>,
     pub(super) metrics: Arc<Metrics>,
     /// Keeps the data directory locked.
-    locked: boot::LockedDir,
+    pub(super) locked: boot::LockedDir,
 }
 
 impl MemberRuntime {

@@ -5,6 +5,7 @@ use std::{fmt, net::SocketAddr, sync::Arc};
 use super::{
     auth::{VerifiedUser, certificate::CommonName},
     limits::Limiter,
+    staleness::MaxStale,
 };
 use crate::{
     audit_log::{AuditEvent, AuditedOperation},
@@ -22,6 +23,8 @@ pub struct RequestContext {
     pub token: Option<String>,
     /// The `hasleader` metadata: the request fails, or its stream ends, if there is no leader.
     pub has_leader: bool,
+    /// Set if the caller accepts this member's own copy while there is no leader.
+    pub max_stale: Option<Arc<MaxStale>>,
     /// Whether the request has the `client-api-version` metadata, which etcd's Go client sends.
     pub is_go_client: bool,
     /// The client's address.
@@ -42,6 +45,7 @@ impl fmt::Debug for RequestContext {
         f.debug_struct("RequestContext")
             .field("has_token", &self.token.is_some())
             .field("has_leader", &self.has_leader)
+            .field("max_stale", &self.max_stale)
             .field("is_go_client", &self.is_go_client)
             .field("remote", &self.remote)
             .field("api", &self.api)

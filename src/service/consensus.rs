@@ -126,7 +126,8 @@ impl ApiContext {
         self.published.raft.leader_absence.exceeds(self.leaderless_max()).await;
     }
 
-    fn leaderless_max(&self) -> std::time::Duration {
+    /// Returns the time without a leader after which the member is cut off.
+    pub fn leaderless_max(&self) -> Duration {
         LEADERLESS_TIMEOUTS_MAX * self.settings.election_timeout
     }
 

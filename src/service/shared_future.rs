@@ -1,4 +1,4 @@
-//! Lets the requests of one worker thread share a future, instead of each doing the same work.
+//! Lets the requests of one worker thread share a future or a value, instead of repeating its work.
 //!
 //! A separate task runs the future, so an actor wakes only that task, however many requests wait.
 //! The requests are woken once, when the result is there, and at the pace of [`pacing`].
@@ -38,7 +38,23 @@ enum Progress<T> {
 }
 
 /// The futures that have not completed and are still awaited, by what they wait for.
-pub type PendingFutures<K, T> = RefCell<BTreeMap<K, Weak<RefCell<Group<T>>>>>;
+pub type PendingFutures<K, T> = SharedValues<K, RefCell<Group<T>>>;
+/// The values that requests are using.
+pub type SharedValues<K, V> = RefCell<BTreeMap<K, Weak<V>>>;
+
+/// Returns the value for `key`. If there is none, `create` makes one, which is shared until the
+/// entry is dropped.
+pub fn share<K: Clone + Ord, V>(
+    values: &'static LocalKey<SharedValues<K, V>>,
+    key: &K,
+    create: impl FnOnce(Entry<K, V>) -> Rc<V>,
+) -> Rc<V> {
+    values.with_borrow(|values| values.get(key)?.upgrade()).unwrap_or_else(|| {
+        let value = create(Entry { values, key: key.clone() });
+        values.with_borrow_mut(|values| values.insert(key.clone(), Rc::downgrade(&value)));
+        value
+    })
+}
 
 /// Returns the pending future for `key`. If there is none, `start` creates it.
 pub fn join<K: Clone + Ord, T, F: Future<Output = T> + 'static>(
@@ -46,12 +62,8 @@ pub fn join<K: Clone + Ord, T, F: Future<Output = T> + 'static>(
     key: &K,
     start: impl FnOnce() -> F,
 ) -> SharedFuture<T> {
-    let group = pending.with_borrow(|pending| pending.get(key)?.upgrade()).unwrap_or_else(|| {
-        let entry = Entry { pending, key: key.clone() };
-        let group = Group::start(start().inspect(|_| drop(entry)).boxed_local());
-        pending.with_borrow_mut(|pending| pending.insert(key.clone(), Rc::downgrade(&group)));
-        group
-    });
+    let group =
+        share(pending, key, |entry| Group::start(start().inspect(|_| drop(entry)).boxed_local()));
     let slot = group.borrow_mut().waiting.insert(None);
     SharedFuture { group, slot }
 }
@@ -111,16 +123,16 @@ impl<T> Drop for SharedFuture<T> {
     }
 }
 
-/// Removes a future from the map when it completes or is dropped.
-struct Entry<K: Ord + 'static, T: 'static> {
-    pending: &'static LocalKey<PendingFutures<K, T>>,
+/// Removes a value from its map when it is dropped.
+pub struct Entry<K: Ord + 'static, V: 'static> {
+    values: &'static LocalKey<SharedValues<K, V>>,
     key: K,
 }
 
-impl<K: Ord, T> Drop for Entry<K, T> {
+impl<K: Ord, V> Drop for Entry<K, V> {
     fn drop(&mut self) {
         // The map is already gone if the thread is exiting.
-        _ = self.pending.try_with(|pending| pending.borrow_mut().remove(&self.key));
+        _ = self.values.try_with(|values| values.borrow_mut().remove(&self.key));
     }
 }
 

@@ -128,7 +128,7 @@ impl Credentials {
             }
             (Authorization::Password { user, .. }, _) if !is_enabled && !exists(user) => None,
             (Authorization::Password { user, password }, _) => {
-                match api.verify_password(self.remote, user, password).await {
+                match api.verify_password(self.remote, user, password, Confirm::Always).await {
                     Ok(checked) => checked.map(|checked| checked.user),
                     Err(PasswordError::Wrong | PasswordError::NoPassword) => {
                         return Err(V2AccessError::Unauthorized);

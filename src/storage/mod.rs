@@ -28,6 +28,7 @@ pub mod etcd_db;
 pub mod etcd_dir;
 pub mod fingerprints;
 pub mod frame;
+pub mod freshness_record;
 pub mod known_peers;
 pub mod member_init;
 pub mod mvcc;

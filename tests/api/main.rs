@@ -21,6 +21,7 @@ mod permissions;
 mod poll_loops;
 mod request_limits;
 mod rest_api;
+mod rest_catch_up;
 mod rest_poll;
 mod rest_ttl;
 mod routes;

@@ -12,7 +12,7 @@ use test_support::{
 
 use crate::rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send};
 
-fn revision_of(response: &Response) -> u64 {
+pub fn revision_of(response: &Response) -> u64 {
     response.header("Callboard-Revision").expect("a revision").parse().unwrap()
 }
 
@@ -21,7 +21,7 @@ fn wait_for_state(key: &str, tag: &str, timeout: &str) -> Request {
 }
 
 /// Sends a request, runs `change` once it is waiting, and returns the response.
-fn while_waiting(addr: SocketAddr, request: &Request, change: impl FnOnce()) -> Response {
+pub fn while_waiting(addr: SocketAddr, request: &Request, change: impl FnOnce()) -> Response {
     let await_watchers = |count: u8| {
         for metric in ["watcher", "watch_stream"] {
             let line = format!("\netcd_debugging_mvcc_{metric}_total {count}\n");

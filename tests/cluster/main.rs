@@ -29,4 +29,5 @@ mod rejoin;
 mod rolling_options;
 mod snapshot_state;
 mod snapshot_transfer;
+mod stale_reads;
 mod tls_peers;

@@ -130,6 +130,9 @@ pub struct GlobalArgs {
     /// Whether the command runs until it is stopped, and therefore outlasts an overload.
     #[arg(skip)]
     pub is_long_running: bool,
+    /// The command's `--max-stale`.
+    #[arg(skip)]
+    pub max_stale: Option<Duration>,
 }
 
 impl GlobalArgs {

@@ -112,6 +112,7 @@ fn execute(
     global.is_etcdctl = program != Program::Callboard;
     if let AnyCommand::Client(command) = &command {
         global.observer_agent = command.observer_agent();
+        global.max_stale = command.max_stale();
         global.is_long_running = command.is_long_running() && !global.is_etcdctl;
     }
     global.endpoints = split_endpoints(&global.endpoints);

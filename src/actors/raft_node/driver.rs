@@ -77,6 +77,8 @@ pub struct RaftDriver {
     /// Callers whose proposals are in the log, but were not sent to the Store yet.
     proposing: AscendingMap<ProposalId, ProposeReply>,
     reading: AscendingMap<ReadId, ReplySender<Result<Index, ReadError>>>,
+    /// The last read that the member has made for itself.
+    probe: Option<ReadId>,
     turn_inputs: usize,
     turn_bytes: usize,
     /// The timestamp shared by all proposals of the turn, set by the first one.
@@ -105,6 +107,7 @@ impl RaftDriver {
             next_read: 0,
             proposing: AscendingMap::default(),
             reading: AscendingMap::default(),
+            probe: None,
             turn_inputs: 0,
             turn_bytes: 0,
             turn_time: None,
@@ -246,7 +249,8 @@ impl RaftDriver {
                 }
             }
             RaftEffect::ReadFailed(ids, error) => {
-                status.reads_failed.fetch_add(ids.len() as u64, Ordering::Relaxed);
+                let of_clients = ids.iter().filter(|&&id| Some(id) != self.probe).count();
+                status.reads_failed.fetch_add(of_clients as u64, Ordering::Relaxed);
                 for caller in ids.into_iter().filter_map(|id| self.reading.remove(id)) {
                     _ = caller.send(Err(error)); // the receiver may be dropped
                 }
@@ -415,6 +419,11 @@ impl RaftDriver {
             return Err(ProposeError::NoSpace);
         }
         Ok((data.len(), RaftInput::Propose { id, data, members }))
+    }
+
+    /// Leaves the next read out of the count of failed reads.
+    pub fn mark_next_read_as_probe(&mut self) {
+        self.probe = Some(ReadId(self.next_read));
     }
 
     /// Obtains a read index for `caller`.

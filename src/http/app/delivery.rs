@@ -1,5 +1,6 @@
 //! The middleware that keeps an HTTP/1 connection usable: it discards the request bodies that no
-//! handler has read, and tells the connection's stream about each response.
+//! handler has read, and tells the connection's stream about each response. On a member without a
+//! leader, a failure releases the connection instead.
 
 use std::mem;
 
@@ -15,6 +16,7 @@ use crate::http::{
     body,
     connection::{ConnectionState, end_with_connection},
     gateway::websocket,
+    routing::api_of,
     v2,
 };
 
@@ -35,6 +37,10 @@ pub async fn deliver(
         request.extensions_mut().insert(payload);
     }
     let (request, mut response) = next.call(request).await?.into_parts();
+    if response.status().is_server_error() && api_of(&request).has_no_leader() {
+        // Behind a balancer of connections, the client would otherwise stay on this member.
+        response.head_mut().set_connection_type(ConnectionType::Close);
+    }
     // With HTTP/2, an unread body does not affect other requests.
     if let Some(connection) = ConnectionState::of(&request) {
         // A WebSocket request is unbounded, so its connection is closed after the response.

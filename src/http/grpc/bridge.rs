@@ -1,7 +1,7 @@
 //! Passes non-gRPC HTTP/2 requests to the application.
 //!
 //! Bodies are streamed in both directions under HTTP/2 flow control. Headers specific to an
-//! HTTP/1.1 connection are dropped.
+//! HTTP/1.1 connection are dropped, and `Connection: close` becomes GOAWAY.
 
 use std::{
     future::poll_fn,
@@ -41,9 +41,9 @@ use crate::{
 const HOP_BY_HOP: [&str; 6] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
-/// Handles a non-gRPC request. `_open` counts it as in flight until the response is sent.
+/// Handles a non-gRPC request. `open` counts it as in flight until the response is sent.
 pub async fn handle(
-    _open: OpenCall,
+    open: OpenCall,
     context: Rc<GrpcContext>,
     (from, tracked): (ClientInfo, Rc<TrackedConnection>),
     request: Request<RecvStream>,
@@ -71,7 +71,11 @@ pub async fn handle(
         }
     };
 
-    _ = send(response, is_head, stall_timer, &mut respond).await; // fails only if the client is gone
+    let keeps_connection = response.head().keep_alive();
+    // Sending fails only if the client is gone.
+    if send(response, is_head, stall_timer, &mut respond).await.is_ok() && !keeps_connection {
+        open.release_connection();
+    }
 }
 
 /// Converts the request for the HTTP/1.1 handlers. Returns `None` if it has no target.

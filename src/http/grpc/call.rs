@@ -112,9 +112,7 @@ async fn run_unary(
     let outcome = {
         let mut rpc_future = pin!(async {
             let request = poll_fn(|cx| incoming.poll_single(cx)).await?;
-            if metadata.caller.has_leader && context.api.has_no_leader() {
-                return Err(RpcError::NoLeader);
-            }
+            context.api.require_leader(&metadata.caller)?;
             let Method::Unary(rpc) = method else {
                 return health::check(&context.api, request).map(EncodedResponse::from);
             };
@@ -131,6 +129,7 @@ async fn run_unary(
         })
         .await?
     };
+    responder.stale_age = metadata.caller.stale_age();
     match outcome {
         Ok(EncodedResponse::Whole(frame)) if frame.is_empty() => {
             responder.send_error(&codec::too_long())

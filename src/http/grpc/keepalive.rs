@@ -38,6 +38,8 @@ pub struct ConnectionActivity {
     /// Whether h2 has finished setting up the connection. See
     /// [`MonitoredStream::is_write_vectored`].
     pub is_h2_ready: Cell<bool>,
+    /// Whether the client should use another connection for its next requests.
+    pub is_released: Cell<bool>,
 }
 
 /// A guard that counts a call as in flight until dropped.
@@ -49,6 +51,11 @@ impl OpenCall {
     pub fn new(activity: &Rc<ConnectionActivity>) -> OpenCall {
         activity.calls.set(activity.calls.get() + 1);
         OpenCall(Rc::clone(activity))
+    }
+
+    /// Makes the connection send GOAWAY with its next frame. Its open streams continue.
+    pub fn release_connection(&self) {
+        self.0.is_released.set(true);
     }
 }
 

@@ -7,12 +7,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, reque
 use crate::{
     http::{
         cors::{Cors, RequestView},
+        stale::parse_max_stale,
         v3::error::{Code, RpcError},
     },
     service::{
         auth::{bare_token, certificate::ClientInfo},
         caller::RequestContext,
         rpc_metrics::{ClientMetrics, GrpcMetrics},
+        staleness::MaxStale,
     },
 };
 
@@ -157,6 +159,11 @@ impl Metadata {
                 });
             }
         };
+        let max_stale = headers.max_stale.map(|value| parse_max_stale(value.as_bytes()));
+        let max_stale = max_stale.transpose().map_err(|_| {
+            let error = RpcError::new(Code::InvalidArgument, "malformed callboard-max-stale");
+            InvalidCall::new(StatusCode::OK, error)
+        })?;
         let certificate = from
             .certificate
             .clone()
@@ -165,6 +172,7 @@ impl Metadata {
         let caller = RequestContext {
             token: token.map(|value| bare_token(value.as_bytes())),
             has_leader: text(headers.has_leader) == "true",
+            max_stale: max_stale.map(MaxStale::new),
             is_go_client: head.headers.contains_key(CLIENT_API_VERSION),
             remote: from.address,
             certificate,
@@ -184,6 +192,7 @@ struct CallHeaders<'a> {
     content_type: Option<&'a HeaderValue>,
     encoding: Option<&'a HeaderValue>,
     has_leader: Option<&'a HeaderValue>,
+    max_stale: Option<&'a HeaderValue>,
     timeout: Option<&'a HeaderValue>,
     token: Option<&'a HeaderValue>,
 }
@@ -195,6 +204,7 @@ impl<'a> CallHeaders<'a> {
         for (name, value) in headers {
             let field = match name.as_str() {
                 "authorization" => &mut found.authorization,
+                "callboard-max-stale" => &mut found.max_stale,
                 "content-type" => &mut found.content_type,
                 "grpc-encoding" => &mut found.encoding,
                 "grpc-timeout" => &mut found.timeout,

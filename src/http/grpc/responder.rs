@@ -32,6 +32,7 @@ use crate::{
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+const STALE: HeaderName = HeaderName::from_static("callboard-stale");
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -60,6 +61,8 @@ pub struct GrpcResponder {
     metrics: Option<CallMetricsGuard>,
     /// Whether the client was built for etcd 3.5 or older.
     is_client_before_3_6: bool,
+    /// The age in seconds, if the response has stale data.
+    pub stale_age: Option<u64>,
 }
 
 impl GrpcResponder {
@@ -69,7 +72,14 @@ impl GrpcResponder {
         stall_timer: StallTimer,
         is_client_before_3_6: bool,
     ) -> GrpcResponder {
-        GrpcResponder { respond, stream: None, stall_timer, metrics: None, is_client_before_3_6 }
+        GrpcResponder {
+            respond,
+            stream: None,
+            stall_timer,
+            metrics: None,
+            is_client_before_3_6,
+            stale_age: None,
+        }
     }
 
     /// Returns the status code for an error. When a learner rejects a request, clients built for
@@ -143,7 +153,13 @@ impl GrpcResponder {
     fn stream(&mut self) -> Result<&mut SendStream<TrackedBytes>, ClientGone> {
         match &mut self.stream {
             Some(stream) => Ok(stream),
-            none => Ok(none.insert(self.respond.send_response(head(StatusCode::OK), false)?)),
+            none => {
+                let mut head = head(StatusCode::OK);
+                if let Some(age) = self.stale_age {
+                    head.headers_mut().insert(STALE, age.into());
+                }
+                Ok(none.insert(self.respond.send_response(head, false)?))
+            }
         }
     }
 

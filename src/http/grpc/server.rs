@@ -124,7 +124,7 @@ async fn accept_requests<S>(
     // h2 limits only the resets that it reads in one poll.
     let mut excess_resets = 0_usize;
     poll_fn(|cx| {
-        if !is_stopping && stopping.as_mut().poll(cx).is_ready() {
+        if !is_stopping && (activity.is_released.get() || stopping.as_mut().poll(cx).is_ready()) {
             is_stopping = true;
             connection.graceful_shutdown();
         }

@@ -50,9 +50,10 @@ pub(super) async fn handle(
     incoming: GrpcRequestStream,
     mut responder: GrpcResponder,
 ) -> Result<(), ClientGone> {
-    if metadata.caller.has_leader && context.api.has_no_leader() {
-        return responder.send_error(&RpcError::NoLeader);
+    if let Err(error) = context.api.require_leader(&metadata.caller) {
+        return responder.send_error(&error.into());
     }
+    responder.stale_age = metadata.caller.stale_age();
     let mut cancel = CancelConditions::new(&context.api, metadata);
     match run(context, method, metadata, incoming, &mut responder, &mut cancel).await {
         Ok(()) => responder.finish(),
@@ -174,7 +175,15 @@ struct CancelConditions {
 impl CancelConditions {
     fn new(api: &Arc<ApiContext>, metadata: &Metadata) -> CancelConditions {
         let (shutdown_api, leader_api) = (Arc::clone(api), Arc::clone(api));
-        let no_leader = async move { leader_api.leader_lost().await };
+        let is_stale = metadata.caller.stale_age().is_some();
+        let no_leader = async move {
+            // Only its headers say that a stream is stale, so it ends even if a leader returns.
+            if is_stale {
+                sleep(leader_api.leaderless_max()).await
+            } else {
+                leader_api.leader_lost().await
+            }
+        };
         CancelConditions {
             wakes: WakeTracker::default(),
             reset_wakes: WakeTracker::default(),

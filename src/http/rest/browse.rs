@@ -30,7 +30,15 @@ impl RestRequest {
     /// Lists the direct children of a folder:
     /// `{"revision":…,"keys":…,"entries":[{"folder":…,"keys":…},{"key":…}]}`.
     pub(super) async fn list_folder(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["folders", "limit", "after", "serializable", "preview", "ttl"])?;
+        self.params.allow_only(&[
+            "folders",
+            "limit",
+            "after",
+            "serializable",
+            "max_stale",
+            "preview",
+            "ttl",
+        ])?;
         self.reject_conditions()?;
         if !self.key.is_empty() && !self.key.ends_with(b"/") {
             return Err(RestError::bad("a folder name must end with a slash"));
@@ -90,8 +98,8 @@ impl RestRequest {
 
     /// Returns the keys that contain a substring, without values.
     pub(super) async fn search(self) -> Result<ApiResponse, RestError> {
-        const NAMES: [&str; 6] =
-            ["prefix", "contains", "keys_only", "limit", "after", "serializable"];
+        const NAMES: [&str; 7] =
+            ["prefix", "contains", "keys_only", "limit", "after", "serializable", "max_stale"];
         self.params.allow_only(&NAMES)?;
         self.reject_conditions()?;
         if !self.params.prefix || !self.params.keys_only {

@@ -57,7 +57,7 @@ impl HttpCaller {
             Box::pin(self.check_password(api)).await?;
         } else if self.context.token.is_some() {
             let token = pin!(api.wait_for_token(&self.context).map(Ok));
-            Box::pin(poll.read(api, token)).await?;
+            Box::pin(poll.read(api, None, token)).await?;
         }
         Ok(())
     }
@@ -66,7 +66,10 @@ impl HttpCaller {
     pub async fn check_password(&mut self, api: &ApiContext) -> Result<(), RestError> {
         let Some((user, password)) = self.password.take() else { return Ok(()) };
         let remote = self.context.remote.map(|remote| remote.ip());
-        match api.verify_password(remote, &user, &password).await {
+        match api
+            .verify_password(remote, &user, &password, api.confirmation_for(&self.context))
+            .await
+        {
             Ok(checked) => {
                 self.context.authenticated = checked.map(|checked| checked.user);
                 Ok(())

@@ -3,7 +3,7 @@
 
 use actix_http::header::{self, HeaderMap, HeaderName};
 
-use super::RestError;
+use super::{RestError, folder::FolderTag};
 use crate::http::v3::pb::etcdserverpb::{
     Compare,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -20,6 +20,8 @@ const TAGS_MAX: usize = 32;
 pub struct Conditions {
     if_match: Option<EntityTags>,
     if_none_match: Option<EntityTags>,
+    /// The tags of folders in `If-None-Match`.
+    pub(super) folder_tags: Vec<FolderTag>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +48,7 @@ impl Conditions {
             // Weak tags never match in `If-Match`: the client's copy was modified in transit.
             if_match: parse_tags(headers, &header::IF_MATCH, false)?,
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
+            folder_tags: folder_tags(headers),
         })
     }
 
@@ -76,6 +79,12 @@ impl Conditions {
             (None, Some(EntityTags::Revisions(tags))) => tags.contains(&ABSENT),
             (None, _) => false,
         }
+    }
+
+    /// Returns a revision in `If-None-Match` that is newer than `revision`.
+    pub fn known_after(&self, revision: i64) -> Option<i64> {
+        let Some(EntityTags::Revisions(tags)) = &self.if_none_match else { return None };
+        tags.iter().copied().find(|&tag| tag > revision)
     }
 
     /// Whether a key with this revision may be written. `None` means the key does not exist.
@@ -154,6 +163,14 @@ fn parse_tags(
         (false, true) if headers.contains_key(name) => return Err(malformed()),
         (false, true) => None,
     })
+}
+
+fn folder_tags(headers: &HeaderMap) -> Vec<FolderTag> {
+    let tags = headers.get_all(header::IF_NONE_MATCH).flat_map(|value| {
+        let mut list = value.as_bytes();
+        std::iter::from_fn(move || next_tag(&mut list).ok()?)
+    });
+    tags.filter_map(|tag| FolderTag::parse(tag.text)).collect()
 }
 
 /// An entity tag.

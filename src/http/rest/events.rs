@@ -6,6 +6,8 @@
 //! idle. A client that reconnects with `Last-Event-ID` therefore receives every change at least
 //! once, and its ID rarely predates the retained history. If it does, the stream restarts with a
 //! list of all keys.
+//!
+//! The events `stale` and `current` tell when the member is cut off, and when it has caught up.
 
 use std::{
     pin::{Pin, pin},
@@ -14,7 +16,7 @@ use std::{
 };
 
 use actix_http::{
-    StatusCode,
+    ConnectionType, StatusCode,
     header::{self, HeaderValue},
 };
 use bytes::Bytes;
@@ -24,7 +26,10 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::{RestError, RestRequest, listing::push_key_value, params::ValueFormat};
+use super::{
+    RestError, RestRequest, freshness::FreshnessEvents, listing::push_key_value,
+    params::ValueFormat,
+};
 use crate::http::{
     json,
     response::{self, ApiBody, ApiResponse},
@@ -50,7 +55,15 @@ impl RestRequest {
     /// Streams all changes after a revision. With `list`, all existing keys are sent first,
     /// followed by a `synced` event.
     pub(super) async fn events(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "since", "list", "keys_only", "values"])?;
+        self.params.allow_only(&[
+            "prefix",
+            "wait",
+            "since",
+            "list",
+            "keys_only",
+            "values",
+            "max_stale",
+        ])?;
         self.reject_conditions()?;
         let last_event_revision = match &self.last_event_id {
             None => None,
@@ -96,9 +109,14 @@ impl RestRequest {
         let later = stream::unfold(sse_stream, async |mut sse_stream| {
             Some((sse_stream.next().await?, sse_stream))
         });
-        let body = stream::iter([created]).chain(later);
-        let body = ApiBody::stream(body);
+        let events = stream::iter([created]).chain(later);
+        let freshness = FreshnessEvents::new(&self.api, self.caller.max_stale.clone());
+        let body = ApiBody::stream(freshness.add_to(events));
         let mut response = response::with_body(StatusCode::OK, "text/event-stream", body);
+        if self.max_stale().is_some() {
+            // If the stream ends at the bound, a new connection may lead to another member.
+            response.head_mut().set_connection_type(ConnectionType::Close);
+        }
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         Ok(response)
@@ -120,8 +138,10 @@ impl RestRequest {
         };
         // If the read is rejected, as on a learner, the client can still wait for the revision.
         let range = pin!(self.rpcs.range(&self.caller, request).map(|range| Ok(range.ok())));
-        let header = self.poll.read(&self.api, range).await?.and_then(|range| range.message.header);
-        Ok(header.is_some_and(|header| revision > header.revision))
+        let range = self.poll.read(&self.api, self.max_stale(), range).await?;
+        let header = range.and_then(|range| range.message.header);
+        Ok(self.caller.stale_age().is_none()
+            && header.is_some_and(|header| revision > header.revision))
     }
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further

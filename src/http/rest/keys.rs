@@ -32,7 +32,7 @@ pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
 impl RestRequest {
     pub(super) async fn get(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "rev", "serializable", "wait", "ttl"])?;
+        self.params.allow_only(&["prefix", "rev", "serializable", "max_stale", "wait", "ttl"])?;
         self.params.shows_ttl()?;
         let range = self.read_key(self.params.serializable).await?;
         self.key_response(&range).await

@@ -17,7 +17,7 @@ use crate::http::{
 };
 
 /// A page ends once it reaches this size, even if the client's limit allows more keys.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 impl RestRequest {
     /// Returns the keys in order: `{"revision":…,"keys":[{…}],"next":"/kv?…"}`. If there are more
@@ -30,6 +30,7 @@ impl RestRequest {
             "keys_only",
             "rev",
             "serializable",
+            "max_stale",
             "wait",
             "values",
             "ttl",
@@ -107,7 +108,10 @@ impl RestRequest {
     pub(super) fn options_query(&self) -> String {
         let params = &self.params;
         let preview = format!("&preview={}", params.preview);
+        let max_stale =
+            format!("&max_stale={}", params.max_stale.unwrap_or_default().as_secs_f64());
         let options = [
+            (params.max_stale.is_some(), max_stale.as_str()),
             (params.serializable, "&serializable"),
             (params.values == ValueFormat::Text, "&values=text"),
             (params.shows_ttl() == Ok(true), "&ttl"),
@@ -153,12 +157,13 @@ pub(super) fn push_key_value(
     out.extend_from_slice(br#""key":"#);
     json::push_string(out, encode_key(key_value.key).as_bytes());
     for (name, number) in [
-        ("create_revision", key_value.create_revision),
-        ("mod_revision", key_value.mod_revision),
-        ("version", key_value.version),
+        (r#","create_revision":"#, key_value.create_revision),
+        (r#","mod_revision":"#, key_value.mod_revision),
+        (r#","version":"#, key_value.version),
     ] {
         if number != 0 {
-            out.extend_from_slice(format!(",\"{name}\":{number}").as_bytes());
+            out.extend_from_slice(name.as_bytes());
+            json::push_i64(out, number);
         }
     }
     if key_value.lease != 0 {

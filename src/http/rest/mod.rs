@@ -28,20 +28,24 @@ use super::{
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
     routing::{Api, path_tail, strip_scope},
+    stale,
     v3::{RpcHandlers, error::RpcError, pb::etcdserverpb::RangeRequest},
 };
 use crate::{
     audit_log::AuditedOperation,
     command::prefix_range_end,
     metrics::V2RequestKind,
-    service::{ApiContext, caller::RequestContext},
+    service::{ApiContext, caller::RequestContext, staleness::MaxStale},
 };
 
 pub mod browse;
 mod caller;
+mod changes;
 pub mod conditions;
 mod error;
 pub mod events;
+mod folder;
+mod freshness;
 pub mod keys;
 pub mod listing;
 pub mod params;
@@ -117,6 +121,8 @@ async fn handle(
         Err(error) => return error.to_response().map_into_boxed_body(),
     };
     let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
+    let max_stale = parsed.params.max_stale.map(MaxStale::new);
+    caller.context.max_stale.clone_from(&max_stale);
     let response = pin!(async {
         let result = async {
             caller.authenticate(&api, parsed.poll).await?;
@@ -124,7 +130,10 @@ async fn handle(
             parsed.dispatch(verb, body).await
         };
         let (response, kind) = match result.await {
-            Ok(response) => (response, kind),
+            Ok(mut response) => {
+                stale::mark(&api, max_stale.as_deref(), &mut response);
+                (response, kind)
+            }
             Err(error) => (caller.error_response(&error), V2RequestKind::Rejected),
         };
         api.monitoring.metrics.count_kv_request(kind, response.status().as_u16());
@@ -191,10 +200,13 @@ impl RestRequest {
             return Box::pin(self.change(verb, body)).await;
         }
         if !(wait || serializable || self.wants_events) {
-            let api = Arc::clone(&self.api);
-            return availability::read(&api, Box::pin(self.read()).as_mut()).await;
+            let (api, accepts_stale) = (Arc::clone(&self.api), self.max_stale().is_some());
+            return availability::read(&api, accepts_stale, Box::pin(self.read()).as_mut()).await;
         }
         self.api.require_data().map_err(RpcError::from)?;
+        if let Some(max_stale) = self.max_stale().filter(|_| serializable) {
+            max_stale.check(&self.api).map_err(RpcError::from)?;
+        }
         if (wait || self.wants_events) && !prefix && self.key.ends_with(b"/") {
             return Box::pin(self.watch_folder_key()).await;
         }
@@ -239,6 +251,8 @@ impl RestRequest {
         let Params { prefix, wait, folders, .. } = self.params;
         if wait && !prefix && self.conditions.is_only_none_match() {
             Box::pin(self.wait_for_state()).await
+        } else if wait && self.conditions.is_only_none_match() {
+            Box::pin(self.wait_for_folder()).await
         } else if wait {
             self.wait_for_events().await.map_err(RestError::with_listing_advice)
         } else if self.wants_events {
@@ -252,6 +266,10 @@ impl RestRequest {
         } else {
             Box::pin(self.get()).await
         }
+    }
+
+    fn max_stale(&self) -> Option<&MaxStale> {
+        self.caller.max_stale.as_deref()
     }
 
     /// Counts a body towards `--max-response-bytes` until it is sent.

@@ -4,17 +4,17 @@
 use std::{borrow::Cow, time::Duration};
 
 use super::RestError;
-use crate::http::{long_poll, path};
+use crate::http::{long_poll, path, stale};
 
 /// Default number of keys per page of a listing.
 const LIMIT_DEFAULT: i64 = 1000;
 /// Maximum number of keys per page that a client can request.
-const LIMIT_MAX: i64 = 10_000;
+pub const LIMIT_MAX: i64 = 10_000;
 /// Maximum length of a value preview in bytes.
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 17] = [
+pub const PARAMETER_NAMES: [&str; 18] = [
     "after",
     "contains",
     "folders",
@@ -23,6 +23,7 @@ pub const PARAMETER_NAMES: [&str; 17] = [
     "lease",
     "limit",
     "list",
+    "max_stale",
     "prefix",
     "preview",
     "rev",
@@ -35,7 +36,7 @@ pub const PARAMETER_NAMES: [&str; 17] = [
 ];
 
 /// The encoding of values in JSON.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ValueFormat {
     Base64,
     /// UTF-8 values as strings in `value`, others as base64 in `value_base64`.
@@ -59,6 +60,8 @@ pub struct Params {
     pub rev: i64,
     /// `serializable`: read this member's applied state, which may be stale.
     pub serializable: bool,
+    /// `max_stale`: without a leader, accept this member's copy up to this age.
+    pub max_stale: Option<Duration>,
     /// `lease`: the key is deleted when this lease expires; 0 for none.
     pub lease: i64,
     /// The hexadecimal reading of `lease`, if it is also valid in the CLI's notation. It applies if
@@ -95,6 +98,7 @@ impl Default for Params {
             keys_only: false,
             rev: 0,
             serializable: false,
+            max_stale: None,
             lease: 0,
             hex_lease: None,
             ttl: None,
@@ -146,6 +150,10 @@ impl Params {
                 let timeout = long_poll::parse_timeout(&value.unwrap_or_default());
                 self.timeout = Some(timeout.map_err(|error| RestError::bad(error.to_string()))?);
             }
+            "max_stale" => {
+                let bound = stale::parse_max_stale(&value.unwrap_or_default());
+                self.max_stale = Some(bound.map_err(|error| RestError::bad(error.to_string()))?);
+            }
             "values" => self.values = value_format(&value.unwrap_or_default())?,
             "preview" => self.preview = number(name, value, 1)?.min(PREVIEW_BYTES_MAX) as usize,
             _ => return Err(unknown()),
@@ -165,6 +173,11 @@ impl Params {
                 Err(RestError::bad(format!("parameter {name} does not apply to this request")))
             }
         }
+    }
+
+    /// Returns `limit`, if the request has it.
+    pub fn given_limit(&self) -> Option<usize> {
+        self.given_names.contains(&"limit").then_some(self.limit as usize)
     }
 
     /// Returns the `ttl` of a write in seconds.
@@ -292,6 +305,9 @@ mod tests {
             "timeout=0",
             "values",
             "values=hex",
+            "max_stale",
+            "max_stale=-1s",
+            "max_stale=1d",
             "preview=0",
             "key=a&key=b",
             "wait&wait",

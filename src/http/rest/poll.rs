@@ -1,51 +1,54 @@
-//! Long polls: for the next change after a revision, or for a key's state to differ from the
+//! Long polls: for the changes after a revision, or for a key or a folder to differ from the
 //! client's copy.
 
 use std::{pin::pin, rc::Rc};
 
-use actix_http::StatusCode;
-use bytes::Bytes;
+use actix_http::{StatusCode, header};
 use smallvec::smallvec;
 
 use super::{
     RestError, RestRequest,
-    events::{name_of, push_event},
+    changes::ChangeEncoder,
+    folder::{FolderList, FolderQuery, SharedFolder, TooLarge},
     keys::{not_found, set_etag, set_revision_header},
-    params::ValueFormat,
+    params::LIMIT_MAX,
 };
 use crate::{
+    actors::mailbox::pacing,
     command::KeyRange,
     http::{
-        json,
         long_poll::{self, PollPermit, REVISION},
         response::{self, ApiResponse},
         v3::{
             error::RpcError,
-            pb::{Event, KeyValue, etcdserverpb::RangeRequest},
+            pb::{KeyValue, etcdserverpb::RangeRequest},
         },
     },
     metrics::GaugeGuard,
     service::{
-        access::Confirm,
         activity::{
             trace,
             watchers::{Interest, Selection, WatcherGuard},
         },
         feed::{ChangePoll, PolledChange},
     },
-    storage::mvcc::{
-        record::{KeyRecord, RevisionRecord},
-        watch::Topic,
-    },
+    storage::mvcc::{auth::KeySpan, watch::Topic},
     types::Revision,
 };
 
 impl RestRequest {
-    /// Returns the changes of the next revision that has any:
-    /// `{"revision":…,"events":[{"type":"put",…}]}`. At the timeout, returns the revision up to
-    /// which there are none.
+    /// Returns the changes of the next revision that has any or, with `limit`, of all that are
+    /// waiting. At the timeout, returns the revision up to which there are none.
     pub(super) async fn wait_for_events(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "since", "timeout", "values"])?;
+        self.params.allow_only(&[
+            "prefix",
+            "wait",
+            "since",
+            "timeout",
+            "values",
+            "limit",
+            "max_stale",
+        ])?;
         self.reject_conditions()?;
         self.authorize_poll().await?;
         let has_timeout = self.params.timeout.is_some();
@@ -105,8 +108,8 @@ impl RestRequest {
 
     /// Authorizes a poll. It may outlive its token, so later checks use the user instead.
     async fn authorize_poll(&mut self) -> Result<(), RpcError> {
-        let keys = self.key_range();
-        let user = self.api.require_watch(&self.caller, &keys, Confirm::Always).await?;
+        let (keys, confirm) = (self.key_range(), self.api.confirmation_for(&self.caller));
+        let user = self.api.require_watch(&self.caller, &keys, confirm).await?;
         self.caller.authenticated = user;
         Ok(())
     }
@@ -118,7 +121,8 @@ impl RestRequest {
             request: self,
             _permit: PollPermit::acquire(api)?,
             _gauge: GaugeGuard::new(&api.monitoring.metrics.watch_streams),
-            poll: ChangePoll::new(api, Topic::Keys(keys.clone()), after),
+            poll: ChangePoll::new(api, Topic::Keys(keys.clone()), after)
+                .needing_leader(self.max_stale().is_none()),
             keys,
         })
     }
@@ -137,33 +141,36 @@ impl RestRequest {
             return Ok(long_poll::timed_out(revision.0 as i64));
         };
         listing.set_live(false);
-        let (record, values) = (&change.shared.record, self.params.values);
-        if change.bodies[values as usize].get().is_none() {
-            let written = record.changes.iter().filter_map(|change| change.after.as_ref());
-            let len =
-                if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
-            api.limits.events.wait_for_room(len).await;
-        }
-        let body = change.bodies[values as usize]
-            .get_or_init(|| api.limits.events.track(events_json(record, &watch.keys, values)));
-        let mut response = response::json(StatusCode::OK, body.clone());
-        trace::attach(listing.receipt(record.revision));
-        response::set_number(&mut response, &REVISION, record.revision.0);
+        let encoder = ChangeEncoder { api, keys: &watch.keys, values: self.params.values };
+        let (body, revision) = if let Some(limit) = self.params.given_limit() {
+            let batch = Box::pin(encoder.batch(&change, limit, watch.poll.cursor().started)).await;
+            (batch.body, batch.revision)
+        } else {
+            (encoder.revision(&change).await, change.shared.record.revision)
+        };
+        let mut response = response::json(StatusCode::OK, body);
+        trace::attach(listing.receipt(revision));
+        response::set_number(&mut response, &REVISION, revision.0);
         long_poll::forbid_caching(&mut response);
         Ok(response)
     }
 
     /// Returns the key as soon as it does not match `If-None-Match`, or 304 at the timeout.
     pub(super) async fn wait_for_state(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "timeout", "ttl"])?;
+        self.params.allow_only(&["prefix", "wait", "timeout", "ttl", "max_stale"])?;
         self.params.shows_ttl()?;
         self.authorize_poll().await?;
-        let mut range = self.poll.read(&self.api, pin!(self.read_key(false))).await?;
+        let mut range =
+            self.poll.read(&self.api, self.max_stale(), pin!(self.read_key(false))).await?;
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
+        // A stale member must not replace a copy that the client has from a later state.
+        let newer_tag = |revision: Revision| {
+            self.caller.stale_age().and(self.conditions.known_after(revision.0 as i64))
+        };
         let revision = loop {
             let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
             let after = Revision(range.header.map_or(0, |header| header.revision) as u64);
-            if !self.conditions.is_known_state(exists) {
+            if !self.conditions.is_known_state(exists) && newer_tag(after).is_none() {
                 break after;
             }
             listing.advance(after);
@@ -177,7 +184,12 @@ impl RestRequest {
             // This member's state is at least as new as that of the first, linearizable read.
             range = self.read_key(true).await?;
         };
-        let mut response = if range.kvs.is_empty() {
+        let mut response = if let Some(tag) = newer_tag(revision) {
+            let mut response = response::empty(StatusCode::NOT_MODIFIED);
+            set_etag(&mut response, tag);
+            set_revision_header(&mut response, range.header.as_ref());
+            response
+        } else if range.kvs.is_empty() {
             let mut response = if self.conditions.is_known_state(None) {
                 response::empty(StatusCode::NOT_MODIFIED)
             } else {
@@ -194,6 +206,77 @@ impl RestRequest {
         long_poll::forbid_caching(&mut response);
         Ok(response)
     }
+
+    /// Returns the list of a folder as soon as it does not match `If-None-Match`, or 304 at the timeout.
+    pub(super) async fn wait_for_folder(&mut self) -> Result<ApiResponse, RestError> {
+        self.params.allow_only(&[
+            "prefix",
+            "wait",
+            "timeout",
+            "values",
+            "keys_only",
+            "limit",
+            "max_stale",
+        ])?;
+        let (keys, values) = (self.key_range(), self.params.value_format()?);
+        let limit = self.params.given_limit().unwrap_or(LIMIT_MAX as usize);
+        self.authorize_poll().await?;
+        let api = &self.api;
+        let folder = SharedFolder::of(api, FolderQuery { keys: keys.clone(), values, limit });
+        // A stale member must not replace a copy that the client has from a later state.
+        let known_tag = |list: &FolderList| {
+            let is_stale = self.caller.stale_age().is_some();
+            let mut tags = self.conditions.folder_tags.iter().copied();
+            tags.find(|tag| *tag == list.tag || (is_stale && tag.is_newer_than(list)))
+        };
+        let mut revision = Box::pin(self.current_revision()).await?;
+        let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
+        let list = loop {
+            let list = Box::pin(folder.list(api, revision, |list| known_tag(list).is_none())).await;
+            let list = list.map_err(|TooLarge| too_large(limit))?;
+            if is_timed_out || known_tag(&list).is_none() {
+                break list;
+            }
+            drop(list.json); // it is not needed while waiting
+            listing.advance(list.revision);
+            let published = || api.published.state.load().revision;
+            (is_timed_out, revision) = match self.start_poll(list.revision)?.next().await {
+                Ok(Some(change)) => (false, change.shared.record.revision),
+                Ok(None) => (true, published()),
+                Err(RpcError::Compacted) => (false, published()),
+                Err(error) => return Err(error.into()),
+            };
+        };
+        api.reauthorize_watch(self.caller.authenticated.as_ref(), &keys).map_err(RpcError::from)?;
+        let (tag, mut response) = if let Some(tag) = known_tag(&list) {
+            (tag, response::empty(StatusCode::NOT_MODIFIED))
+        } else {
+            let start = format!(r#"{{"revision":{},"#, list.revision.0).into_bytes();
+            (list.tag, response::shared_json(start, list.json.expect("the JSON was requested")))
+        };
+        response::set_header(&mut response, &header::ETAG, tag.to_string().into_bytes());
+        response::set_number(&mut response, &REVISION, list.revision.0);
+        trace::attach(listing.receipt(list.revision));
+        listing.complete();
+        long_poll::forbid_caching(&mut response);
+        Ok(response)
+    }
+
+    /// Returns the revision of a linearizable read, at the pace of a herd.
+    async fn current_revision(&self) -> Result<Revision, RpcError> {
+        let span = KeySpan::of_prefix(&self.key);
+        let read = pin!(self.rpcs.read_part(&self.caller, &span, false, |_, _| 0, |_, _| ()));
+        let ((), header) = self.poll.read(&self.api, self.max_stale(), read).await?;
+        pacing::wait_for_slice().await;
+        Ok(Revision(header.revision as u64))
+    }
+}
+
+fn too_large(limit: usize) -> RestError {
+    RestError::bad(format!(
+        "the folder does not fit in a page of {limit} keys and 4 MiB\nlist it, and then poll for \
+         its changes with ?prefix&wait&since=REVISION&limit=1000, without If-None-Match"
+    ))
 }
 
 /// A request that waits for a change to its keys.
@@ -212,22 +295,9 @@ impl KeyPoll<'_> {
         let api = &self.request.api;
         let user = self.request.caller.authenticated.as_ref();
         let authorize = || Ok(api.reauthorize_watch(user, &self.keys)?);
-        self.request.poll.wait(api, pin!(self.poll.next(api, authorize))).await
+        self.request
+            .poll
+            .wait(api, self.request.max_stale(), pin!(self.poll.next(api, authorize)))
+            .await
     }
-}
-
-/// Encodes the changes of a revision to `keys`.
-fn events_json(record: &RevisionRecord, keys: &KeyRange, values: ValueFormat) -> Bytes {
-    let mut body = br#"{"revision":"#.to_vec();
-    json::push_i64(&mut body, record.revision.0 as i64);
-    body.extend_from_slice(br#","events":["#);
-    let indexes = record.positions_of(keys).filter(|&at| keys.contains(record.changes[at].key()));
-    for (at, event) in indexes.map(|index| Event::of_change(record, index, false)).enumerate() {
-        let comma = if at > 0 { "," } else { "" };
-        body.extend_from_slice(format!(r#"{comma}{{"type":"{}","#, name_of(&event)).as_bytes());
-        push_event(&mut body, &event, Some(values));
-        body.push(b'}');
-    }
-    body.extend_from_slice(b"]}\n");
-    Bytes::from(body)
 }

@@ -247,10 +247,13 @@ impl RestRequest {
             }
         }
         drop(state);
+        if self.caller.stale_age().is_some() {
+            return Ok(ttls); // only the leader knows the others
+        }
         for ids in on_leader.chunks(LEASE_REQUESTS_MAX) {
             let requests = ids.iter().copied().map(LeaseRequest::TimeToLive).collect();
             let states = pin!(self.rpcs.lease_states(requests));
-            for (id, state) in ids.iter().zip(availability::read(&self.api, states).await?) {
+            for (id, state) in ids.iter().zip(availability::read(&self.api, false, states).await?) {
                 if let LeaseState::Active { left, .. } = state {
                     ttls.insert(id.0, left);
                 }

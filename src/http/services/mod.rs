@@ -12,10 +12,8 @@ use actix_web::{
     http::{Method, StatusCode, header},
     web::{self, ServiceConfig},
 };
-use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
 use futures_util::future::OptionFuture;
-use futures_util::stream;
 
 use self::{
     query::{Format, ServicesQuery},
@@ -24,9 +22,10 @@ use self::{
 use super::{
     connection::await_event,
     long_poll::{self, LongPoll, PollPermit},
-    response::{self, ApiBody, ApiResponse, CHUNK_BYTES},
+    response::{self, ApiResponse},
     rest::{HttpCaller, RestError},
     routing::{Api, path_tail},
+    stale,
     v3::{RpcHandlers, error::RpcError},
 };
 use crate::{
@@ -39,6 +38,7 @@ use crate::{
         },
         caller::RequestContext,
         jobs::JOBS,
+        staleness::MaxStale,
     },
     storage::{
         catalog::is_in_spans,
@@ -69,12 +69,17 @@ async fn handle(api: Api, request: HttpRequest, mut caller: HttpCaller) -> HttpR
             Err(error) => return RestError::from(error).to_response().map_into_boxed_body(),
         };
     let (waits, poll) = (query.waits, LongPoll::start(query.timeout));
+    let max_stale = query.max_stale.map(MaxStale::new);
+    caller.context.max_stale.clone_from(&max_stale);
     let response = pin!(async {
         let result = async {
             caller.authenticate(&api, poll).await?;
             let keys = selected_keys(&api, &query);
-            let (api, caller) = (Arc::clone(&api), std::mem::take(&mut caller.context));
-            Ok(ServicesRequest { api, caller, poll, query, keys }.respond().await?)
+            let caller = std::mem::take(&mut caller.context);
+            let mut request = ServicesRequest { api: Arc::clone(&api), caller, poll, query, keys };
+            let mut response = request.respond().await?;
+            stale::mark(&api, max_stale.as_deref(), &mut response);
+            Ok(response)
         };
         result.await.unwrap_or_else(|error: RestError| caller.error_response(&error))
     });
@@ -104,7 +109,11 @@ impl ServicesRequest {
         // index.
         let (rpcs, keys) = (RpcHandlers::new(Arc::clone(api)), &self.keys[0]);
         let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
-        self.poll.read(api, pin!(read)).await?;
+        let max_stale = self.caller.max_stale.as_deref();
+        self.poll.read(api, max_stale, pin!(read)).await?;
+        if let Some(max_stale) = max_stale.filter(|_| query.is_serializable) {
+            max_stale.check(api)?;
+        }
         api.require_data()?;
         // A poll may outlive its token, so later checks use the user instead.
         self.caller.authenticated = api.stream_user(&self.caller)?;
@@ -145,10 +154,10 @@ impl ServicesRequest {
                 tokio::select! {
                     biased;
                     Some(()) = OptionFuture::from(auth_change.as_mut()) => Ok(None),
-                    next = shared.next_view(&view) => next.map(Some),
+                    next = shared.next_view(&view, query.max_stale.is_none()) => next.map(Some),
                 }
             };
-            let woken = self.poll.wait(api, pin!(change)).await?;
+            let woken = self.poll.wait(api, self.caller.max_stale.as_deref(), pin!(change)).await?;
             auth_change = Some(api.next_auth_change());
             let (is_timed_out, permitted) = (woken.is_none(), self.shared_view()?);
             view = match woken.flatten() {
@@ -165,7 +174,9 @@ impl ServicesRequest {
             }
             if is_timed_out {
                 listing.complete();
-                return Ok(long_poll::timed_out(view.revision.0 as i64));
+                return Ok(long_poll::timed_out(
+                    view.revision.0.max(query.since.unwrap_or(0)) as i64
+                ));
             }
         }
     }
@@ -199,7 +210,8 @@ impl ServicesRequest {
         view: &View,
     ) -> Result<bool, RpcError> {
         if since >= view.revision {
-            return Ok(since > view.revision); // a future revision predates a restore
+            // A future revision predates a restore, if this member is current.
+            return Ok(since > view.revision && self.caller.stale_age().is_none());
         }
         let state = self.api.published.state.load_full();
         if since < state.compacted || since >= view.changed_at {
@@ -236,13 +248,8 @@ impl ServicesRequest {
         let json = view.body.take().ok_or(RpcError::TooManyRequests)?;
         trace::attach(listing.receipt(view.revision));
         let start = (self.query.selection.format == Format::Json)
-            .then(|| Bytes::from(format!(r#"{{"revision":{},"#, view.revision.0)));
-        let length = start.as_ref().map_or(0, Bytes::len) + json.len();
-        let chunks = (0..json.len()).step_by(CHUNK_BYTES);
-        let chunks = chunks.map(move |at| json.slice(at..json.len().min(at + CHUNK_BYTES)));
-        let body = Box::pin(stream::iter(start.into_iter().chain(chunks)));
-        let body = ApiBody::Chunked(length as u64, body);
-        Ok(self.with_headers(response::with_body(StatusCode::OK, response::JSON, body), &view))
+            .then(|| format!(r#"{{"revision":{},"#, view.revision.0).into_bytes());
+        Ok(self.with_headers(response::shared_json(start.unwrap_or_default(), json), &view))
     }
 
     fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {

@@ -6,6 +6,7 @@ use actix_http::header::{self, HeaderMap, HeaderName};
 
 use crate::http::{
     long_poll::parse_timeout,
+    stale::parse_max_stale,
     v3::error::{Code, RpcError},
 };
 
@@ -64,6 +65,8 @@ pub struct ServicesQuery {
     pub selection: Selection,
     /// `serializable`: read this member's applied state, which may be stale.
     pub is_serializable: bool,
+    /// `max_stale`: without a leader, accept this member's copy up to this age.
+    pub max_stale: Option<Duration>,
     /// `wait`: respond when the result has changed.
     pub waits: bool,
     /// `timeout`: how long to wait.
@@ -171,6 +174,10 @@ impl ServicesQuery {
                 }
             }
             "serializable" => self.is_serializable = flag()?,
+            "max_stale" => {
+                let bound = parse_max_stale(value.as_bytes());
+                self.max_stale = Some(bound.map_err(|error| invalid(error.to_string()))?);
+            }
             "wait" => self.waits = flag()?,
             "timeout" => {
                 self.timeout = Some(
@@ -180,7 +187,7 @@ impl ServicesQuery {
             "since" => self.since = Some(value.parse().map_err(|_| expected("a revision"))?),
             _ => {
                 return Err(invalid(format!(
-                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, wait, timeout or since"
+                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, timeout or since"
                 )));
             }
         }

@@ -42,8 +42,9 @@ type ViewKey = (usize, Selection, Vec<(Bytes, Option<Bytes>)>);
 thread_local! {
     static VIEWS: RefCell<BTreeMap<Arc<ViewKey>, Weak<SharedView>>> =
         const { RefCell::new(BTreeMap::new()) };
-    /// The next results, by the address of the `SharedView` and the tag from which they differ.
-    static NEXT_VIEWS: PendingFutures<(usize, Rc<str>), Result<View, RpcError>> =
+    /// The next results, by the address of the `SharedView`, the tag from which they differ, and
+    /// whether the wait needs a leader.
+    static NEXT_VIEWS: PendingFutures<(usize, Rc<str>, bool), Result<View, RpcError>> =
         const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -127,11 +128,16 @@ impl SharedView {
     }
 
     /// Waits for a result that differs from `seen`. It may be older than `seen`, if other polls have
-    /// waited for it since before.
-    pub fn next_view(self: &Rc<Self>, seen: &View) -> SharedFuture<Result<View, RpcError>> {
-        shared_future::join(&NEXT_VIEWS, &(Rc::as_ptr(self).addr(), Rc::clone(&seen.etag)), || {
+    /// waited for it since before. With `needs_leader`, fails when the member is cut off.
+    pub fn next_view(
+        self: &Rc<Self>,
+        seen: &View,
+        needs_leader: bool,
+    ) -> SharedFuture<Result<View, RpcError>> {
+        let key = (Rc::as_ptr(self).addr(), Rc::clone(&seen.etag), needs_leader);
+        shared_future::join(&NEXT_VIEWS, &key, || {
             let (shared, etag, revision) = (Rc::clone(self), Rc::clone(&seen.etag), seen.revision);
-            async move { shared.follow(&etag, revision).await }
+            async move { shared.follow(&etag, revision, needs_leader).await }
         })
     }
 
@@ -146,7 +152,12 @@ impl SharedView {
         ranges.collect()
     }
 
-    async fn follow(&self, etag: &str, after: Revision) -> Result<View, RpcError> {
+    async fn follow(
+        &self,
+        etag: &str,
+        after: Revision,
+        needs_leader: bool,
+    ) -> Result<View, RpcError> {
         let api = &self.api;
         let feed = |keys| ChangeFeed::new(api, Topic::Keys(keys), after);
         let mut feeds: Vec<ChangeFeed> = self.ranges().into_iter().map(feed).collect();
@@ -159,7 +170,7 @@ impl SharedView {
                     Err(error) => return Err(error.into()),
                 },
                 error = api.watches_interrupted() => return Err(error.into()),
-                () = api.cut_off() => return Err(RpcError::NoLeader),
+                () = api.cut_off(), if needs_leader => return Err(RpcError::NoLeader),
                 never = self.discard_bodies() => match never {},
             }
             let view = self.view(false).await?;

@@ -268,7 +268,7 @@ impl Watcher {
     fn poll_body(
         &mut self,
         cursor: &Cursor,
-        PolledChange { shared, bodies }: &PolledChange,
+        PolledChange { shared, bodies, .. }: &PolledChange,
     ) -> Bytes {
         self.listing.complete();
         let (revision, received) = (shared.record.revision, self.received(cursor, &shared.record));

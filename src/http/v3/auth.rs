@@ -104,13 +104,14 @@ impl RpcHandlers {
         for _ in 0..LOGIN_TRIES {
             self.api.confirm_denial(Confirm::IfPossible, require_enabled).await?;
             let (user, password) = (&request.name, &request.password);
-            let checked = self.api.verify_password(remote, user, password).await?;
+            let confirm = self.api.confirmation_for(caller);
+            let checked = self.api.verify_password(remote, user, password, confirm).await?;
             let auth_revision = checked.ok_or(RpcError::AuthNotEnabled)?.auth_revision;
             let token = match self.api.authenticator.tokens() {
                 Tokens::Jwt(jwt) => auth::sign(jwt, user, auth_revision)
                     .map_err(|error| RpcError::with_text(Code::Unknown, error.to_string()))?,
                 Tokens::Simple { .. } => {
-                    match login::issue_token(&self.api, user, auth_revision).await {
+                    match login::issue_token(&self.api, caller, user, auth_revision).await {
                         Ok(token) => token,
                         // The user changed after the check, so check the password again.
                         Err(LoginError::Rejected(V3Error::AuthOldRevision)) => continue,

@@ -43,7 +43,7 @@ impl RpcHandlers {
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
             self.reject_learner()?;
-            self.api.read_index().await?;
+            self.api.wait_until_readable(caller).await?;
         }
         let (pages, header) = (&self.api.page_cache, self.header(Revision(0)));
         let cost = |state: &State, query: &V3Range, (): &()| pages.range_cost(state, query);
@@ -69,7 +69,7 @@ impl RpcHandlers {
         let authorize = |(): &()| Ok(self.api.readable_part(caller, keys)?);
         if !serializable {
             self.reject_learner()?;
-            self.api.read_index().await?;
+            self.api.wait_until_readable(caller).await?;
         }
         let header = self.header(Revision(0));
         let cost = |state: &State, (): &(), readable: &Vec<KeySpan>| cost(state, readable);

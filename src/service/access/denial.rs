@@ -67,6 +67,7 @@ impl ApiContext {
         remote: Option<IpAddr>,
         user: &str,
         password: &str,
+        confirm: Confirm,
     ) -> Result<Option<CheckedPassword>, PasswordError> {
         let is_enabled = || self.published.state.load().auth().enabled();
         let check = async || {
@@ -77,7 +78,7 @@ impl ApiContext {
         };
         let mut result = check().await;
         if matches!(result, Err(PasswordError::Wrong | PasswordError::NoPassword)) {
-            let confirm = if is_enabled() { Confirm::Always } else { Confirm::Briefly };
+            let confirm = if is_enabled() { confirm } else { Confirm::Briefly };
             self.wait_for_auth_state(confirm).await?;
             result = check().await; // cached, unless the user's password has changed
         }

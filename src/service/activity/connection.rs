@@ -55,6 +55,7 @@ pub struct TrackedConnection {
     unwritten: RefCell<Vec<Receipt>>,
     /// The length of `unwritten` after it was last compacted.
     compacted_len: Cell<usize>,
+    pub opened: Instant,
     /// When the client finished sending, which most do only to leave.
     pub half_closed: Arc<OnceLock<Instant>>,
     /// How much of a body the transport accepts before it is read. `None` if it leaves the body in the
@@ -115,6 +116,7 @@ impl TrackedConnection {
             owner: RefCell::new(client),
             unwritten: RefCell::default(),
             compacted_len: Cell::new(0),
+            opened: Instant::now(),
             half_closed: Arc::default(),
         })
     }

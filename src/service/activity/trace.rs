@@ -221,6 +221,11 @@ pub fn hand_over() {
     });
 }
 
+/// Returns how long the request's connection has been open.
+pub fn connection_age() -> Duration {
+    with(|figures| figures.connection.opened.elapsed()).unwrap_or_default()
+}
+
 /// Returns when the current request's client closed its side of an HTTP/1 connection, if it has.
 pub fn half_closed_at() -> Option<Instant> {
     with(|figures| figures.connection.half_closed.get().copied()).flatten()

@@ -5,7 +5,8 @@
 //! if the login of a user with the role `root` cannot be committed promptly, the member accepts the
 //! token on its own and replicates it later. This trusts the member's copy of the users, as JWTs,
 //! Basic credentials and client certificates always do. The token expires like any other, and is
-//! invalid once the member applies a change of the password.
+//! invalid once the member applies a change of the password. Without a leader, a caller that accepts
+//! stale data gets such a token too.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use crate::{
     command::{AuthChange, Command, TokenHash, V3Command, V3Op},
     published::TokenSession,
     published::Unavailable,
-    service::{ApiContext, error::RequestError},
+    service::{ApiContext, caller::RequestContext, error::RequestError},
     storage::{
         apply::Applied,
         v3::{V3Applied, V3Error},
@@ -45,6 +46,7 @@ pub enum LoginError {
 /// Issues a token for a user whose password was correct at `auth_revision`.
 pub async fn issue_token(
     api: &ApiContext,
+    caller: &RequestContext,
     user: &str,
     auth_revision: u64,
 ) -> Result<String, LoginError> {
@@ -58,24 +60,32 @@ pub async fn issue_token(
             .permissions_of(user, auth_revision)
             .is_some_and(|permissions| permissions.is_root())
     };
-    if is_root {
-        match timeout(OPERATOR_WAIT, commit(api, token, session.clone())).await {
-            Ok(Err(LoginError::Failed(error))) if !is_log_unavailable(error) => {
-                return Err(error.into());
-            }
-            Ok(Err(LoginError::Failed(_))) | Err(_) => {
-                api.published.sessions.add_unreplicated(token, session, now());
-                tracing::warn!(user, "login not committed; its token is valid only on this member");
-                // With index 0, other members reject the token without waiting for a quorum, and
-                // the client logs in there.
-                return Ok(SimpleToken::with_index(&secret, Index(0)));
-            }
-            Ok(committed) => committed?,
+    let replicate = async {
+        let commit = commit(api, token, session.clone());
+        if !is_root {
+            return commit.await.map(|()| true);
         }
-    } else {
-        commit(api, token, session).await?;
+        match timeout(OPERATOR_WAIT, commit).await {
+            Ok(Err(LoginError::Failed(error))) if !is_log_unavailable(error) => Err(error.into()),
+            Ok(Err(LoginError::Failed(_))) | Err(_) => {
+                tracing::warn!(user, "login not committed; its token is valid only on this member");
+                Ok(false)
+            }
+            Ok(committed) => committed.map(|()| true),
+        }
+    };
+    let is_replicated = tokio::select! {
+        biased;
+        accepted = api.fall_back(caller) => accepted.map(|()| false)?,
+        replicated = replicate => replicated?,
+    };
+    if is_replicated {
+        return Ok(SimpleToken::with_index(&secret, api.published.state.load().applied_index));
     }
-    Ok(SimpleToken::with_index(&secret, api.published.state.load().applied_index))
+    api.published.sessions.add_unreplicated(token, session, now());
+    // With index 0, other members reject the token without waiting for a quorum, and the client logs
+    // in there.
+    Ok(SimpleToken::with_index(&secret, Index(0)))
 }
 
 fn is_log_unavailable(error: RequestError) -> bool {

@@ -77,7 +77,7 @@ pub struct Cursor {
     /// The watcher has all changes up to this revision, which may be in the future.
     pub(super) after: Revision,
     /// The revision at which the watch began.
-    pub(super) started: Revision,
+    pub started: Revision,
 }
 
 impl Cursor {

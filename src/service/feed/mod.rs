@@ -8,6 +8,7 @@
 //! [`ChangeFeed`] does this for a stream, and [`ChangePoll`] for a single change. A v3 stream has one
 //! channel for many watches, so it calls [`ApiContext::backlog`] and [`Subscription::start`] for each.
 
+mod batch;
 mod cursor;
 mod poll;
 mod quiet_spans;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use self::subscription::{LiveChanges, delay_if_busy};
 pub use self::{
+    batch::{Batch, BatchSize, EncodedBatch},
     cursor::{Backlog, Cursor, FeedError, RECORDS_MAX},
     poll::{ChangePoll, PolledChange},
     subscription::Subscription,

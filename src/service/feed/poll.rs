@@ -4,15 +4,17 @@
 use std::{
     cell::{OnceCell, RefCell},
     collections::BTreeMap,
+    ptr,
     rc::Rc,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{
+    batch::EncodedBatch,
     cursor::{Cursor, FeedError},
     quiet_spans::QuietSpans,
     subscription::{LiveChanges, delay_if_busy},
@@ -28,7 +30,7 @@ use crate::{
     service::{
         ApiContext,
         error::RequestError,
-        shared_future::{self, PendingFutures, SharedFuture},
+        shared_future::{self, Entry, PendingFutures, SharedFuture, SharedValues},
     },
     storage::mvcc::watch::{SharedRecord, Topic},
     types::Revision,
@@ -42,11 +44,29 @@ pub struct PolledChange {
     pub shared: Arc<SharedRecord>,
     /// The response body in each of the API's formats. Set by the first poll that sends it.
     pub bodies: [OnceCell<Bytes>; 2],
+    /// The batches that begin with this revision, by their limit and format.
+    pub batches: RefCell<BTreeMap<(usize, usize), EncodedBatch>>,
+    /// Wakes the polls that wait for memory when another has encoded a batch.
+    pub batch_encoded: Notify,
+    _entry: Option<Entry<ChangeKey, PolledChange>>,
 }
 
+/// The address of the member's context, the revision and the topic.
+type ChangeKey = (usize, Revision, Topic);
+
 impl PolledChange {
-    fn new(shared: Arc<SharedRecord>) -> Rc<PolledChange> {
-        Rc::new(PolledChange { shared, bodies: Default::default() })
+    fn new(shared: Arc<SharedRecord>, entry: Option<Entry<ChangeKey, Self>>) -> Rc<Self> {
+        let (bodies, batches, batch_encoded) = Default::default();
+        Rc::new(PolledChange { shared, bodies, batches, batch_encoded, _entry: entry })
+    }
+
+    /// Returns a change from the history, which the polls that are equally far behind share.
+    fn replayed(api: &ApiContext, topic: &Topic, shared: Arc<SharedRecord>) -> Rc<Self> {
+        if matches!(topic, Topic::Path(_)) {
+            return PolledChange::new(shared, None); // its events depend on the poll's mode
+        }
+        let key = (ptr::from_ref(api).addr(), shared.record.revision, topic.clone());
+        shared_future::share(&REPLAYED, &key, |entry| PolledChange::new(shared, Some(entry)))
     }
 }
 
@@ -56,14 +76,17 @@ type Wakeup = Result<Option<Rc<PolledChange>>, FeedError>;
 thread_local! {
     /// What the polls have found in the history. A worker thread serves only one member.
     static QUIET_SPANS: RefCell<QuietSpans> = RefCell::default();
-    /// The subscriptions, by the address of the member's context and the topic.
-    static SUBSCRIPTIONS: PendingFutures<(usize, Topic), Wakeup> =
+    /// The subscriptions, by the address of the member's context, the topic and `needs_leader`.
+    static SUBSCRIPTIONS: PendingFutures<(usize, Topic, bool), Wakeup> =
         const { RefCell::new(BTreeMap::new()) };
+    static REPLAYED: SharedValues<ChangeKey, PolledChange> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// One poll's wait for a change.
 pub struct ChangePoll {
     cursor: Cursor,
+    /// Whether the poll fails when the member is cut off.
+    needs_leader: bool,
     /// A subscription that began at or before the cursor, once the history has been read.
     subscription: Option<SharedFuture<Wakeup>>,
 }
@@ -71,7 +94,17 @@ pub struct ChangePoll {
 impl ChangePoll {
     /// Prepares to wait for a change after the revision `after`, which may be in the future.
     pub fn new(api: &ApiContext, topic: Topic, after: Revision) -> ChangePoll {
-        ChangePoll { cursor: Cursor::new(api, topic, after), subscription: None }
+        ChangePoll {
+            cursor: Cursor::new(api, topic, after),
+            needs_leader: false,
+            subscription: None,
+        }
+    }
+
+    /// Sets whether the poll fails when the member is cut off.
+    #[must_use]
+    pub fn needing_leader(self, needs_leader: bool) -> ChangePoll {
+        ChangePoll { needs_leader, ..self }
     }
 
     pub fn cursor(&self) -> &Cursor {
@@ -95,12 +128,13 @@ impl ChangePoll {
         let replayed = start..cursor.after.min(cursor.started);
         QUIET_SPANS.with_borrow_mut(|spans| spans.record(&cursor.topic, replayed));
         let Some(change) = change else { return Ok(None) };
+        let change = PolledChange::replayed(api, &cursor.topic, change);
         Box::pin(pacing::wait_for_slice()).await; // boxing keeps waiting futures small
-        Ok(Some(PolledChange::new(change)))
+        Ok(Some(change))
     }
 
     /// Returns the change. Calls `authorize` before that, and whenever users or roles change. Fails if
-    /// the member stops or cannot write and, unless it is a v2 poll, if it is cut off. Cancel safe.
+    /// the member stops or cannot write. Cancel safe.
     pub async fn next<E: From<FeedError>>(
         &mut self,
         api: &Arc<ApiContext>,
@@ -136,17 +170,16 @@ impl ChangePoll {
     }
 
     fn subscribe(&self, api: &Arc<ApiContext>) -> SharedFuture<Wakeup> {
-        let key = (Arc::as_ptr(api).addr(), self.cursor.topic.clone());
+        let key = (Arc::as_ptr(api).addr(), self.cursor.topic.clone(), self.needs_leader);
         shared_future::join(&SUBSCRIPTIONS, &key, || {
             // No poll that joins later is at an earlier revision.
             let after = self.cursor.after.min(api.published.state.load().revision);
-            let (api, topic) = (Arc::clone(api), key.1.clone());
+            let (api, (_, topic, needs_leader)) = (Arc::clone(api), key.clone());
             async move {
-                let needs_leader = matches!(topic, Topic::Keys(_));
                 let change = async {
                     let live = LiveChanges::try_start(&api, topic, after, Demand::First).await?;
                     let Some(mut live) = live else { return Ok(None) };
-                    Ok(live.next().await.map(PolledChange::new))
+                    Ok(live.next().await.map(|change| PolledChange::new(change, None)))
                 };
                 tokio::select! {
                     biased;

@@ -3,6 +3,8 @@
 //! Reads are retried on any endpoint. A write is retried only if it provably had no effect: it was
 //! never sent, the server rejected its token, or the member could not propose it.
 
+mod streams;
+
 use std::{
     cell::{Cell, RefCell},
     future::{pending, poll_fn},
@@ -10,22 +12,21 @@ use std::{
 };
 
 use callboard_common::tls::Dialer;
-use futures_util::{Stream, future::LocalBoxFuture};
+use futures_util::future::LocalBoxFuture;
 use http::uri::PathAndQuery;
 use tokio::time::{sleep, timeout_at};
 use tonic::{
-    Code, Request, Status, Streaming,
+    Code, Request, Status,
     client::Grpc,
     metadata::{Ascii, MetadataValue},
 };
-use tonic_prost::ProstCodec;
 use tower_service::Service as _;
 
 use crate::{
     rpc::{
         ClientConfigError, RpcError,
         api::{
-            Rpc, StreamRpc,
+            Rpc,
             etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         },
         connection::{ConnectOptions, Connection},
@@ -35,6 +36,7 @@ use crate::{
         pool::{ConnectionPool, DialError},
         server_error::ServerErrorKind,
         single_frame::SingleFrameChannel,
+        staleness::{self, Leaderless, Staleness},
         status,
         tls::{is_secure_by_default, tls_config},
     },
@@ -50,6 +52,7 @@ const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A cluster client. Connections are opened lazily.
 pub struct Client {
     pool: ConnectionPool,
+    pub staleness: Staleness,
     credentials: Option<Credentials>,
     token: RefCell<Option<MetadataValue<Ascii>>>,
     /// The most recent token, even if it was forgotten as a precaution.
@@ -115,6 +118,7 @@ impl Client {
         let is_secure = is_secure_by_default(settings);
         Ok(Client {
             pool: ConnectionPool::new(endpoints, options, is_secure, response_timeout),
+            staleness: Staleness::new(settings.max_stale),
             credentials,
             token: RefCell::default(),
             last_token: RefCell::default(),
@@ -132,6 +136,7 @@ impl Client {
     pub fn with_endpoints(&self, endpoints: Vec<String>) -> Client {
         Client {
             pool: self.pool.with_endpoints(endpoints),
+            staleness: self.staleness.clone(),
             credentials: self.credentials.clone(),
             token: self.token.clone(),
             last_token: self.last_token.clone(),
@@ -284,12 +289,24 @@ impl Client {
                 // A write is sent only once, so only the last endpoint may keep it waiting for a
                 // leader.
                 let has_alternative = failures + 1 < self.endpoints().len();
-                let needs_leader = has_alternative && !request.is_read;
-                let request = &EncodedRequest { needs_leader, ..request.clone() };
+                let leaderless = Leaderless::reject_if(has_alternative && !request.is_read);
+                let is_last_resort =
+                    failures >= self.endpoints().len() || self.staleness.is_stale();
+                let stale_mode = self.staleness.mode(is_last_resort).filter(|_| request.is_read);
+                let leaderless = stale_mode.unwrap_or(leaderless);
+                let request = &EncodedRequest { leaderless, ..request.clone() };
                 let response = tokio::select! {
                     response = self.call_until(endpoint, request, deadline, limit) => response,
                     response = self.hedge(endpoint, request, deadline, limit) => Ok(response),
                 };
+                match &response {
+                    _ if stale_mode.is_none() => {}
+                    Ok(response) => self.staleness.served(&response.endpoint, response.stale_age),
+                    Err(error) if is_last_resort && error.is(NoLeader) => {
+                        self.staleness.rejected(endpoint)
+                    }
+                    Err(_) => {}
+                }
                 let cause = match response {
                     Err(RpcError::Unreachable { mut attempts }) => {
                         attempts.pop().unwrap_or_default().1
@@ -376,7 +393,7 @@ impl Client {
         Box::pin(async move {
             let (started, mut is_sent) = (Instant::now(), false);
             let response = timeout_at(deadline.into(), async {
-                let login = || self.token(endpoint, request.needs_leader);
+                let login = || self.token(endpoint, request.leaderless);
                 let token = login().await.map_err(|error| match error {
                     // Only the login has failed, so even a write may try another endpoint.
                     RpcError::Rejected { message, .. } if !request.is_read => {
@@ -427,12 +444,13 @@ impl Client {
         let channel = SingleFrameChannel(self.ready_connection(endpoint).await?);
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let path = PathAndQuery::from_static(request.path);
-        let message = with_metadata(request.message.clone(), token, request.needs_leader);
+        let message = with_metadata(request.message.clone(), token, request.leaderless);
         match grpc.unary(message, path, BytesCodec).await {
             Ok(response) => {
+                let stale_age = staleness::age_in(response.metadata());
                 let message = response.into_inner();
                 too_large("grpc: received", message.len(), self.response_bytes_max)?;
-                Ok(EncodedResponse { endpoint: endpoint.to_owned(), message })
+                Ok(EncodedResponse { endpoint: endpoint.to_owned(), stale_age, message })
             }
             Err(status) => Err(match self.failed(endpoint, &status) {
                 // The server may have received the request, so it must not be retried.
@@ -445,54 +463,6 @@ impl Client {
                 error => error,
             }),
         }
-    }
-
-    /// Opens a response stream on the current endpoint or the next reachable one.
-    pub async fn stream<R: StreamRpc>(
-        &self,
-        requests: impl Stream<Item = R> + Send + 'static,
-    ) -> Result<Streaming<R::Response>, RpcError> {
-        self.stream_from(self.select_endpoint().await?, requests).await
-    }
-
-    /// Opens a response stream on one endpoint.
-    pub async fn stream_from<R: StreamRpc>(
-        &self,
-        endpoint: &str,
-        requests: impl Stream<Item = R> + Send + 'static,
-    ) -> Result<Streaming<R::Response>, RpcError> {
-        let token = self.token(endpoint, false).await?;
-        self.open_stream(endpoint, requests, token).await
-    }
-
-    /// Like [`stream_from`](Self::stream_from), but prefers a token that may be outdated to a login.
-    pub async fn stream_with_last_token<R: StreamRpc>(
-        &self,
-        endpoint: &str,
-        requests: impl Stream<Item = R> + Send + 'static,
-    ) -> Result<Streaming<R::Response>, RpcError> {
-        let token = self.last_token.borrow().clone();
-        match token {
-            Some(_) => self.open_stream(endpoint, requests, token).await,
-            None => self.stream_from(endpoint, requests).await,
-        }
-    }
-
-    async fn open_stream<R: StreamRpc>(
-        &self,
-        endpoint: &str,
-        requests: impl Stream<Item = R> + Send + 'static,
-        token: Option<MetadataValue<Ascii>>,
-    ) -> Result<Streaming<R::Response>, RpcError> {
-        let connection = self.ready_connection(endpoint).await?;
-        let bytes_max = Some(self.response_bytes_max).filter(|&bytes| bytes > 0);
-        let mut grpc =
-            Grpc::new(connection).max_decoding_message_size(bytes_max.unwrap_or(usize::MAX));
-        let path = PathAndQuery::from_static(R::PATH);
-        let codec = ProstCodec::<R, R::Response>::default();
-        let request = with_metadata(requests, token, R::NEEDS_LEADER);
-        let response = grpc.streaming(request, path, codec).await;
-        response.map(tonic::Response::into_inner).map_err(|status| self.failed(endpoint, &status))
     }
 
     /// Returns the error for a failed request or stream. If the connection broke, the next request
@@ -516,7 +486,7 @@ impl Client {
     fn token<'a>(
         &'a self,
         endpoint: &'a str,
-        needs_leader: bool,
+        leaderless: Leaderless,
     ) -> LocalBoxFuture<'a, Result<Option<MetadataValue<Ascii>>, RpcError>> {
         Box::pin(async move {
             let Some(Credentials { name, password }) = self.credentials.clone() else {
@@ -527,7 +497,7 @@ impl Client {
             }
             let request = EncodedRequest::new(AuthenticateRequest { name, password });
             let response =
-                self.send(endpoint, &EncodedRequest { needs_leader, ..request }, None).await;
+                self.send(endpoint, &EncodedRequest { leaderless, ..request }, None).await;
             match response.and_then(EncodedResponse::decode::<AuthenticateResponse>) {
                 Ok(response) => {
                     let invalid =
@@ -570,18 +540,16 @@ impl Client {
     }
 }
 
-/// Returns the request with the user's token, and with etcd's marker if it needs a leader.
+/// Returns the request with the user's token, and with what to do if there is no leader.
 fn with_metadata<T>(
     message: T,
     token: Option<MetadataValue<Ascii>>,
-    needs_leader: bool,
+    leaderless: Leaderless,
 ) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token);
     }
-    if needs_leader {
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    }
+    leaderless.add_to(request.metadata_mut());
     request
 }

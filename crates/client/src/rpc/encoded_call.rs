@@ -1,21 +1,22 @@
 //! Type-erased unary RPCs. With typed messages, the send and retry code would be monomorphized for
 //! every RPC.
 
+use std::time::Duration;
+
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::{
     Code, Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::rpc::{RpcError, api::Rpc};
+use crate::rpc::{RpcError, api::Rpc, staleness::Leaderless};
 
 /// A request, with the constants of its [`Rpc`].
 #[derive(Clone)]
 pub(crate) struct EncodedRequest {
     pub path: &'static str,
     pub is_read: bool,
-    /// Whether a member without a leader must reject the request instead of waiting for one.
-    pub needs_leader: bool,
+    pub leaderless: Leaderless,
     pub message: Bytes,
 }
 
@@ -24,7 +25,7 @@ impl EncodedRequest {
         EncodedRequest {
             path: R::PATH,
             is_read: R::IS_READ,
-            needs_leader: false,
+            leaderless: Leaderless::Wait,
             message: request.encode_to_vec().into(),
         }
     }
@@ -33,6 +34,8 @@ impl EncodedRequest {
 /// A response and the endpoint that sent it.
 pub(crate) struct EncodedResponse {
     pub endpoint: String,
+    /// The age of its data, if that is stale.
+    pub stale_age: Option<Duration>,
     pub message: Bytes,
 }
 

@@ -13,6 +13,7 @@ pub mod http_client;
 mod pool;
 pub mod server_error;
 mod single_frame;
+pub mod staleness;
 mod status;
 pub mod tls;
 

@@ -127,6 +127,16 @@ impl Command {
         }
     }
 
+    /// Returns the command's `--max-stale`.
+    pub fn max_stale(&self) -> Option<std::time::Duration> {
+        match self {
+            Command::Render(args) => args.stale.max_stale,
+            Command::Run(args) => args.stale.max_stale,
+            Command::Watch(args) => args.stale.max_stale,
+            _ => None,
+        }
+    }
+
     /// Whether the command runs until it is stopped, or runs a program that does.
     pub fn is_long_running(&self) -> bool {
         match self {

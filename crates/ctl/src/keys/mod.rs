@@ -13,6 +13,7 @@ pub mod lifetime;
 pub(crate) mod range;
 mod readable;
 pub mod revision_times;
+pub mod stale;
 pub(crate) mod transactions;
 pub(crate) mod watched_ranges;
 pub(crate) mod watcher;

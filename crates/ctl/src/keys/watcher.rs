@@ -94,6 +94,8 @@ struct WatchStream {
     requests: mpsc::UnboundedSender<WatchRequest>,
     responses: Streaming<WatchResponse>,
     opened: Instant,
+    /// Whether the member serves its own copy. The watch then still counts as interrupted.
+    is_stale: bool,
     next_heartbeat: Instant,
     /// Whether a progress response follows all earlier events. `None` until the first heartbeat.
     is_progress_exact: Option<bool>,
@@ -150,6 +152,14 @@ impl<'a> Watcher<'a> {
             };
             let next = next_revision(self.request.start_revision, &response, is_exact);
             self.request.start_revision = next;
+            let is_stale = matches!(&self.state, State::Connected(stream) if stream.is_stale);
+            if is_stale
+                && !response.canceled
+                && response.events.is_empty()
+                && response.watch_id != ANY_WATCH
+            {
+                continue;
+            }
             let before = mem::replace(&mut self.header, response.header);
             if response.created && !response.canceled {
                 let is_behind = response.header.is_some_and(|header| header.revision + 1 < next);
@@ -225,6 +235,9 @@ impl<'a> Watcher<'a> {
         let (client, request) = (self.client, self.request.clone());
         let limit = self.context.global.command_timeout().max(self.context.global.dial_timeout);
         let is_resumed = self.is_created;
+        // Each round of the endpoints is followed by one attempt that accepts stale data.
+        let endpoints = client.endpoints().len();
+        let is_last_resort = !self.is_quiet && self.failures % (endpoints + 1) == endpoints;
         let connecting = async move {
             if !delay.is_zero() {
                 sleep(delay).await;
@@ -236,7 +249,7 @@ impl<'a> Watcher<'a> {
                     Err(error) => return Err((last_endpoint(client, &error), error)),
                 },
             };
-            let opened = WatchStream::open(client, &endpoint, request, is_resumed);
+            let opened = WatchStream::open(client, &endpoint, request, is_resumed, is_last_resort);
             let opened = timeout(limit, opened).await;
             let opened = opened.unwrap_or_else(|_| Err(RpcError::no_response(&endpoint, limit)));
             opened.map_err(|error| (endpoint, error))
@@ -316,12 +329,14 @@ impl WatchStream {
         endpoint: &str,
         request: WatchCreateRequest,
         is_resumed: bool,
+        is_last_resort: bool,
     ) -> Result<WatchStream, RpcError> {
         let (requests, receiver) = mpsc::unbounded_channel();
         let request = RequestUnion::CreateRequest(request);
         _ = requests.send(WatchRequest { request_union: Some(request) });
-        let responses =
-            client.stream_from(endpoint, UnboundedReceiverStream::new(receiver)).await?;
+        let receiver = UnboundedReceiverStream::new(receiver);
+        let (responses, is_stale) =
+            client.possibly_stale_stream(endpoint, receiver, is_last_resort).await?;
         let opened = Instant::now();
         // The proxy's timeout may be shorter than the usual interval.
         let first_interval = if is_resumed { IDLE_TIMEOUT_MIN / 2 } else { HEARTBEAT_INTERVAL };
@@ -330,6 +345,7 @@ impl WatchStream {
             requests,
             responses,
             opened,
+            is_stale,
             next_heartbeat: opened + first_interval,
             is_progress_exact: None,
             fragments: Vec::new(),

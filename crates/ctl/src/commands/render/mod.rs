@@ -29,7 +29,10 @@ use tokio::time::sleep;
 
 use self::{reload::Reload, template::Template};
 use super::services::parse_prefix;
-use crate::keys::watched_ranges::WatchedRanges;
+use crate::keys::{
+    stale::{StaleArgs, is_outdated},
+    watched_ranges::WatchedRanges,
+};
 
 /// The retry delay after a failure to read the keys or to write the file, and after a check that timed
 /// out.
@@ -74,6 +77,8 @@ pub struct RenderArgs {
     /// Render the file once and exit
     #[arg(long)]
     once: bool,
+    #[command(flatten)]
+    pub stale: StaleArgs,
     /// The prefix of all services, as configured on the members
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_PREFIX)]
     #[arg(env = "CALLBOARD_SERVICES_PREFIX", value_parser = parse_prefix)]
@@ -130,7 +135,7 @@ async fn keep_current(
     template: &Template,
 ) -> Result<(), CommandError> {
     let mut reload = Reload::new(args.reload.as_deref(), args.exec_timeout(), &args.file);
-    let mut is_first = true;
+    let (mut is_first, mut revision) = (true, 0);
     let mut ranges = WatchedRanges::default();
     loop {
         let rendered = match ranges.during(template.render(context)).await {
@@ -141,6 +146,11 @@ async fn keep_current(
             }
             rendered => rendered?,
         };
+        if is_outdated(context, rendered.revision, revision).await {
+            ranges.during(sleep(RETRY_DELAY)).await;
+            continue;
+        }
+        revision = rendered.revision;
         if !args.once {
             ranges.watch(context, rendered.requests, rendered.revision).await?;
         }

@@ -25,6 +25,7 @@ use self::variables::Variables;
 use crate::keys::{
     folders::{folder_prefix, missing, range_of},
     range::Pages,
+    stale::{StaleArgs, is_outdated},
     watched_ranges::WatchedRanges,
 };
 
@@ -49,6 +50,8 @@ pub struct RunArgs {
     /// How long to wait between SIGTERM and SIGKILL when restarting the program
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     stop_timeout: Duration,
+    #[command(flatten)]
+    pub stale: StaleArgs,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -159,6 +162,11 @@ async fn next_variables<'a>(
         has_failed = changed.is_err();
         let keys = match changed {
             Ok((keys, new_revision)) => {
+                if is_outdated(context, new_revision, *revision).await {
+                    has_failed = true;
+                    ranges.during(sleep(RETRY_DELAY)).await;
+                    continue;
+                }
                 *revision = new_revision;
                 keys
             }

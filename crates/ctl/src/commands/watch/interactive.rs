@@ -85,6 +85,9 @@ fn parse_line(context: &Context, variables: &Variables, line: &[u8]) -> Result<L
             }
             let has_separator = args.last().is_some_and(|last| last == b"--");
             let args = parse_args(args.iter().cloned().map(OsString::from_vec))?;
+            if args.stale.max_stale.is_some() {
+                return invalid("--max-stale belongs on the command line");
+            }
             let has_end_and_prefix = args.has_end_and_prefix(variables);
             match Watch::new(context, args, variables, has_separator) {
                 Ok(watch) => Ok(Line::Watch(watch)),

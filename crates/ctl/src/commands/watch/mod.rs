@@ -28,6 +28,7 @@ use tokio::sync::mpsc;
 use self::{event_program::run_program, responses::WatchReport};
 use crate::keys::{
     range,
+    stale::StaleArgs,
     watcher::{WatchUpdate, Watcher, is_progress},
 };
 
@@ -60,6 +61,8 @@ pub struct WatchArgs {
     /// Print periodic progress notifications
     #[arg(long)]
     progress_notify: bool,
+    #[command(flatten)]
+    pub stale: StaleArgs,
     /// Read commands such as `watch KEY` from standard input, one per line
     #[arg(long, short)]
     interactive: bool,

@@ -32,7 +32,7 @@ pub async fn keys_if_restored(
         return Ok(None); // the watch reports errors that affect it too
     };
     let now = response.header.unwrap_or_default();
-    if continues(before, now) {
+    if continues(before, now) || client.staleness.is_stale() {
         return Ok(None);
     }
     context.note(format_args!(

@@ -28,7 +28,11 @@ impl WatchStream {
         keys: &KeyRange,
     ) -> Result<Option<VerifiedUser>, AccessError> {
         // A denial that cannot be confirmed ends the stream, which must not affect other watches.
-        let confirm = if self.watches.is_empty() { Confirm::Always } else { Confirm::IfPossible };
+        let confirm = if self.watches.is_empty() {
+            self.api().confirmation_for(&self.caller)
+        } else {
+            Confirm::IfPossible
+        };
         self.api().require_watch(&self.caller, keys, confirm).await
     }
 

@@ -1,0 +1,130 @@
+//! Encodes the responses to polls for changes, once for all polls that ask the same.
+
+use bytes::Bytes;
+
+use super::{
+    events::{name_of, push_event},
+    listing::PAGE_BYTES_MAX,
+    params::ValueFormat,
+};
+use crate::{
+    command::KeyRange,
+    http::{json, v3::pb::Event},
+    service::{
+        ApiContext,
+        feed::{Batch, BatchSize, EncodedBatch, PolledChange},
+    },
+    storage::mvcc::record::{KeyRecord, RevisionRecord},
+    types::Revision,
+};
+
+/// About the size of an event's JSON, without its key and value.
+pub(super) const FIELDS_BYTES: usize = 100;
+
+/// Encodes the changes to a range of keys.
+pub(super) struct ChangeEncoder<'a> {
+    pub api: &'a ApiContext,
+    pub keys: &'a KeyRange,
+    pub values: ValueFormat,
+}
+
+impl ChangeEncoder<'_> {
+    /// Returns one revision: `{"revision":…,"events":[{"type":"put",…}]}`.
+    pub async fn revision(&self, change: &PolledChange) -> Bytes {
+        let (record, body) = (&change.shared.record, &change.bodies[self.values as usize]);
+        if body.get().is_none() {
+            let written = record.changes.iter().filter_map(|change| change.after.as_ref());
+            let len =
+                if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
+            self.api.limits.events.wait_for_room(len).await;
+        }
+        let encode = || {
+            let mut body = opening(record.revision);
+            self.push_events(&mut body, record);
+            body.extend_from_slice(b"]}\n");
+            self.api.limits.events.track(body.into())
+        };
+        body.get_or_init(encode).clone()
+    }
+
+    /// Returns the revisions from `first` on, up to `limit` events and the size of a page:
+    /// `{"revision":…,"events":[…],"more":…}`. `started` is the revision at which the poll arrived.
+    pub async fn batch(
+        &self,
+        first: &PolledChange,
+        limit: usize,
+        started: Revision,
+    ) -> EncodedBatch {
+        let variant = (limit, self.values as usize);
+        let shared = || {
+            let known = first.batches.borrow().get(&variant).cloned();
+            known.filter(|known| known.complete_until.is_none_or(|until| until >= started))
+        };
+        if let Some(encoded) = shared() {
+            return encoded;
+        }
+        first.batches.borrow_mut().remove(&variant); // its successor may need the memory
+        let max = BatchSize { events: limit, bytes: PAGE_BYTES_MAX };
+        let read = || Batch::read(self.api, self.keys, &first.shared.record, max);
+        let (mut batch, budget) = (read().await, &self.api.limits.events);
+        let len = batch.size.bytes + batch.size.events * FIELDS_BYTES;
+        if !budget.has_room(len) {
+            drop(batch); // a waiting poll must not keep compacted revisions in memory
+            tokio::select! {
+                () = budget.wait_for_room(len) => {}
+                () = first.batch_encoded.notified() => {
+                    return Box::pin(self.batch(first, limit, started)).await;
+                }
+            }
+            batch = read().await;
+        }
+        shared().unwrap_or_else(|| {
+            let encoded = self.encode(&batch);
+            first.batches.borrow_mut().insert(variant, encoded.clone());
+            first.batch_encoded.notify_waiters();
+            encoded
+        })
+    }
+
+    fn encode(&self, batch: &Batch) -> EncodedBatch {
+        let (mut events, mut complete_until) = (Vec::new(), batch.complete_until);
+        let mut revision = Revision(0);
+        for record in &batch.records {
+            let len = events.len();
+            self.push_events(&mut events, record);
+            if len > 0 && events.len() > PAGE_BYTES_MAX {
+                events.truncate(len);
+                complete_until = None;
+                break;
+            }
+            revision = record.revision;
+        }
+        let closing = format!("],\"more\":{}}}\n", complete_until.is_none());
+        let body = [opening(revision), events, closing.into_bytes()].concat();
+        EncodedBatch { body: self.api.limits.events.track(body.into()), revision, complete_until }
+    }
+
+    /// Appends the events of a revision to the elements of a JSON array.
+    fn push_events(&self, out: &mut Vec<u8>, record: &RevisionRecord) {
+        let is_watched = |&at: &usize| self.keys.contains(record.changes[at].key());
+        for index in record.positions_of(self.keys).filter(is_watched) {
+            let event = Event::of_change(record, index, false);
+            if out.ends_with(b"}") {
+                out.push(b',');
+            }
+            out.extend_from_slice(br#"{"type":""#);
+            out.extend_from_slice(name_of(&event).as_bytes());
+            out.extend_from_slice(br#"","#);
+            push_event(out, &event, Some(self.values));
+            out.push(b'}');
+        }
+    }
+}
+
+/// Returns the part of a response that precedes its events.
+fn opening(revision: Revision) -> Vec<u8> {
+    let mut body = br#"{"revision":"#.to_vec();
+    json::push_u64(&mut body, revision.0);
+    body.extend_from_slice(br#","events":["#);
+    body
+}
