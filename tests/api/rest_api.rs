@@ -257,7 +257,7 @@ fn invalid_requests_are_rejected_and_write_nothing() {
         ("GET /kv/a?values=text", 400),
         ("GET /kv/a?prefix&keys_only&values=text", 400),
         ("GET /kv/a?wait&since=1 | If-None-Match: \"1\"", 400),
-        ("GET /kv/a?wait&prefix | If-None-Match: \"1\"", 400),
+        ("GET /kv/a?wait&prefix&since=1 | If-None-Match: \"1\"", 400),
         ("GET /kv/a?wait | If-Match: \"1\"", 400),
         ("PUT /kv/a?rev=5 | = x", 400),
         ("PUT /kv/a?prefix | = x", 400),

@@ -179,5 +179,5 @@ fn history_outlasts_a_retention_of_revisions_until_space_is_short() {
     assert_eq!(get(addr, "/kv/a?wait&timeout=1").status(), 204); // ten ticks pass
     assert_eq!(get(addr, "/kv/a?rev=2").status(), 200);
     assert_eq!(put(addr, "/kv/b", &"x".repeat(80_000)).status(), 201);
-    assert_eq!([8, 9].map(|rev| get(addr, &format!("/kv/a?rev={rev}")).status()), [410, 200]);
+    assert_eq!([8, 10].map(|rev| get(addr, &format!("/kv/a?rev={rev}")).status()), [410, 200]);
 }

@@ -16,8 +16,9 @@ use crate::http::{
     body,
     connection::{ConnectionState, end_with_connection},
     gateway::websocket,
+    rest,
     routing::api_of,
-    v2,
+    services, v2,
 };
 
 /// Keeps the body for [`body::RequestBody`], and adapts the response to the connection.
@@ -37,7 +38,10 @@ pub async fn deliver(
         request.extensions_mut().insert(payload);
     }
     let (request, mut response) = next.call(request).await?.into_parts();
-    if response.status().is_server_error() && api_of(&request).has_no_leader() {
+    if response.status().is_server_error()
+        && api_of(&request).has_no_leader()
+        && is_for_data(request.path())
+    {
         // Behind a balancer of connections, the client would otherwise stay on this member.
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
@@ -58,4 +62,11 @@ pub async fn deliver(
         }
     }
     Ok(ServiceResponse::new(request, response))
+}
+
+/// Whether another member can serve this path just as well. Probes and statistics ask about this one.
+fn is_for_data(path: &str) -> bool {
+    [rest::SCOPE, services::SCOPE, v2::keys::SCOPE, "/v3"]
+        .iter()
+        .any(|scope| path.starts_with(scope))
 }
