@@ -90,6 +90,7 @@ async fn respond(api: &ApiContext) -> ApiResponse {
             let earlier = std::mem::replace(&mut state, probe_cluster(api).await);
             state.compare(&earlier);
         }
+        state.earlier_backup = last.as_ref().and_then(|(_, earlier)| earlier.backup());
         *last = Some((now(), state));
     }
     let Some((_, state)) = &*last else { return response::not_found() };

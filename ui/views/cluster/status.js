@@ -106,8 +106,11 @@ export function showSummary(element, state) {
 function backupAge(backup) {
   if (!backup) return ["not configured", "muted"];
   const seconds = backup.age_seconds;
-  if (seconds === null) return ["none since the members started", "warning"];
-  return [`${formatDuration(Math.max(1, seconds))} ago`, seconds > BACKUP_AGE_WARNING && "warning"];
+  if (seconds === null) {
+    return [backup.uncertain ? "unknown" : "none since the members started", "warning"];
+  }
+  const age = `${formatDuration(Math.max(1, seconds))} ago`;
+  return [backup.uncertain ? `at most ${age}` : age, seconds > BACKUP_AGE_WARNING && "warning"];
 }
 
 /** Renders the certificates. The server sorts them by expiry. */

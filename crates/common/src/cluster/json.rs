@@ -48,6 +48,9 @@ struct MemberJson<'a> {
 struct BackupJson {
     /// The age of the latest time up to which a member has had everything in the backup.
     age_seconds: Option<i64>,
+    /// Whether there may be a later backup. The age is then an upper bound, or unknown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    uncertain: bool,
 }
 
 #[derive(Serialize)]
@@ -107,13 +110,11 @@ impl<'a, P: Serialize> ClusterJson<'a, P> {
 }
 
 fn backup(state: &ClusterState) -> Option<BackupJson> {
-    let highest = |name| {
-        let values = state.members.iter().filter_map(|member| member.metrics.value(name));
-        values.map(|value| value as i64).filter(|value| *value > 0).max()
-    };
-    highest("callboard_backup_enabled")?;
-    let last_success = highest("callboard_backup_last_success_seconds");
-    Some(BackupJson { age_seconds: last_success.map(|time| (state.time - time).max(0)) })
+    let backup = state.backup()?;
+    Some(BackupJson {
+        age_seconds: backup.last_success.map(|time| (state.time - time).max(0)),
+        uncertain: backup.is_uncertain,
+    })
 }
 
 fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a> {

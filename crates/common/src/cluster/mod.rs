@@ -2,6 +2,7 @@
 //! and `top`, the server for `/cluster`.
 
 mod availability;
+mod backup;
 pub mod certificates;
 mod clocks;
 mod json;
@@ -14,6 +15,7 @@ use std::{
 };
 
 pub use availability::Unavailable;
+pub use backup::BackupState;
 pub use certificates::{Certificate, format_time, unix_now};
 pub use clocks::ClockOffset;
 pub use json::ClusterJson;
@@ -26,6 +28,8 @@ pub const MIGRATION_ALARM_MEMBERS: [u64; 3] =
     [0x63_616c_6c62_6f60, 0x63_616c_6c62_6f61, 0x63_616c_6c62_6f62];
 
 const CLUSTER_VERSION_METRIC: &str = "callboard_cluster_version_info";
+const UNKNOWN_BACKUP: &str =
+    "age of the backup: no responding member reports it. Use `callboard backup list`";
 
 /// The state of a cluster at one point in time.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +56,8 @@ pub struct ClusterState {
     pub has_client_certificate: bool,
     /// The certificates in use, earliest expiry first.
     pub certificates: Vec<Certificate>,
+    /// The state of the backup at the previous measurement. Only `/cluster` has one.
+    pub earlier_backup: Option<BackupState>,
     /// The invalid keys under the services prefix that the user may read. Only `doctor` asks.
     pub skipped_services: Vec<crate::services::SkippedKey>,
     /// The key ranges of the `guest` role, if the user may see them. Only `doctor` asks.
@@ -368,9 +374,11 @@ impl ClusterState {
                 None => missing.push((what, cause, vec![member.label()])),
             }
         }
+        let backup = self.backup().filter(|it| it.is_uncertain && it.last_success.is_none());
         let lines = missing.into_iter();
         lines
             .map(|(what, cause, names)| format!("{what} of {}: {cause}", names.join(", ")))
+            .chain(backup.map(|_| UNKNOWN_BACKUP.to_owned()))
             .collect()
     }
 

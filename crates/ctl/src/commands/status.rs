@@ -41,7 +41,8 @@ JSON fields (null if the member does not report the value to this user):
   other_endpoints[]      entries of --endpoints that reach no member: url, error
   alarms[]               member, alarm
   certificates[]         place, expires (Unix time)
-  backup                 only if one is configured: age_seconds of the last good backup
+  backup                 only if one is configured: age_seconds of the last good backup,
+                         and uncertain if the responding members may not know the latest
   not_known[]            unavailable information, with the reason
   problems[]             summaries; `callboard doctor` shows the details";
 
