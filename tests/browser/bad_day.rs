@@ -51,20 +51,38 @@ fn watchers_and_clients_are_shown_as_text() {
 #[test]
 fn local_data_is_shown_read_only_without_a_quorum() {
     let browser = Browser::shared();
-    let mut cluster = Cluster::start(3, &[]);
+    let backup = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", backup.path().display());
+    let mut cluster = Cluster::start(3, &[&backup_to, "--backup-interval=1s"]);
+    // The survivor is a follower, because the leader knows the age of the backup by itself.
+    let leader = cluster.leader();
+    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.put(0, "/app/mode", "fast");
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
-    cluster.member(2).kill();
-    let url = format!("http://{}/ui/#/keys/app/mode", cluster.client(0).addr());
-    let page = browser.open(&url);
+    cluster.member(other).kill();
+    let address = cluster.client(survivor).addr();
+    let url = |route: &str| format!("http://{address}/ui/#/{route}");
+    let status = browser.open(&url("cluster"));
+    status.allow_problem("status of 503");
+    status.wait_until("/Last good backup\\s+\\d.* ago/i.test(document.body.innerText)");
+    let watch = browser.open(&url("watch/app/"));
+    watch.allow_problem("status of 503");
+    watch.wait_text("Live");
+    let page = browser.open(&url("keys/app/mode"));
     page.allow_problem("status of 503");
-    page.wait_text("Cluster problem: n2 is not responding");
+    page.wait_text(&format!("Cluster problem: n{other} is not responding"));
     page.screenshot("cluster-problem");
 
-    cluster.member(1).kill();
+    cluster.member(leader).kill();
+    watch.wait_text("Stale:");
+    status.wait_until("/Last good backup\\s+at most \\d.* ago/i.test(document.body.innerText)");
+    status.screenshot("cluster-without-quorum");
+    status.go(&url("watch/app/?since=all"));
+    watch.wait_text("Last known to be current at");
+    watch.go(&url("watch/services/"));
     page.wait_text("possibly stale");
     page.reload();
-    page.wait_text("possibly stale");
+    page.wait_text("possibly stale. Last known to be current at");
     page.wait_text("fast");
     page.wait(role("treeitem", "mode"));
     page.wait("button[title='Changes need a quorum.']:disabled");
@@ -73,12 +91,18 @@ fn local_data_is_shown_read_only_without_a_quorum() {
     page.wait_text("10.0.0.1:80");
     page.wait("[aria-label='Drain web/a']:disabled");
     page.screenshot("services-without-quorum");
+    watch.wait_text("Stale:");
+    watch.screenshot("watch-without-quorum");
+    status.wait_text("Waiting for a quorum");
 
-    cluster.member(1).restart();
+    cluster.member(leader).restart();
+    watch.wait_text("Live");
+    status.wait_text("fast");
     page.wait_gone(text("possibly stale"));
     page.click(button("Drain web/a"));
     page.click(button("Drain"));
     page.wait_text("1 drained");
+    watch.wait_text("1 change");
 }
 
 #[test]

@@ -4,7 +4,14 @@
 // The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
 import { sleep } from "../util/wait.js";
-import { hasLocalForm, isQuorumError, isReadingLocally, localForm, setQuorum } from "./quorum.js";
+import {
+  hasLocalForm,
+  isQuorumError,
+  isReadingLocally,
+  localForm,
+  setQuorum,
+  setStale,
+} from "./quorum.js";
 import { ApiError, fetchRoute, onConnectionChange } from "./transport.js";
 
 export { ApiError };
@@ -133,6 +140,7 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
       for await (const event of eventsWhileHealthy(response, () => stream.abort())) {
         if (event.id) lastId = event.id;
         if (event.type === "error") throw new ApiError(400, JSON.parse(event.data).message);
+        if (event.type === "stale") setStale(JSON.parse(event.data).age_seconds);
         if (event.data) handlers[event.type]?.(JSON.parse(event.data), event.id);
         if (event.id) handlers.progress?.(event.id);
         if (signal.aborted) return;

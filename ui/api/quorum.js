@@ -2,6 +2,7 @@
 // which may be stale, and offers no changes.
 
 let isLost = false;
+let lastCurrent = null;
 
 /** Returns whether reads return the member's local data. */
 export function isReadingLocally() {
@@ -10,9 +11,24 @@ export function isReadingLocally() {
 
 /** Records whether the member has a quorum. Dispatches `quorumchange` if that is news. */
 export function setQuorum(hasQuorum) {
+  if (hasQuorum) lastCurrent = null;
   if (isLost === !hasQuorum) return;
   isLost = !hasQuorum;
   dispatchEvent(new Event("quorumchange"));
+}
+
+/**
+ * Records the `stale` event of a stream, whose age may be `null`, and dispatches `stale`. The
+ * health check decides about the quorum, because a stream stays stale until it has caught up.
+ */
+export function setStale(ageSeconds) {
+  lastCurrent = ageSeconds === null ? null : new Date(Date.now() - 1000 * ageSeconds);
+  dispatchEvent(new Event("stale"));
+}
+
+/** Returns when the local data was last known to be current, or `null` if no stream has said so. */
+export function lastCurrentTime() {
+  return lastCurrent;
 }
 
 /** Returns whether a request failed because the member cannot reach a quorum. */

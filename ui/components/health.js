@@ -1,8 +1,9 @@
 // The banner that shows a problem of the cluster in every view.
 
 import { peek } from "../api/client.js";
-import { isReadingLocally, setQuorum } from "../api/quorum.js";
+import { isReadingLocally, lastCurrentTime, setQuorum } from "../api/quorum.js";
 import { h, update } from "../util/dom.js";
+import { formatTime } from "../util/format.js";
 import { sleep, waitUntilVisible } from "../util/wait.js";
 
 const POLL_MILLISECONDS = 5000;
@@ -20,10 +21,12 @@ export async function monitorHealth(element) {
     mayReadStatus = true;
     pause.abort();
   });
-  addEventListener("quorumchange", () => {
-    show(element, problems);
-    pause.abort();
-  });
+  for (const type of ["quorumchange", "stale"]) {
+    addEventListener(type, () => {
+      show(element, problems);
+      pause.abort();
+    });
+  }
   for (;;) {
     await waitUntilVisible(new AbortController().signal);
     try {
@@ -70,6 +73,7 @@ function show(element, problems) {
         null,
         h("strong", null, "No quorum. "),
         "Keys and services are this member's local data: read-only, and possibly stale.",
+        lastCurrentTime() && ` Last known to be current at ${formatTime(lastCurrentTime())}.`,
       ),
     first &&
       h(

@@ -3,8 +3,9 @@
 // The route sets the starting point: `#/watch/app/?since=10m` (or `30s`, `2h`, `1d`), `?since=1234`
 // (after that revision) or `?since=all` (the entire retained history).
 
-import { watchKeys } from "../../api/client.js";
+import { getJson, keyUrl, watchKeys } from "../../api/client.js";
 import { readablePrefixes } from "../../api/permissions.js";
+import { isQuorumError, isReadingLocally } from "../../api/quorum.js";
 import {
   allRevisionTimes,
   currentRevision,
@@ -16,7 +17,7 @@ import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber, formatTime } from "../../util/format.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { routeTo } from "../../util/routes.js";
-import { waitUntilVisible } from "../../util/wait.js";
+import { sleep, waitUntilVisible } from "../../util/wait.js";
 import { createChangeList } from "./change-list.js";
 import { Change, ChangeLog } from "./change-log.js";
 
@@ -32,6 +33,7 @@ const STARTS = {
 const COMPACTED_NOTE = "Some changes are missing: they have been compacted.";
 /** The minimum interval between redraws. */
 const REDRAW_MILLISECONDS = 250;
+const RETRY_MILLISECONDS = 2000;
 
 /** Renders the view into `element`. */
 export function show(element, route) {
@@ -157,7 +159,7 @@ class WatchView {
   async run(signal) {
     this.setState("Connecting…");
     try {
-      let since = await this.resolveStart(signal);
+      let since = await this.waitForStart(signal);
       while (!signal.aborted) {
         await waitUntilVisible(signal);
         const hidden = new AbortController();
@@ -205,7 +207,7 @@ class WatchView {
    */
   async follow(since, signal) {
     let isResyncing = false; // after a reset, the server resends unchanged keys
-    this.historyEnd = await currentRevision(signal).catch(() => 0);
+    this.historyEnd = await this.latestRevision(signal).catch(() => 0);
     const add = (type) => (data) => {
       if (isResyncing) return;
       this.log.add(
@@ -216,6 +218,8 @@ class WatchView {
     const handlers = {
       open: () => this.setState("Live", "good"),
       interrupted: () => this.setState("Reconnecting…", "warning"),
+      stale: () => this.setState("Stale: changes resume when the member has a quorum.", "warning"),
+      current: () => this.setState("Live", "good"),
       put: add("put"),
       delete: add("delete"),
       reset: () => {
@@ -235,14 +239,39 @@ class WatchView {
     return since;
   }
 
-  /** Resolves the starting point to the revision after which the watch starts. */
+  /** Returns the store's revision or, without a quorum, that of the member's local data. */
+  async latestRevision(signal) {
+    if (!isReadingLocally()) return currentRevision(signal);
+    return (await getJson(keyUrl(this.key, "prefix&keys_only&limit=1"), { signal })).revision;
+  }
+
+  /** Like `resolveStart`, but retries while there is no quorum. */
+  async waitForStart(signal) {
+    for (;;) {
+      try {
+        const since = await this.resolveStart(signal);
+        if (since !== null) return since;
+      } catch (error) {
+        if (signal.aborted || !isQuorumError(error)) throw error;
+      }
+      this.setState("Waiting for a quorum…", "warning");
+      await sleep(RETRY_MILLISECONDS, signal);
+    }
+  }
+
+  /**
+   * Resolves the starting point to the revision after which the watch starts, or to `null` if that
+   * needs a quorum and there is none.
+   */
   async resolveStart(signal) {
-    if (/^\d+$/.test(this.start)) return Math.min(this.start, await currentRevision(signal));
+    if (/^\d+$/.test(this.start)) return Math.min(this.start, await this.latestRevision(signal));
     const [, number, unit] = /^(\d+)([smhd])$/.exec(this.start) ?? [];
-    if (!number && this.start !== "all") return currentRevision(signal);
+    if (!number && this.start !== "all") return this.latestRevision(signal);
+    if (isReadingLocally()) return null;
     const revision = number && (await revisionAt(Date.now() - number * UNITS[unit], signal));
     if (revision) return revision;
     const first = await firstRevision(signal);
+    if (isReadingLocally()) return null; // the history then appears to be empty
     const time = (await allRevisionTimes([first])).get(first);
     this.note(time ? `History starts at ${formatTime(time)}.` : "There is no history yet.");
     return first - 1;
