@@ -104,14 +104,22 @@ impl Connection {
         }
     }
 
-    /// The body of `response`, or its first chunk if it is chunked.
+    /// The body of `response`, with the framing between its chunks if it has several.
     pub fn body_of(&self, response: &Response) -> &[u8] {
         &self.buffer[response.body.clone()]
     }
 
+    /// The value of a header of `response`.
+    pub fn header_of(&self, response: &Response, name: &str) -> Option<&str> {
+        str::from_utf8(&self.buffer[..response.body.start]).ok()?.lines().find_map(|line| {
+            let (found, value) = line.split_once(':')?;
+            found.eq_ignore_ascii_case(name).then(|| value.trim())
+        })
+    }
+
     async fn receive(&mut self) -> io::Result<()> {
         if self.buffer.len() - self.filled < 512 {
-            self.buffer.resize(self.buffer.len() + 1024, 0);
+            self.buffer.extend_from_slice(&vec![0; self.buffer.len().max(1024)]);
         }
         loop {
             match self.stream.try_read(&mut self.buffer[self.filled..]) {

@@ -4,12 +4,14 @@
 //! `cargo bench --bench vs_etcd`, with these environment variables:
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
-//! - `CONSUL`: the Consul binary for `polls`, by default the one on `PATH`
+//! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
-//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `herd`, `handshakes`, `cluster`,
-//!   `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`, separated by
-//!   commas. `polls-woken`, `polls-parked`, `herd-http1` and `herd-http2` select one part.
-//! - `BENCH_SECONDS`: how long each workload runs in each round (2)
+//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
+//!   `cluster`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`,
+//!   separated by commas. `polls-woken`, `polls-parked`, `herd-http1` and `herd-http2` select one
+//!   part. So do `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
+//!   `-folder`, `-consul` or `-etcd` can be appended.
+//! - `BENCH_SECONDS`: how long each workload runs in each round (2, doubled for `follow-steady`)
 //! - `BENCH_HERD_SECONDS`: the same for `herd`, which samples 100 puts per second and member (15)
 //! - `BENCH_POLLERS`: the number of polls for `herd-http1` and `polls-parked` (18000 and 50000, or
 //!   as many as the open file limit allows)
@@ -28,6 +30,8 @@ mod chart;
 mod cluster;
 mod consul;
 mod floor;
+mod folder;
+mod follow;
 mod grpc;
 mod herd;
 mod kubernetes;
@@ -49,6 +53,7 @@ use std::{env, path::PathBuf, time::Duration};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use consul::Consul;
+use folder::PollKind;
 use load::block_on;
 use results::Results;
 use support::{
@@ -109,7 +114,8 @@ fn main() {
 async fn run(bench: &mut Bench) {
     let etcd = find_server(bench, "etcd", Program::etcd);
     let has_polls = is_wanted("polls-woken");
-    let consul = if has_polls { find_server(bench, "consul", Consul::find) } else { None };
+    let needs_consul = has_polls || follow::is_selected(PollKind::Consul);
+    let consul = if needs_consul { find_server(bench, "consul", Consul::find) } else { None };
     let mut programs: Vec<_> = etcd.iter().cloned().chain([Program::callboard()]).collect();
     for _ in 0..bench.rounds {
         compare(bench, &programs, "v3", v3::throughput).await;
@@ -119,10 +125,11 @@ async fn run(bench: &mut Bench) {
         if has_polls && is_compared("floor") {
             long_polls::woken_floor(bench).await;
         }
-        if let Some(consul) = &consul {
+        if has_polls && let Some(consul) = &consul {
             long_polls::woken_consul(bench, consul).await;
         }
         compare(bench, &programs, "polls-parked", long_polls::parked).await;
+        follow::run(bench, &programs, consul.as_ref()).await;
         compare(bench, &programs, "herd-http1", herd::http1).await;
         compare(bench, &[Program::callboard()], "herd-http2", herd::http2).await;
         compare(bench, &programs, "handshakes", tls::handshakes).await;

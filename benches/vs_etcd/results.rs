@@ -45,6 +45,10 @@ pub struct Results {
     polls: Vec<Row<Measurement>>,
     /// One row for each server and protocol, without baselines.
     herds: Vec<Row<HerdRound>>,
+    /// The `follow` workloads: one row for each kind of poll, without baselines.
+    bursts: Vec<Row<[f64; 2]>>,
+    steady: Vec<Row<[f64; 5]>>,
+    changes: Vec<Row<[f64; 2]>>,
     notes: Vec<String>,
 }
 
@@ -80,6 +84,24 @@ impl Results {
     pub fn add_herd(&mut self, name: &str, round: HerdRound) {
         eprintln!("{}", herd_cells(name, std::slice::from_ref(&round)).join(" | "));
         add(&mut self.herds, name, false, round);
+    }
+
+    /// Adds a round of `follow-burst`, with a figure for each column of its table.
+    pub fn add_burst(&mut self, name: &str, figures: [f64; 2]) {
+        eprintln!("follow-burst, {name}: {}", figures.map(number).join(" | "));
+        add(&mut self.bursts, name, false, figures);
+    }
+
+    /// Adds a round of `follow-steady`, with a figure for each column of its table.
+    pub fn add_steady(&mut self, name: &str, figures: [f64; 5]) {
+        eprintln!("follow-steady, {name}: {}", figures.map(number).join(" | "));
+        add(&mut self.steady, name, false, figures);
+    }
+
+    /// Adds a round of `follow-change`, with a figure for each column of its table.
+    pub fn add_change(&mut self, name: &str, figures: [f64; 2]) {
+        eprintln!("follow-change, {name}: {}", figures.map(number).join(" | "));
+        add(&mut self.changes, name, false, figures);
     }
 
     /// Adds a sentence to print below the tables.
@@ -123,6 +145,7 @@ impl Results {
             [row.name.clone(), without, with, row.ratio()]
         });
         self.print_polls(etcd);
+        self.print_follow();
         let heading = [
             "Pollers on the leader",
             "Put through another member, p50 / p99 / max (ms)",
@@ -136,6 +159,24 @@ impl Results {
         for note in &self.notes {
             println!("\n{note}");
         }
+    }
+
+    fn print_follow(&self) {
+        let heading =
+            ["2,000 writes behind, at round trips of 50 ms", "Time to catch up (ms)", "Polls"];
+        print_table(heading, &self.bursts, figure_cells);
+        let heading = [
+            "1,000 pollers follow 1,000 writes a second",
+            "Writes per second",
+            "p50 delay (ms)",
+            "p99 delay (ms)",
+            "Server CPU (%)",
+            "Client CPU (%)",
+        ];
+        print_table(heading, &self.steady, figure_cells);
+        let heading =
+            ["A single change with 1,000 pollers", "Server CPU (ms)", "Time to notify all (ms)"];
+        print_table(heading, &self.changes, figure_cells);
     }
 
     fn print_polls(&self, etcd: &str) {
@@ -157,6 +198,16 @@ impl Results {
             [row.name.clone(), rate, with_range(&cpu(row).subject), to_etcd, to_floor]
         });
     }
+}
+
+/// Returns the name of a row, followed by the median and the range of each of its figures.
+fn figure_cells<const FIGURES: usize, const CELLS: usize>(
+    row: &Row<[f64; FIGURES]>,
+) -> [String; CELLS] {
+    std::array::from_fn(|cell| match cell {
+        0 => row.name.clone(),
+        _ => with_range(&row.select(|figures| figures[cell - 1]).subject),
+    })
 }
 
 /// Returns a row of the `herd` table. Its percentiles and counts cover all rounds together, because
