@@ -5,10 +5,11 @@ use std::{path, time::Duration};
 use serde_json::json;
 use test_support::{
     clock::{now, poll},
-    fake::FakeEndpoint,
+    fake::{FakeEndpoint, ReceivedRequest},
     http::{Client, Request, escape},
     process::{WAIT, free_addr},
     recipes::documented,
+    server::Server,
 };
 
 use super::{browser::Browser, dashboard::Dashboard, page::Page};
@@ -27,7 +28,7 @@ fn wait_for_keys(page: &Page<'_>, lines: &[&str]) {
 fn the_page_keeps_watching() {
     let browser = Browser::shared();
     let mut member = Dashboard::start();
-    // The listing has two pages.
+    // This is more than the default page of a list.
     member.put_all((0..=1000).map(|number| (format!("/ä/{number:04}"), "")));
     let page = browser.open(&page_url(&member.server.endpoint()));
     page.allow_problem("network: ");
@@ -62,24 +63,77 @@ fn the_page_keeps_watching() {
     wait_for_keys(&page, &[binary, r#"/ä/last "x""#]);
 }
 
-#[test]
-fn the_page_pauses_after_every_error() {
-    const CORS: &str = "Access-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: *";
-    let browser = Browser::shared();
-    let endpoint = FakeEndpoint::new();
-    let page = browser.open(&page_url(&endpoint.addr().to_string()));
-    page.allow_problem("network: ");
-    let mut listing = endpoint.next();
-    for status in ["410 Gone", "503 Service Unavailable", "200 OK"] {
-        listing.respond(&format!("200 OK\r\n{CORS}"), r#"{"revision":5,"keys":[]}"#);
-        endpoint.next().respond(&format!("204 No Content\r\n{CORS}\r\nCallboard-Revision: 7"), "");
-        let (request, start) = (endpoint.next(), now());
-        assert!(request.line().ends_with("since=7"), "{}", request.line());
-        request.respond(&format!("{status}\r\n{CORS}"), "");
-        listing = endpoint.next();
-        assert!(now() - start > Duration::from_millis(900), "{status}");
-        assert!(!listing.line().contains("since"), "{}", listing.line());
+/// Returns the next request of the page other than a preflight.
+fn next_get(endpoint: &FakeEndpoint) -> ReceivedRequest {
+    loop {
+        let request = endpoint.next();
+        if request.line().starts_with("GET") {
+            return request;
+        }
+        respond(request, "200 OK\r\nAccess-Control-Allow-Headers: *", "");
     }
+}
+
+fn respond(request: ReceivedRequest, status: &str, body: &str) {
+    const CORS: &str = "Access-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: *";
+    request.respond(&format!("{status}\r\n{CORS}"), body);
+}
+
+#[test]
+fn the_page_pauses_and_changes_the_server_after_every_error() {
+    let browser = Browser::shared();
+    let mut servers = [FakeEndpoint::new(), FakeEndpoint::new()];
+    let endpoints = format!("{},http://{}", servers[0].addr(), servers[1].addr());
+    let page = browser.open(&page_url(&endpoints));
+    page.allow_problem("network: ");
+    let mut first = next_get(&servers[0]);
+    for status in ["410 Gone", "503 Service Unavailable", "200 OK"] {
+        assert_eq!(first.header("If-None-Match"), Some("\"0\""));
+        respond(first, "200 OK\r\nETag: W/\"a\"", r#"{"revision":5,"keys":[]}"#);
+        respond(next_get(&servers[0]), "304 Not Modified\r\nETag: W/\"a\"", "");
+        let (request, start) = (next_get(&servers[0]), now());
+        assert_eq!(request.header("If-None-Match"), Some("W/\"a\""));
+        respond(request, status, "");
+        servers.reverse();
+        first = next_get(&servers[0]);
+        assert!(now() - start > Duration::from_millis(900), "{status}");
+    }
+
+    // Status 400 comes from Callboard 0.5.0, or for a folder that is too large.
+    respond(first, "400 Bad Request", "");
+    for (key, next) in [("a", Some("/kv?second")), ("b", None)] {
+        let list = json!({"revision": 7, "keys": [{"key": key, "value": ""}], "next": next});
+        respond(next_get(&servers[0]), "200 OK", &list.to_string());
+    }
+    wait_for_keys(&page, &[r#"a """#, r#"b """#]);
+    assert!(next_get(&servers[0]).line().ends_with("since=7"));
+}
+
+#[test]
+fn the_page_asks_for_a_password() {
+    let browser = Browser::shared();
+    let site = FakeEndpoint::new().serve(|request| {
+        if request.line().starts_with("GET /?") {
+            let html = include_str!("../../examples/watch.html");
+            request.respond("200 OK\r\nContent-Type: text/html", html);
+        }
+    });
+    let flags = ["--bcrypt-cost=4", &format!("--cors=http://{site}")];
+    let mut member = Dashboard::of(Server::start(&flags));
+    member.put("/app/k", "x");
+    member.enable_authentication(&[("READ", "/app/")]);
+    let endpoint = member.server.endpoint();
+    let page = browser.open(&format!("http://{site}/?server=http://ann:secret@{endpoint}"));
+    page.allow_problem("network: ");
+    page.wait_text("401");
+    assert!(!page.text().contains("secret"));
+    page.eval("document.forms.login.user.focus()");
+    for (text, key) in [("ann", "Tab"), ("secret", "Enter")] {
+        page.type_text(text);
+        page.press(key);
+    }
+    wait_for_keys(&page, &[r#"/app/k "x""#]);
+    page.wait_until("document.forms.login.hidden");
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! Runs the command-line watchers in `examples/`, and the poll loop of the manual.
+//! Runs the command-line watchers in `examples/`, and the poll loops of the manual.
 
 use std::{
     collections::BTreeSet,
     net::{SocketAddr, TcpListener},
     os::unix::process::CommandExt as _,
+    path,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -12,21 +13,29 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use test_support::{
+    certs::{CertificateSpec, TestCa, VALID},
     clock::{now, poll},
     fake::FakeEndpoint,
     http::{Request, Response, escape},
-    process::{Process, WAIT},
-    programs::require,
+    process::{Process, WAIT, free_addr},
+    programs::{previous_release, require},
     recipes::documented,
     server::Server,
 };
 
 const PREFIX: &str = "/ä +&/";
 
+/// Has characters that are special in a URL, in a list of URLs, and in the shell.
+const PASSWORD: &str = r#"s3cret ,:@/#?"\n$ä s3cret"#;
+
+fn command(file: &str, urls: &str) -> Command {
+    let mut command = Command::new(path::absolute(format!("examples/{file}")).unwrap());
+    command.args([urls, PREFIX]).env("no_proxy", "*").process_group(0).stderr(Stdio::null());
+    command
+}
+
 fn start(file: &str, addr: SocketAddr) -> Process {
-    let mut command = Command::new(format!("examples/{file}"));
-    command.args([&format!("http://{addr}"), PREFIX]).env("no_proxy", "*").process_group(0);
-    Process::spawn_piped(command.stderr(Stdio::null()))
+    Process::spawn_piped(&mut command(file, &format!("http://{addr}")))
 }
 
 fn send(server: &Server, method: &str, target: &str, body: impl Into<Vec<u8>>) -> Response {
@@ -126,12 +135,101 @@ fn survives_a_connection_that_closes_before_the_request(file: &str) {
     assert_eq!(poll(Duration::from_secs(3), || watcher.exited()), None);
 }
 
+fn continues_on_the_next_server(file: &str) {
+    let [first, second] = [FakeEndpoint::new(), FakeEndpoint::new()];
+    let urls = format!("http://{},http://{}/", first.addr(), second.addr());
+    let watcher = Process::spawn_piped(&mut command(file, &urls));
+    let next_poll = |endpoint: &FakeEndpoint, since: &str, has_limit: bool| {
+        let request = endpoint.next();
+        let line = request.line();
+        assert!(line.starts_with("GET /kv?") && line.ends_with(since), "{line}");
+        assert_eq!(line.contains("limit="), has_limit, "{line}");
+        assert_eq!(request.header("Authorization"), None);
+        request
+    };
+    first.next().respond("200 OK", r#"{"revision":5,"keys":[]}"#);
+    next_poll(&first, "since=5", true).respond("503 Service Unavailable", "no leader");
+
+    // A batch can change a key several times.
+    let put = json!({"type": "put", "key": "k", "value": "1"});
+    let events = json!([put, {"type": "delete", "key": "k"}, put]);
+    let batch = json!({"revision": 8, "events": events, "more": false}).to_string();
+    next_poll(&second, "since=5", true).respond("200 OK\r\nCallboard-Revision: 8", &batch);
+    for line in [r#"put k "1""#, "delete k", r#"put k "1""#] {
+        expect(&watcher, [line]);
+    }
+
+    // Callboard 0.5.0 rejects `limit`, but may be upgraded at any time.
+    next_poll(&second, "since=8", true).respond("400 Bad Request", "");
+    next_poll(&second, "since=8", false).respond("204 No Content\r\nCallboard-Revision: 9", "");
+    drop(next_poll(&second, "since=9", true));
+    next_poll(&first, "since=9", true);
+}
+
+fn follows_the_previous_release(file: &str) {
+    let mut server = Server::prepare(&[]);
+    server.set_binary(&previous_release());
+    let server = server.started();
+    let watcher = start(file, server.client_addr());
+    for value in ["1", "2", "3"] {
+        send(&server, "PUT", &target("k"), value);
+        expect(&watcher, [format!("put k \"{value}\"")]);
+    }
+}
+
+fn logs_in(file: &str) {
+    let (ca, dir) = (TestCa::new("ca"), tempfile::tempdir().unwrap());
+    ca.write_ca_pair(dir.path(), "ca");
+    ca.sign(dir.path(), "member", VALID);
+    ca.sign(dir.path(), "root", CertificateSpec { name: "root", ..VALID });
+    let files = [("cert", "member.crt"), ("key", "member.key"), ("trusted-ca", "ca.crt")];
+    let mut flags = vec!["--client-cert-auth".to_owned(), "--bcrypt-cost=4".to_owned()];
+    flags.extend(files.map(|(flag, it)| format!("--{flag}-file={}/{it}", dir.path().display())));
+    let (server, tls) = Server::start_with_tls(flags);
+    send(&server, "PUT", &target("k"), "x");
+    for (rpc, message) in [
+        ("user/add", json!({"name": "root", "password": PASSWORD})),
+        ("role/add", json!({"name": "root"})),
+        ("user/grant", json!({"user": "root", "role": "root"})),
+        ("enable", json!({})),
+    ] {
+        send(&server, "POST", &format!("/v3/auth/{rpc}"), message.to_string());
+    }
+
+    let (plain, login) = (server.client_addr(), format!("root:{PASSWORD}"));
+    let certificate = [("CERT", "root.crt"), ("KEY", "root.key"), ("CACERT", "ca.crt")];
+    let cases: [(String, &[_], &str); 10] = [
+        (format!("http://{plain}"), &[("USER", "root"), ("PASSWORD", PASSWORD)], "put "),
+        (format!("http://{plain}"), &[("USER", &login)], "put "),
+        (format!("http://root:{}@{plain}", escape(PASSWORD).replace('+', "%20")), &[], "put "),
+        (format!("http://{login}@{plain}"), &[], "put "),
+        (format!("https://{tls}"), &certificate, "put "),
+        (format!("https://{tls}"), &certificate[..2], "retrying"),
+        (format!("http://root:s3cret@{plain}"), &[], "401"),
+        (format!("http://{login}@{}", free_addr()), &[], "retrying"),
+        (format!("http://{login}@127.0.0.1:port"), &[], "retrying"),
+        (format!("{login}@{}", free_addr()), &[], "retrying"),
+    ];
+    for (index, (url, variables, expected)) in cases.into_iter().enumerate() {
+        let mut command = command(file, &url);
+        command.envs(variables.iter().map(|(name, value)| (format!("CALLBOARD_{name}"), value)));
+        let log = dir.path().join(format!("log-{index}"));
+        let watcher = Process::spawn_logged(command.current_dir(&dir), log);
+        poll(WAIT, || watcher.log().contains(expected).then_some(()));
+        let log = watcher.log();
+        assert!(log.contains(expected) && !log.contains("s3cret"), "{url}: {log}");
+    }
+}
+
 fn check(file: &str, programs: &[&str]) {
     for program in programs {
         require(program);
     }
     follows_changes(file);
     pauses_after_every_error(file);
+    continues_on_the_next_server(file);
+    follows_the_previous_release(file);
+    logs_in(file);
     survives_a_connection_that_closes_before_the_request(file);
 }
 
@@ -148,6 +246,25 @@ fn the_python_watcher_keeps_watching() {
 #[test]
 fn the_node_watcher_keeps_watching() {
     check("watch.mjs", &["node"]);
+}
+
+#[test]
+fn the_documented_folder_loop_prints_each_state() {
+    require("curl");
+    let server = Server::start(&[]);
+    let script = documented(r#"tag='"0"'"#).replace("127.0.0.1:2379", &server.endpoint());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).current_dir(server.dir()).process_group(0);
+    let shell = Process::spawn_piped(&mut shell);
+    let next_key_count = || {
+        let folder: Value = serde_json::from_str(&shell.next_line(WAIT).unwrap()).unwrap();
+        folder["keys"].as_array().unwrap().len()
+    };
+    assert_eq!(next_key_count(), 0);
+    for (method, key, count) in [("PUT", "a", 1), ("PUT", "b", 2), ("DELETE", "a", 1)] {
+        send(&server, method, &format!("/kv/app/{key}"), "");
+        assert_eq!(next_key_count(), count);
+    }
 }
 
 #[test]
