@@ -10,7 +10,6 @@ use std::{
 use test_support::{
     process::{Process, free_addr},
     programs::require,
-    recipes::{documented, nginx_configuration},
     server::Server,
 };
 
@@ -61,44 +60,6 @@ fn commands_survive_the_idle_timeout_of_haproxy() {
     let args = ["-db", "-f", "proxy.conf"];
     let _proxy = start_proxy(&server, "haproxy", &args, &config, address);
     check_commands(&server, address);
-}
-
-#[test]
-fn the_documented_proxy_keeps_idle_watches_open() {
-    let (server, address) = (Server::start(&[]), free_addr());
-    let recipe = documented("listen 8379");
-    let (_upstream, site) = recipe.split_once('}').unwrap();
-    let site = site.replace("8379", &address.to_string()).replace(" 5s;", " 500ms;");
-    let site = format!("upstream callboard {{ server {}; }} {site}", server.endpoint());
-    let config = nginx_configuration("master_process off;", &site);
-    let args = ["-e", "stderr", "-p", server.dir().to_str().unwrap(), "-c", "proxy.conf"];
-    let _proxy = start_proxy(&server, "nginx", &args, &config, address);
-    let curl = |path: &str, args: &[&str]| {
-        let url = format!("http://{address}{path}");
-        Process::spawn_piped(Command::new("curl").args(["-sN", "--noproxy", "*", &url]).args(args))
-    };
-    let create = r#"{"create_request": {"key": "L2s=", "start_revision": 2}}"#;
-    let watches = [
-        (curl("/v3/watch", &["-d", create]), "events"),
-        (curl("/v2/keys/k?wait=true&waitIndex=2", &[]), "modifiedIndex"),
-        (curl("/kv/k?since=1", &["-H", "Accept: text/event-stream"]), "/k"),
-    ];
-    let handshake = [
-        "-D-",
-        "-HConnection: Upgrade",
-        "-HUpgrade: websocket",
-        "-HSec-WebSocket-Version: 13",
-        "-HSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
-    ];
-    curl("/v3/watch", &handshake).wait_for_line("HTTP/1.1 101");
-    // Other requests still time out.
-    for _ in 0..2 {
-        curl("/kv/k?wait&timeout=100s", &[]).wait_for_line("504");
-    }
-    run(&server, &["put", "/k", "1"]);
-    for (watch, text) in watches {
-        watch.wait_for_line(text);
-    }
 }
 
 /// Starts a proxy that logs to `proxy.log`.

@@ -14,6 +14,7 @@ mod gateway;
 mod independence;
 mod memory;
 mod proxy;
+mod proxy_recipes;
 mod released_data_dirs;
 mod reload;
 mod restore_runbooks;
