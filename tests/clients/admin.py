@@ -31,8 +31,8 @@ class Admin:
         self.connections = {}
 
     def connection(self, certificate, member=None):
-        """Returns a connection to `member`, or else to the last member that is running."""
-        member = member or [it for it in self.cluster.members if it.process.poll() is None][-1]
+        """Returns a connection to `member`, or else to the last member that is available."""
+        member = member or self.cluster.available_members()[-1]
         key = (member.process.pid, certificate)
         if key not in self.connections:
             connection = closing(self.cluster.connect(member, certificate))

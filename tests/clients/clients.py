@@ -5,7 +5,7 @@ import os
 import re
 import subprocess
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.metadata import version
 from pathlib import Path
 
@@ -26,6 +26,7 @@ class Client:
     activities: tuple = ACTIVITIES
     has_lock_queue: bool = False  # whether each contender has a key under the name of the lock
     needs_auth_enabled: bool = False  # whether it cannot start with a password otherwise
+    variables: tuple = ()  # pairs of a name and a value, in addition to those of a driver
 
     @property
     def prefix(self):
@@ -51,11 +52,31 @@ def driver(file, *arguments):
     return (interpreter, DRIVERS / file, *arguments)
 
 
-def example(file, *interpreter, arguments=("{HTTP_PROXY_URL}", "{PREFIX}/members/")):
-    command = (*interpreter, EXAMPLES / file, *arguments)
+def example(file, servers="{HTTP_PROXY_URL}"):
+    folder = "{PREFIX}/members/"
+    arguments = [f"?server={servers}&prefix={folder}"] if file == PAGE else [servers, folder]
+    command = (*EXAMPLE_INTERPRETERS[file], EXAMPLES / file, *arguments)
     return Client(file, f"`examples/{file}`", "/kv", "certificate", command, ("watch",))
 
 
+def routed_example(file, route):
+    """Returns an example that logs in by itself, and reaches the members by this route."""
+    if route == "direct" and file != PAGE:
+        servers, login = "{ENDPOINTS}", "certificate"
+        variables = (("CALLBOARD_CACERT", "{CA}"), ("CALLBOARD_CERT", "{CERTIFICATE}"))
+    else:
+        servers, login = f"{{{route.upper()}_URLS}}", "password"
+        variables = (("CALLBOARD_USER", "app"), ("CALLBOARD_PASSWORD", "{PASSWORD}"))
+    return replace(example(file, servers), name=f"{file}-{route}", login=login, variables=variables)
+
+
+PAGE = "watch.html"
+EXAMPLE_INTERPRETERS = {
+    "watch.sh": ["bash"],
+    "watch.py": [sys.executable],
+    "watch.mjs": ["node"],
+    PAGE: driver("page.js"),
+}
 ETCDCTL = "etcdctl " + subprocess.getoutput('ETCDCTL_API=3 "$ETCDCTL" version').split()[2]
 PATRONI = pypi("patroni").capitalize()
 NO_LOCK = ("watch", "write", "lease")
@@ -76,9 +97,11 @@ CLIENTS = [
     Client("node-etcd", npm("node-etcd"), "v2", "certificate", driver("node_etcd.js"), NO_LOCK),
     Client("etcd-client", crate("etcd-client"), "gRPC", "password",
            (os.environ["ETCD_CLIENT_DRIVER"],), has_lock_queue=True, needs_auth_enabled=True),
-    example("watch.sh", "bash"),
-    example("watch.py", sys.executable),
-    example("watch.mjs", "node"),
-    example("watch.html", *driver("page.js"),
-            arguments=["?server={HTTP_PROXY_URL}&prefix={PREFIX}/members/"]),
+    *map(example, EXAMPLE_INTERPRETERS),
+]
+
+ROUTED_EXAMPLES = [
+    routed_example(file, route)
+    for file in EXAMPLE_INTERPRETERS
+    for route in ["direct", "gateway", "nginx", "haproxy"]
 ]

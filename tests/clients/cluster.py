@@ -1,4 +1,4 @@
-"""Three members of Callboard or etcd, with TLS on all ports."""
+"""Three members of Callboard or etcd, with TLS for clients and peers."""
 
 import json
 import os
@@ -13,7 +13,7 @@ import certificates
 from processes import WAIT, spawn, wait_until
 from relay import Relay
 
-PORTS_PER_CLUSTER = 11
+PORTS_PER_CLUSTER = 17
 ELECTION_TIMEOUT = 2
 
 
@@ -34,6 +34,7 @@ class Member:
     port: int
     peer_port: int
     advertised_peer_port: int
+    plain_port: int  # or None, if all clients use TLS
     process: subprocess.Popen = None
 
 
@@ -42,12 +43,16 @@ def url(port):
 
 
 class Cluster:
-    def __init__(self, cleanup, directory, ports, server, flags, has_relay):
-        self.cleanup, self.directory, self.server, self.flags = cleanup, directory, server, flags
-        advertised = ports[6:9] if has_relay else ports[3:6]
-        self.members = list(map(Member, ["m0", "m1", "m2"], ports[:3], ports[3:6], advertised))
-        self.http_proxy_port, self.grpc_proxy_port = ports[9:]
-        self.relay = Relay(cleanup, self.members) if has_relay else None
+    def __init__(self, cleanup, directory, ports, server, event):
+        self.cleanup, self.directory, self.server = cleanup, directory, server
+        self.flags = event.flags
+        advertised = ports[6:9] if event.has_relay else ports[3:6]
+        plain = ports[11:14] if event.has_routes else [None] * 3
+        names = ["m0", "m1", "m2"]
+        self.members = list(map(Member, names, ports[:3], ports[3:6], advertised, plain))
+        self.http_proxy_port, self.grpc_proxy_port = ports[9:11]
+        self.route_ports = ports[14:]
+        self.relay = Relay(cleanup, self.members) if event.has_relay else None
         certificates.create_ca(directory)
         certificates.issue_all(directory)
         self.tls = {name: self.tls_context(name) for name in ["root", "password"]}
@@ -62,11 +67,12 @@ class Cluster:
     def start(self, *members):
         peers = ",".join(f"{it.name}={url(it.advertised_peer_port)}" for it in self.members)
         for member in members:
+            plain = f",http://127.0.0.1:{member.plain_port}" if member.plain_port else ""
             command = [self.server.path, "--enable-v2" if self.server.is_etcd else "serve"]
             command += [
                 f"--name={member.name}",
                 f"--data-dir={member.name}",
-                f"--listen-client-urls={url(member.port)}",
+                f"--listen-client-urls={url(member.port)}{plain}",
                 f"--advertise-client-urls={url(member.port)}",
                 f"--listen-peer-urls={url(member.peer_port)}",
                 f"--initial-advertise-peer-urls={url(member.advertised_peer_port)}",
@@ -85,6 +91,10 @@ class Cluster:
     def stop(self, member):
         member.process.terminate()
         member.process.wait(WAIT)
+
+    def available_members(self):
+        isolated = self.relay and self.relay.isolated
+        return [it for it in self.members if it.process.poll() is None and it is not isolated]
 
     def start_proxy(self):
         """Starts HAProxy, which adds TLS for the clients that cannot present a certificate."""

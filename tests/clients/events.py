@@ -10,7 +10,7 @@ from typing import Callable
 
 import certificates
 from admin import PASSWORD, Admin
-from clients import CLIENTS
+from clients import CLIENTS, ROUTED_EXAMPLES
 from processes import wait_until
 
 TOKEN_TTL = 20
@@ -24,19 +24,20 @@ class Event:
     flags: tuple = ()
     revokes: tuple = ()  # the kinds of login that lose access for good
     has_relay: bool = False
+    has_routes: bool = False  # whether the clients are the examples on each route
     starts_with_auth: bool = True
     starts_with_previous_release: bool = False
 
     @property
     def is_recorded(self):
-        """Whether any client keeps its access, so that the reference servers matter."""
-        return any(client.login not in self.revokes for client in CLIENTS)
+        """Whether any of CLIENTS runs and keeps its access, so that the references matter."""
+        return not self.has_routes and any(client.login not in self.revokes for client in CLIENTS)
 
     def clients(self, is_etcd):
         """Returns the clients that can start before this event."""
         return [
             client
-            for client in CLIENTS
+            for client in (ROUTED_EXAMPLES if self.has_routes else CLIENTS)
             if not (is_etcd and client.api == "/kv")
             and (self.starts_with_auth or not client.needs_auth_enabled)
         ]
@@ -91,6 +92,21 @@ def lagging_follower(scenario):
         for _ in range(3):
             scenario.publish()
             sleep(4)
+
+
+@event(has_relay=True, has_routes=True)
+def partition(scenario):
+    """Cuts off each member in turn, because a proxy may have chosen any of them."""
+    for member in scenario.cluster.members:
+        with scenario.cluster.relay.isolating(member):
+            # The second key needs a poll that begins during the partition.
+            for _ in range(2):
+                scenario.publish()
+                scenario.wait_for_watches()
+            assert not scenario.cluster.is_healthy(member), f"{member.name} is not cut off"
+        scenario.cluster.wait_until_healthy()
+    scenario.publish()
+    scenario.wait_for_watches()
 
 
 @event()

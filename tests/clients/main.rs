@@ -9,7 +9,7 @@ use test_support::{etcd, process::free_addr, programs};
 /// How many events run concurrently. An event mostly waits for a TTL to pass.
 const CLUSTERS: usize = 4;
 /// Must match the constant in `cluster.py`.
-const PORTS_PER_CLUSTER: usize = 11;
+const PORTS_PER_CLUSTER: usize = 17;
 
 /// Returns a command that runs a script of the suite with the installed clients.
 fn script(name: &str) -> Command {
@@ -46,6 +46,7 @@ fn clients_keep_working_through_events() {
         .env("CLIENTS_SERVER", programs::require_any(&[server]))
         .env("CALLBOARD_PREVIOUS", programs::previous_release())
         .env("HAPROXY", programs::require("haproxy"))
+        .env("NGINX", programs::require("nginx"))
         .status();
     assert!(status.unwrap().success(), "an event failed; see the output");
 }

@@ -5,6 +5,7 @@ import threading
 import time
 from contextlib import ExitStack
 
+import routes
 from admin import PASSWORD, Admin
 from cluster import ELECTION_TIMEOUT, Cluster, url
 from processes import WAIT, poll, spawn
@@ -23,7 +24,8 @@ class Scenario:
         # The clients are stopped before the members, so that their logs end with real errors.
         members, self.cleanup = (cleanup.enter_context(ExitStack()) for _ in range(2))
         first = previous if event.starts_with_previous_release else server
-        self.cluster = Cluster(members, directory, ports, first, event.flags, event.has_relay)
+        self.cluster = Cluster(members, directory, ports, first, event)
+        self.route_urls = routes.start(self.cluster) if event.has_routes else {}
         self.admin = Admin(self.cluster)
         self.clients = event.clients(server.is_etcd)
         self.cells = {(client, it) for client in self.clients for it in client.activities}
@@ -93,7 +95,9 @@ class Scenario:
             "PREFIX": client.prefix,
             "TTL": str(TTL),
             "INTERVAL": str(INTERVAL),
+            **self.route_urls,
         }
+        variables |= {name: value.format(**variables) for name, value in client.variables}
         command = [it.format(**variables) if isinstance(it, str) else it for it in client.command]
         spawn(self.cleanup, self.directory, client.name, command, **variables)
 
@@ -124,6 +128,13 @@ class Scenario:
         self.published += names
         for client in self.clients:
             self.put_members(client, names)
+
+    def wait_for_watches(self):
+        def behind():
+            return [it.name for it in self.clients if not self.is_working(it, "watch")]
+
+        if not poll(lambda: not behind(), WAIT, interval=0.3):
+            raise TimeoutError(f"watches lack some of {self.published}: {behind()}")
 
     def put_members(self, client, names):
         values = {f"{client.prefix}/members/{name}": json.dumps({"name": name}) for name in names}

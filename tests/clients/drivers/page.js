@@ -9,8 +9,16 @@ const element = {
     console.log(text);
   },
 };
+// Submits the login form whenever the page shows it.
+const form = {
+  user: { value: process.env.CALLBOARD_USER },
+  password: { value: process.env.CALLBOARD_PASSWORD },
+  set hidden(isHidden) {
+    if (!isHidden && this.user.value) this.onsubmit(new Event("submit"));
+  },
+};
 
 globalThis.location = { search };
-globalThis.document = { getElementById: () => element };
+globalThis.document = { getElementById: (id) => (id === "login" ? form : element) };
 setInterval(() => {}, 60_000); // a page stays open
 import(`data:text/javascript,${encodeURIComponent(script)}`);
