@@ -57,6 +57,11 @@ impl fmt::Debug for RequestContext {
 }
 
 impl RequestContext {
+    /// Returns the age in seconds, if the request was served stale data.
+    pub fn stale_age(&self) -> Option<u64> {
+        self.max_stale.as_ref()?.served_age()
+    }
+
     /// Returns an audit event for this request, without the user and the result.
     pub fn audit_event<'a>(&'a self, operation: &'a AuditedOperation) -> AuditEvent<'a> {
         AuditEvent {

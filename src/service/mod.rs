@@ -49,6 +49,7 @@ pub mod responses;
 pub mod rpc_metrics;
 pub(crate) mod shared_future;
 pub mod shutdown;
+mod stale_reads;
 pub mod staleness;
 pub(crate) mod v2_access;
 pub mod write_permits;

@@ -35,7 +35,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("telemetry", "config"),
     ("storage", "types command identity"),
     ("backup_target", "types storage"),
-    ("published", "types command storage wire identity"),
+    ("published", "types command storage wire clock identity"),
     ("wire", "types command storage"),
     ("startup", "types command storage wire identity"),
     ("startup::network", "types storage wire startup clock identity net tls config"),

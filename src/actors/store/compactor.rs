@@ -178,7 +178,9 @@ impl Compactor {
             self.shortened_at = Some(self.now);
         }
         let by_mode = match &mut self.deferral {
-            Some(deferral) => deferral.target(self.now, size, by_mode, is_leader),
+            Some(deferral) => {
+                deferral.target(self.now, (size.bytes, size.live_bytes), by_mode, is_leader)
+            }
             None => by_mode.filter(|_| is_leader),
         };
         let by_bytes = if is_leader {
@@ -401,5 +403,41 @@ mod tests {
         assert_eq!(compactor.tick(size(100, 1, 0), empty(), true), None, "it is proposed already");
         let again = (0..RETRY_TICKS).find_map(|_| compactor.tick(size(100, 1, 0), empty(), true));
         assert_eq!(again, Some(Revision(90)));
+    }
+
+    fn deferring(quota: Option<u64>) -> Compactor {
+        Compactor::new(Retention::Revisions(10), 0).deferred(Deferral::new(quota))
+    }
+
+    #[test]
+    fn revisions_are_compacted_every_five_minutes() {
+        let (mut compactor, mut compactions) = (deferring(None), Vec::new());
+        for tick in 1..=1000 * TICKS_PER_SECOND {
+            let compacted = compactions.last().map_or(Revision(0), |&(_, to)| Revision(to));
+            let size = HistorySize { revision: Revision(tick), compacted, bytes: 1, live_bytes: 1 };
+            let target = compactor.tick(size, empty(), true);
+            compactions.extend(target.map(|to| (tick / TICKS_PER_SECOND, to.0)));
+        }
+        assert_eq!(compactions, [(300, 2990), (600, 5990), (900, 8990)]);
+    }
+
+    #[test]
+    fn only_the_history_beyond_the_retention_gives_way() {
+        for row @ (quota, capacity, live_bytes, is_short, is_leader, compacts) in [
+            (Some(1000), None, 0, false, true, false),
+            (Some(1000), None, 200, false, true, true),
+            (Some(9000), Some(1000), 200, false, true, true),
+            (None, Some(1000), 2000, false, true, true),
+            (Some(1000), None, 200, false, false, false),
+            (None, None, 0, true, false, true),
+        ] {
+            let mut compactor = deferring(quota);
+            compactor.set_space(None, Space { capacity, is_short });
+            let (revision, compacted) = (Revision(100), Revision(0));
+            let size = HistorySize { revision, compacted, bytes: 300, live_bytes };
+            let target = compactor.tick(size, empty(), is_leader);
+            assert_eq!(target, compacts.then_some(Revision(90)), "{row:?}");
+            assert!(!compactor.has_shortened(), "{row:?}");
+        }
     }
 }

@@ -1,0 +1,56 @@
+//! Serves this member's own copy to callers that accept stale data, while it has no leader.
+
+use std::time::Duration;
+
+use super::{ApiContext, access::Confirm, caller::RequestContext, error::RequestError};
+
+impl ApiContext {
+    /// Waits until the caller may read the published state: for a read index, or until there is no
+    /// leader if the caller accepts this member's copy.
+    pub async fn wait_until_readable(&self, caller: &RequestContext) -> Result<(), RequestError> {
+        if caller.max_stale.is_none() {
+            return self.read_index().await;
+        }
+        // Boxed, so that it does not enlarge the future of every read.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                result = self.fall_back(caller) => result,
+                result = self.read_index() => result,
+            }
+        })
+        .await
+    }
+
+    /// Completes when a request with `max_stale` should stop waiting for a leader, with an error if
+    /// this member's copy is too old. Never completes for other requests.
+    pub async fn fall_back(&self, caller: &RequestContext) -> Result<(), RequestError> {
+        let Some(max_stale) = &caller.max_stale else { return std::future::pending().await };
+        if !self.has_no_leader() {
+            self.published.raft.leader_absence.exceeds(Duration::ZERO).await;
+        }
+        if max_stale.acceptable(self).is_none() && !caller.has_leader {
+            self.cut_off().await; // like any request, it waits through an ordinary failover
+        }
+        max_stale.accept(self)
+    }
+
+    /// Fails if the caller requires a leader, there is none, and it does not accept this member's copy.
+    pub fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
+        if !caller.has_leader || !self.has_no_leader() {
+            return Ok(());
+        }
+        caller.max_stale.as_ref().ok_or(RequestError::NoLeader)?.accept(self)
+    }
+
+    /// Returns how the caller's denial is confirmed. A caller that accepts this member's copy of the
+    /// keys accepts its copy of the users too.
+    pub fn confirmation_for(&self, caller: &RequestContext) -> Confirm {
+        let acceptable = caller.max_stale.as_ref().and_then(|max_stale| max_stale.acceptable(self));
+        if acceptable.is_some() && self.has_no_leader() {
+            Confirm::Briefly
+        } else {
+            Confirm::Always
+        }
+    }
+}
