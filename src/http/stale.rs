@@ -8,7 +8,10 @@ use super::{
     long_poll::parse_seconds_or_duration,
     response::{self, ApiResponse},
 };
-use crate::service::{ApiContext, activity::trace, staleness::MaxStale};
+use crate::{
+    service::{ApiContext, activity::trace, staleness::MaxStale},
+    types::Revision,
+};
 
 /// The header with the seconds since the member last knew that its data was current.
 const STALE: HeaderName = HeaderName::from_static("callboard-stale");
@@ -34,4 +37,15 @@ pub fn mark(api: &ApiContext, max_stale: Option<&MaxStale>, response: &mut ApiRe
     if api.published.freshness.is_stale() && trace::connection_age() >= CONNECTION_AGE_MIN {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
+}
+
+/// Returns the end of an entity tag for a poll with `max_stale`: the revision of the client's copy. It
+/// keeps a stale member from replacing that copy with an older one, and is ignored otherwise.
+pub fn tag_suffix(revision: Option<Revision>) -> String {
+    revision.map(|revision| format!("@{revision}")).unwrap_or_default()
+}
+
+/// Separates an entity tag from the revision in its [suffix](tag_suffix).
+pub fn split_tag(tag: &str) -> (&str, Option<Revision>) {
+    tag.split_once('@').map_or((tag, None), |(tag, at)| (tag, at.parse().ok().map(Revision)))
 }

@@ -44,7 +44,7 @@ pub(super) fn track(
     let published = &api.published;
     let record = FreshnessRecord::load(&*disk, &path, published.identity.member_id);
     if let Some(age) = record.age(published.state.load().applied_index, machine_time()) {
-        published.freshness.confirm(Moment::ago(age));
+        published.freshness.confirm(Moment::ago(age), Duration::MAX);
     }
     published.freshness.set_stale(api.is_cut_off());
     let (sender, records) = watch::channel(record);
@@ -70,7 +70,7 @@ async fn keep_confirming(
                 confirming.await
             }
         };
-        freshness.confirm(moment);
+        freshness.confirm(moment, PROBE_INTERVAL + patience);
         // A member without peers is its own leader after a restart.
         if api.published.state.load().members().len() > 1 {
             record.send_modify(|record| record.add(index, time));
@@ -78,7 +78,7 @@ async fn keep_confirming(
         // After a long wait, the member may be far behind again.
         if moment.age() < patience {
             freshness.set_stale(false);
-            sleep(PROBE_INTERVAL).await;
+            sleep(PROBE_INTERVAL.saturating_sub(moment.age())).await;
         }
     }
 }

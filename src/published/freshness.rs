@@ -40,18 +40,24 @@ impl Moment {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub struct Freshness {
-    confirmed: Mutex<Option<Moment>>,
+    /// The last confirmation, and the age at which it leaves the member stale.
+    confirmed: Mutex<Option<(Moment, Duration)>>,
     is_stale: watch::Sender<bool>,
 }
 
 impl Freshness {
-    /// Records that the published state has every write that was acknowledged before `moment`.
-    pub fn confirm(&self, moment: Moment) {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some(moment);
+    /// Records that the published state has every write that was acknowledged before `moment`. Without
+    /// another confirmation, the member is stale when that is `lifetime` ago.
+    pub fn confirm(&self, moment: Moment, lifetime: Duration) {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some((moment, lifetime));
     }
 
     /// Returns the last such moment, if one is known.
     pub fn confirmed(&self) -> Option<Moment> {
+        self.confirmation().map(|(moment, _)| moment)
+    }
+
+    fn confirmation(&self) -> Option<(Moment, Duration)> {
         *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,11 +67,30 @@ impl Freshness {
 
     /// Whether the member was cut off for longer than a failover takes, and has not caught up since.
     pub fn is_stale(&self) -> bool {
+        // After the process was paused, requests can come before any timer.
+        if self.confirmation().is_some_and(|(moment, lifetime)| moment.age() > lifetime) {
+            self.set_stale(true);
+        }
         *self.is_stale.borrow()
     }
 
     /// Completes when [`Self::is_stale`] differs from `was_stale`.
     pub async fn changed(&self, was_stale: bool) {
         _ = self.is_stale.subscribe().wait_for(|&is_stale| is_stale != was_stale).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expired_confirmation_is_noticed_without_a_timer() {
+        let is_stale = [1, 3].map(|hours| {
+            let freshness = Freshness::default();
+            freshness.confirm(Moment::ago(Duration::from_hours(hours)), Duration::from_hours(2));
+            freshness.is_stale()
+        });
+        assert_eq!(is_stale, [false, true]);
     }
 }

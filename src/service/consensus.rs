@@ -106,6 +106,11 @@ impl ApiContext {
         self.published.availability().is(Unavailable::NoLeader)
     }
 
+    /// Whether the member has no leader, or its leader has not confirmed for a while that it is current.
+    pub fn may_be_stale(&self) -> bool {
+        self.has_no_leader() || self.published.freshness.is_stale()
+    }
+
     /// Completes when watches must end because this member will apply no further changes for now.
     /// Returns the error for their clients.
     pub async fn watches_interrupted(&self) -> RequestError {

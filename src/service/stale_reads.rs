@@ -1,6 +1,6 @@
 //! Serves this member's own copy to callers that accept stale data, while it has no leader.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{ApiContext, access::Confirm, caller::RequestContext, error::RequestError};
 
@@ -26,8 +26,11 @@ impl ApiContext {
     /// this member's copy is too old. Never completes for other requests.
     pub async fn fall_back(&self, caller: &RequestContext) -> Result<(), RequestError> {
         let Some(max_stale) = &caller.max_stale else { return std::future::pending().await };
-        if !self.has_no_leader() {
-            self.published.raft.leader_absence.exceeds(Duration::ZERO).await;
+        if !self.may_be_stale() {
+            tokio::select! {
+                () = self.published.raft.leader_absence.exceeds(Duration::ZERO) => {}
+                () = self.published.freshness.changed(false) => {}
+            }
         }
         if max_stale.acceptable(self).is_none() && !caller.has_leader {
             self.cut_off().await; // like any request, it waits through an ordinary failover
@@ -37,20 +40,36 @@ impl ApiContext {
 
     /// Fails if the caller requires a leader, there is none, and it does not accept this member's copy.
     pub fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
-        if !caller.has_leader || !self.has_no_leader() {
-            return Ok(());
+        match &caller.max_stale {
+            Some(max_stale) if caller.has_leader => max_stale.check(self),
+            None if caller.has_leader && self.has_no_leader() => Err(RequestError::NoLeader),
+            _ => Ok(()),
         }
-        caller.max_stale.as_ref().ok_or(RequestError::NoLeader)?.accept(self)
+    }
+
+    /// Completes when the stream of a caller that requires a leader must end.
+    pub fn stream_needs_leader(
+        self: &Arc<Self>,
+        caller: &RequestContext,
+    ) -> impl Future<Output = ()> + use<> {
+        let (has_bound, is_stale) = (caller.max_stale.is_some(), caller.stale_age().is_some());
+        let api = Arc::clone(self);
+        async move {
+            if is_stale {
+                // Only its headers say that a stream is stale, so it ends even if a leader returns.
+                tokio::time::sleep(api.leaderless_max()).await;
+            } else if has_bound {
+                api.published.freshness.changed(false).await;
+            } else {
+                api.leader_lost().await;
+            }
+        }
     }
 
     /// Returns how the caller's denial is confirmed. A caller that accepts this member's copy of the
     /// keys accepts its copy of the users too.
     pub fn confirmation_for(&self, caller: &RequestContext) -> Confirm {
         let acceptable = caller.max_stale.as_ref().and_then(|max_stale| max_stale.acceptable(self));
-        if acceptable.is_some() && self.has_no_leader() {
-            Confirm::Briefly
-        } else {
-            Confirm::Always
-        }
+        if acceptable.is_some() && self.may_be_stale() { Confirm::Briefly } else { Confirm::Always }
     }
 }

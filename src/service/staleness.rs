@@ -46,7 +46,7 @@ impl MaxStale {
     /// Precedes a read that does not wait for the leader. Fails if the member's copy is stale and
     /// too old.
     pub fn check(&self, api: &ApiContext) -> Result<(), RequestError> {
-        if api.has_no_leader() || api.published.freshness.is_stale() {
+        if api.may_be_stale() {
             return self.accept(api);
         }
         *self.served() = None;
@@ -57,7 +57,13 @@ impl MaxStale {
     pub async fn changed(&self, api: &ApiContext, was_stale: bool) {
         let changed = || api.published.freshness.changed(was_stale);
         if !was_stale {
-            return changed().await;
+            // During a failover, the client may just have been told that the data is stale.
+            if api.has_no_leader() {
+                _ = timeout(api.leaderless_max(), changed()).await;
+            } else {
+                changed().await;
+            }
+            return;
         }
         while let Some(moment) = self.acceptable(api)
             && timeout(self.bound.saturating_sub(moment.age()), changed()).await.is_err()

@@ -33,7 +33,7 @@ fn start() -> Cluster {
         "user add web:pw",
         "role add web",
         "role grant-permission web readwrite /app/ --prefix",
-        "role grant-permission web read /services/ --prefix",
+        "role grant-permission web readwrite /services/ --prefix",
         "user grant-role web web",
         "auth enable",
     ] {
@@ -72,7 +72,7 @@ fn events(member: &Server, query: &str) -> StreamingResponse {
 /// Returns the name of the next event, or `end`.
 fn next_event(stream: &mut StreamingResponse) -> String {
     let lines = std::iter::from_fn(|| stream.next_line(SETTLE).unwrap());
-    let name = lines.take(10).find_map(|line| Some(line.strip_prefix(b"event: ")?.to_vec()));
+    let name = lines.take(30).find_map(|line| Some(line.strip_prefix(b"event: ")?.to_vec()));
     name.map_or("end".to_owned(), |name| String::from_utf8(name).unwrap())
 }
 
@@ -93,6 +93,8 @@ fn a_member_that_is_cut_off_serves_its_copy_within_the_bound() {
     cluster.isolate(f);
     let write = Request::new("PUT", "/kv/app/a").header("Authorization", WEB).body("new");
     assert_eq!(leader.client().send(&write).unwrap().status(), 200);
+    let deregister = Request::new("DELETE", "/kv/services/db/1").header("Authorization", WEB);
+    assert_eq!(leader.client().send(&deregister).unwrap().status(), 204);
     let outdated_at = Instant::now();
 
     // A waiting poll learns of it before its timeout.
@@ -119,6 +121,7 @@ fn a_member_that_is_cut_off_serves_its_copy_within_the_bound() {
         assert_eq!((rejected.status(), rejected.header("Connection")), (503, Some("close")));
     }
     assert!(get(lone, "/kv/app/?prefix&limit=1&max_stale=1h").text().contains("&max_stale=3600"));
+    assert_eq!(get(lone, "/kv/app/?prefix&rev=5&max_stale=1h").status(), 503);
     check_permissions(lone);
     check_that_polls_wait(leader, lone);
     check_http2(lone);
@@ -146,9 +149,7 @@ fn a_member_that_is_cut_off_serves_its_copy_within_the_bound() {
     watch.wait_for_line("old");
 
     cluster.links.heal();
-    let mut after = [(); 2].map(|()| next_event(&mut unbounded));
-    after.sort();
-    assert_eq!(after, ["current", "put"]);
+    assert_eq!([(); 2].map(|()| next_event(&mut unbounded)), ["put", "current"]);
     let current = get(lone, "/kv/app/a?serializable&max_stale=1s");
     assert_eq!((current.text().as_str(), current.header("Callboard-Stale")), ("new", None));
     render.wait_for_line("the data is current again");
@@ -171,7 +172,7 @@ fn check_permissions(lone: &Server) {
 fn check_that_polls_wait(leader: &Server, lone: &Server) {
     thread::scope(|scope| {
         for (source, target) in [leader, lone].into_iter().flat_map(|source| {
-            ["/kv/app/?prefix", "/kv/app/a?", "/services/db?"].map(|target| (source, target))
+            ["/kv/services/?prefix", "/kv/app/a?", "/services/db?"].map(|target| (source, target))
         }) {
             scope.spawn(move || {
                 let target = format!("{target}&wait&timeout=1&max_stale=1h");
@@ -202,23 +203,28 @@ fn check_http2(lone: &Server) {
 
 #[test]
 fn the_age_includes_the_time_before_a_restart() {
-    // Neither half of these members has a quorum.
+    // Two of four members are no quorum.
     let mut cluster = Cluster::start(4, &[]);
     let records = [0, 1].map(|n| cluster[n].data_dir().join("member/peers/freshness"));
-    cluster.put(0, "/a", "v");
     let is_recorded = || records.iter().all(|path| fs::metadata(path).is_ok_and(|it| it.len() > 0));
     poll(SETTLE, || is_recorded().then_some(())).unwrap();
-    cluster.put(0, "/b", "v"); // its entry carries the commit index to the disk
-    (0..4).for_each(|n| cluster.member(n).kill());
-    let killed_at = Instant::now();
-    fs::write(&records[1], "damaged").unwrap();
+    cluster.put(0, "/app/a", "old");
+    cluster.member(0).terminate();
+    let stopped_at = Instant::now();
+    cluster.put(1, "/app/a", "new");
+    cluster.member(1).terminate();
+    (2..4).for_each(|n| cluster.member(n).kill());
     (0..2).for_each(|n| cluster.member(n).spawn());
     for n in 0..2 {
         cluster.eventually(n, |client| client.get("/kv/a?serializable").ok().filter(has_started));
     }
-    let age_min = killed_at.elapsed();
-    let served = cluster.client(0).get("/kv/a?max_stale=1h").unwrap();
-    assert_eq!(served.text(), "v");
+    let age_min = stopped_at.elapsed();
+    let served = cluster.client(0).get("/kv/app/a?max_stale=1h").unwrap();
+    assert_eq!(served.text(), "old");
     assert!(age_of(&served) >= age_min);
-    assert_eq!(cluster.client(1).get("/kv/a?max_stale=1000h").unwrap().status(), 503);
+    assert_eq!(cluster.client(0).get("/kv/app/a?max_stale=5s").unwrap().status(), 503);
+    for endpoints in [[0, 1, 2], [1, 0, 2]] {
+        let line = ["run", "/app/", "--max-stale=1h", "--", "/usr/bin/printenv", "A"];
+        assert_eq!(cluster.command(&endpoints, &line).stdout, b"new\n", "the newest copy is used");
+    }
 }

@@ -39,7 +39,7 @@ pub async fn deliver(
     }
     let (request, mut response) = next.call(request).await?.into_parts();
     if response.status().is_server_error()
-        && api_of(&request).has_no_leader()
+        && api_of(&request).may_be_stale()
         && is_for_data(request.path())
     {
         // Behind a balancer of connections, the client would otherwise stay on this member.

@@ -174,16 +174,8 @@ struct CancelConditions {
 
 impl CancelConditions {
     fn new(api: &Arc<ApiContext>, metadata: &Metadata) -> CancelConditions {
-        let (shutdown_api, leader_api) = (Arc::clone(api), Arc::clone(api));
-        let is_stale = metadata.caller.stale_age().is_some();
-        let no_leader = async move {
-            // Only its headers say that a stream is stale, so it ends even if a leader returns.
-            if is_stale {
-                sleep(leader_api.leaderless_max()).await
-            } else {
-                leader_api.leader_lost().await
-            }
-        };
+        let (shutdown_api, no_leader) =
+            (Arc::clone(api), api.stream_needs_leader(&metadata.caller));
         CancelConditions {
             wakes: WakeTracker::default(),
             reset_wakes: WakeTracker::default(),

@@ -105,13 +105,15 @@ impl RestRequest {
         keep_alive.reset();
         let api = Arc::clone(&self.api);
         let shutdown = Box::pin(async move { api.shutdown.triggered().await });
+        let progress_requests = requests.clone();
+        let request_progress = move || _ = progress_requests.try_send(progress_request());
         let sse_stream = SseStream { responses: Some(responses), requests, keep_alive, shutdown };
         let later = stream::unfold(sse_stream, async |mut sse_stream| {
             Some((sse_stream.next().await?, sse_stream))
         });
         let events = stream::iter([created]).chain(later);
         let freshness = FreshnessEvents::new(&self.api, self.caller.max_stale.clone());
-        let body = ApiBody::stream(freshness.add_to(events));
+        let body = ApiBody::stream(freshness.add_to(events, request_progress));
         let mut response = response::with_body(StatusCode::OK, "text/event-stream", body);
         if self.max_stale().is_some() {
             // If the stream ends at the bound, a new connection may lead to another member.

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     command::KeyRange,
-    http::v3::pb::KeyValue,
+    http::{stale, v3::pb::KeyValue},
     service::{
         ApiContext,
         feed::RECORDS_MAX,
@@ -39,27 +39,36 @@ pub struct FolderTag {
     modified: u64,
     keys: usize,
     checksum: u32,
+    /// See [`stale::tag_suffix`].
+    revision: Option<Revision>,
 }
 
 impl FolderTag {
     /// Parses the text between the quotes of an entity tag.
     pub fn parse(text: &[u8]) -> Option<FolderTag> {
-        let mut parts = str::from_utf8(text).ok()?.splitn(3, '-');
+        let (text, revision) = stale::split_tag(str::from_utf8(text).ok()?);
+        let mut parts = text.splitn(3, '-');
         let (modified, keys) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some(FolderTag { modified, keys, checksum: u32::from_str_radix(parts.next()?, 16).ok()? })
+        let checksum = u32::from_str_radix(parts.next()?, 16).ok()?;
+        Some(FolderTag { modified, keys, checksum, revision })
     }
 
     /// Whether this tag is known to come from a later state than `list`.
     pub(super) fn is_newer_than(self, list: &FolderList) -> bool {
-        self.modified > list.revision.0
-            || (self.modified == list.tag.modified && self.keys < list.tag.keys)
+        self.revision.unwrap_or(Revision(self.modified)) > list.revision
+    }
+
+    /// Returns this tag with another suffix.
+    pub(super) fn at(self, revision: Option<Revision>) -> FolderTag {
+        FolderTag { revision, ..self }
     }
 }
 
 impl fmt::Display for FolderTag {
     /// Writes a weak tag, because the list also has the revision of the store.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "W/\"{}-{}-{:08x}\"", self.modified, self.keys, self.checksum)
+        let suffix = stale::tag_suffix(self.revision);
+        write!(f, "W/\"{}-{}-{:08x}{suffix}\"", self.modified, self.keys, self.checksum)
     }
 }
 
@@ -200,7 +209,7 @@ impl SharedFolder {
             (modified, keys) = (record.mod_revision.0.max(modified), keys + 1);
         }
         json.extend_from_slice(b"]}\n");
-        let tag = FolderTag { modified, keys, checksum: crc32c::crc32c(&json) };
+        let tag = FolderTag { modified, keys, checksum: crc32c::crc32c(&json), revision: None };
         if json.len() > SHORT_BYTES {
             self.discard_later(tag);
         }

@@ -1,6 +1,9 @@
 //! Adds the events `stale` and `current` to an event stream, and ends it beyond `max_stale`.
 
-use std::{sync::Arc, task::Poll};
+use std::{
+    sync::Arc,
+    task::{Poll, ready},
+};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
@@ -14,8 +17,13 @@ use crate::{
 pub(super) struct FreshnessEvents {
     api: Arc<ApiContext>,
     max_stale: Option<Arc<MaxStale>>,
-    /// Whether the last event was `stale`.
     is_stale: bool,
+}
+
+enum Change {
+    /// With the age in seconds, if it is known.
+    Stale(Option<u64>),
+    Current,
 }
 
 impl FreshnessEvents {
@@ -25,17 +33,39 @@ impl FreshnessEvents {
 
     /// Returns `events` with these in between. On a stale member, `stale` comes first, and beyond the
     /// bound nothing follows. That is no error, because `EventSource` would not reconnect after one.
-    pub fn add_to(self, events: impl Stream<Item = Bytes>) -> impl Stream<Item = Bytes> {
-        let own = stream::unfold(self, async |mut own| Some((own.next().await?, own)));
-        let (mut own, mut events) = (Box::pin(own), Box::pin(events));
-        stream::poll_fn(move |cx| match own.poll_next_unpin(cx) {
-            Poll::Pending => events.poll_next_unpin(cx),
-            ready @ Poll::Ready(_) => ready,
+    /// `current` follows the missed changes, whose end is marked by the result of `request_progress`.
+    pub fn add_to(
+        self,
+        events: impl Stream<Item = Bytes>,
+        request_progress: impl Fn(),
+    ) -> impl Stream<Item = Bytes> {
+        let changes = stream::unfold(self, async |mut own| Some((own.next().await?, own)));
+        let (mut changes, mut events) = (Box::pin(changes), Box::pin(events));
+        let mut is_current_due = false;
+        stream::poll_fn(move |cx| {
+            while let Poll::Ready(change) = changes.poll_next_unpin(cx) {
+                is_current_due = matches!(change, Some(Change::Current));
+                match change {
+                    None => return Poll::Ready(None),
+                    Some(Change::Current) => request_progress(),
+                    Some(Change::Stale(age)) => {
+                        let data = serde_json::json!({ "age_seconds": age });
+                        return Poll::Ready(Some(format!("event: stale\ndata: {data}\n\n").into()));
+                    }
+                }
+            }
+            Poll::Ready(ready!(events.poll_next_unpin(cx)).map(|text| {
+                if !is_current_due || !has_progress(&text) {
+                    return text;
+                }
+                is_current_due = false;
+                [&text[..], b"event: current\ndata: {}\n\n"].concat().into()
+            }))
         })
     }
 
-    /// Returns the next event, or `None` beyond the bound.
-    async fn next(&mut self) -> Option<Bytes> {
+    /// Returns the next change, or `None` beyond the bound.
+    async fn next(&mut self) -> Option<Change> {
         let freshness = &self.api.published.freshness;
         while freshness.is_stale() == self.is_stale {
             if let Some(max_stale) = self.max_stale.as_ref().filter(|_| self.is_stale) {
@@ -46,11 +76,12 @@ impl FreshnessEvents {
             }
         }
         self.is_stale = !self.is_stale;
-        if !self.is_stale {
-            return Some(Bytes::from_static(b"event: current\ndata: {}\n\n"));
-        }
-        let data =
-            serde_json::json!({ "age_seconds": freshness.confirmed().map(Moment::age_seconds) });
-        Some(format!("event: stale\ndata: {data}\n\n").into())
+        let age = freshness.confirmed().map(Moment::age_seconds);
+        Some(if self.is_stale { Change::Stale(age) } else { Change::Current })
     }
+}
+
+/// Whether a part of the stream has an ID without an event.
+fn has_progress(text: &[u8]) -> bool {
+    text.starts_with(b"id:") || text.windows(5).any(|window| window == b"\n\nid:")
 }

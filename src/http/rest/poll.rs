@@ -227,7 +227,7 @@ impl RestRequest {
         let known_tag = |list: &FolderList| {
             let is_stale = self.caller.stale_age().is_some();
             let mut tags = self.conditions.folder_tags.iter().copied();
-            tags.find(|tag| *tag == list.tag || (is_stale && tag.is_newer_than(list)))
+            tags.find(|tag| tag.at(None) == list.tag || (is_stale && tag.is_newer_than(list)))
         };
         let mut revision = Box::pin(self.current_revision()).await?;
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
@@ -252,7 +252,8 @@ impl RestRequest {
             (tag, response::empty(StatusCode::NOT_MODIFIED))
         } else {
             let start = format!(r#"{{"revision":{},"#, list.revision.0).into_bytes();
-            (list.tag, response::shared_json(start, list.json.expect("the JSON was requested")))
+            let tag = list.tag.at(self.max_stale().map(|_| list.revision));
+            (tag, response::shared_json(start, list.json.expect("the JSON was requested")))
         };
         response::set_header(&mut response, &header::ETAG, tag.to_string().into_bytes());
         response::set_number(&mut response, &REVISION, list.revision.0);

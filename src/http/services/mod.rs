@@ -133,7 +133,8 @@ impl ServicesRequest {
             return Ok(self.with_headers(response, &view));
         }
         let is_conditional = !query.known_etags.is_empty();
-        let is_known = query.known_etags.iter().any(|tag| tag == "*" || *tag == *view.etag);
+        let is_known =
+            query.known_etags.iter().any(|tag| tag == "*") || self.known_tag(&view).is_some();
         let must_wait = query.waits
             && match query.since {
                 Some(since) => !self.has_changed_since(Revision(since), &shared, &view).await?,
@@ -167,7 +168,11 @@ impl ServicesRequest {
                 _ => permitted.view(false).await?,
             };
             shared = permitted;
-            let has_changed = view.etag != first_etag;
+            let has_changed = if is_conditional && query.known_etags != ["*"] {
+                self.known_tag(&view).is_none()
+            } else {
+                view.etag != first_etag
+            };
             if has_changed || (is_timed_out && is_conditional) {
                 drop(permit);
                 return self.response(!has_changed, &shared, view, listing).await;
@@ -179,6 +184,15 @@ impl ServicesRequest {
                 ));
             }
         }
+    }
+
+    /// Returns the tag in `If-None-Match` that matches the view or, on a stale member, is newer.
+    fn known_tag(&self, view: &View) -> Option<&String> {
+        self.query.known_etags.iter().find(|tag| {
+            let (tag, revision) = stale::split_tag(tag);
+            *tag == *view.etag
+                || (self.caller.stale_age().is_some() && revision > Some(view.revision))
+        })
     }
 
     /// Lists the request in `/watchers` if it is a long poll.
@@ -253,7 +267,10 @@ impl ServicesRequest {
     }
 
     fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {
-        let etag = format!("{}\"{}\"", if self.is_etag_weak() { "W/" } else { "" }, view.etag);
+        let revision = self.query.max_stale.filter(|_| self.query.waits).map(|_| view.revision);
+        let own = || format!("{}{}", view.etag, stale::tag_suffix(revision));
+        let tag = self.known_tag(view).cloned().unwrap_or_else(own);
+        let etag = format!("{}\"{tag}\"", if self.is_etag_weak() { "W/" } else { "" });
         response::set_header(&mut response, &header::ETAG, etag.into_bytes());
         response::set_number(&mut response, &long_poll::REVISION, view.revision.0);
         if self.query.waits {

@@ -53,7 +53,13 @@ impl RpcHandlers {
                 pages.map_or_else(|| v3::range(state, query), |pages| pages.range(state, query));
             Ok(range_response(header_at(header, state), range?))
         };
-        self.run_read(caller, query, authorize, cost, read).await
+        match self.run_read(caller, query, authorize, cost, read).await {
+            // A member that is current may have that revision.
+            Err(RpcError::FutureRevision) if caller.stale_age().is_some() => {
+                Err(RpcError::NoLeader)
+            }
+            result => result,
+        }
     }
 
     /// Runs `read` on the current state, restricted to the part of `keys` that the caller may read.

@@ -3,6 +3,7 @@
 //! Reads are retried on any endpoint. A write is retried only if it provably had no effect: it was
 //! never sent, the server rejected its token, or the member could not propose it.
 
+mod freshest;
 mod streams;
 
 use std::{
@@ -291,7 +292,7 @@ impl Client {
                 let has_alternative = failures + 1 < self.endpoints().len();
                 let leaderless = Leaderless::reject_if(has_alternative && !request.is_read);
                 let is_last_resort =
-                    failures >= self.endpoints().len() || self.staleness.is_stale();
+                    failures >= self.attempts_before_stale() || self.staleness.is_stale();
                 let stale_mode = self.staleness.mode(is_last_resort).filter(|_| request.is_read);
                 let leaderless = stale_mode.unwrap_or(leaderless);
                 let request = &EncodedRequest { leaderless, ..request.clone() };
@@ -340,6 +341,9 @@ impl Client {
                 attempts.record(endpoint, cause);
                 self.pool.leave(endpoint);
                 failures += 1;
+                if request.is_read && failures > 1 && failures == self.endpoints().len() {
+                    self.switch_to_freshest(request, limit / 4).await;
+                }
                 if failures.is_multiple_of(self.endpoints().len()) {
                     if Instant::now() + RETRY_DELAY >= deadline {
                         return Err(attempts.timeout(limit));
