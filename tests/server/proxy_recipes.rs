@@ -108,6 +108,25 @@ fn nginx_does_not_repeat_a_write_to_a_frozen_member() {
 }
 
 #[test]
+fn nginx_accepts_stale_data_only_if_no_member_is_current() {
+    let member = FakeEndpoint::new();
+    for target in ["/kv/a%20b?max_stale=1h", "/kv/k?max_stale=1h&wait&timeout=30s"] {
+        let proxy = Proxy::nginx([member.addr(); 3], "1m");
+        let status = proxy.status(&Request::new("GET", target), || {
+            for _ in 0..6 {
+                let request = member.next();
+                assert_eq!(request.line(), format!("GET {}", target.replace("1h", "0")));
+                time_out(request);
+            }
+            let request = member.next();
+            assert_eq!(request.line(), format!("GET {target}"));
+            request.respond("200 OK", "");
+        });
+        assert_eq!(status, 200);
+    }
+}
+
+#[test]
 fn a_write_skips_members_that_are_down() {
     let (member, body) = (FakeEndpoint::new(), vec![b'x'; 100_000]);
     for proxy in Proxy::both([free_addr(), free_addr(), member.addr()]) {
