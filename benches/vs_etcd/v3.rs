@@ -113,23 +113,15 @@ pub async fn throughput(bench: &mut Bench, program: &Program) {
     bench.results.add_load("Watch event, 1,000 watches of one key", program, events);
 }
 
-/// Measures the peak memory of a member while its keys are overwritten: with the default history,
-/// which keeps all of these puts, and with a short one.
+/// Measures the peak memory of a member while its keys are overwritten. The default history keeps all
+/// of these puts.
 pub async fn memory(bench: &mut Bench, program: &Program) {
-    let short = ["--auto-compaction-mode=revision", "--auto-compaction-retention=10000"];
-    for (name, flags) in [("", &[][..]), (", keeping 10,000 revisions", &short.map(str::to_owned))]
-    {
-        let server = bench.start(program, flags);
-        let channel = Channel::open(server.address()).await;
-        let puts = stream::iter(0..500_000);
-        puts.for_each_concurrent(64, |number| put(&channel, key(number % KEYS), 0)).await;
-        let peak = server.peak_resident() as f64 / f64::from(1 << 20);
-        bench.results.add_figure(
-            &format!("Peak memory during 500,000 puts{name} (MiB)"),
-            program,
-            peak,
-        );
-    }
+    let server = bench.start(program, &[]);
+    let channel = Channel::open(server.address()).await;
+    let puts = stream::iter(0..500_000);
+    puts.for_each_concurrent(64, |number| put(&channel, key(number % KEYS), 0)).await;
+    let peak = server.peak_resident() as f64 / f64::from(1 << 20);
+    bench.results.add_figure("Peak memory during 500,000 puts (MiB)", program, peak);
 }
 
 /// Measures a single client that waits for each put.
