@@ -6,6 +6,7 @@ use super::{
     events::{name_of, push_event},
     listing::PAGE_BYTES_MAX,
     params::ValueFormat,
+    recent_events::RECENT_EVENTS,
 };
 use crate::{
     command::KeyRange,
@@ -40,7 +41,7 @@ impl ChangeEncoder<'_> {
         }
         let encode = || {
             let mut body = opening(record.revision);
-            self.push_events(&mut body, record);
+            self.push_events(&mut body, record, false);
             body.extend_from_slice(b"]}\n");
             self.api.limits.events.track(body.into())
         };
@@ -79,44 +80,56 @@ impl ChangeEncoder<'_> {
             batch = read().await;
         }
         shared().unwrap_or_else(|| {
-            let encoded = self.encode(&batch);
+            let encoded = self.encode(&batch, len);
             first.batches.borrow_mut().insert(variant, encoded.clone());
             first.batch_encoded.notify_waiters();
             encoded
         })
     }
 
-    fn encode(&self, batch: &Batch) -> EncodedBatch {
-        let (mut events, mut complete_until) = (Vec::new(), batch.complete_until);
-        let mut revision = Revision(0);
+    /// `len` is an estimate of the length without base64.
+    fn encode(&self, batch: &Batch, len: usize) -> EncodedBatch {
+        let last = batch.records.last().expect("a batch is never empty").revision;
+        let (mut body, mut complete_until) = (opening(last), batch.complete_until);
+        let (start, mut revision) = (body.len(), last);
+        body.reserve(len / 3 * 4);
         for record in &batch.records {
-            let len = events.len();
-            self.push_events(&mut events, record);
-            if len > 0 && events.len() > PAGE_BYTES_MAX {
-                events.truncate(len);
+            let end = body.len();
+            self.push_events(&mut body, record, batch.records.len() > 1);
+            if end > start && body.len() > PAGE_BYTES_MAX {
+                body.truncate(end);
+                body.splice(..start, opening(revision));
                 complete_until = None;
                 break;
             }
             revision = record.revision;
         }
-        let closing = format!("],\"more\":{}}}\n", complete_until.is_none());
-        let body = [opening(revision), events, closing.into_bytes()].concat();
+        body.extend_from_slice(format!("],\"more\":{}}}\n", complete_until.is_none()).as_bytes());
         EncodedBatch { body: self.api.limits.events.track(body.into()), revision, complete_until }
     }
 
-    /// Appends the events of a revision to the elements of a JSON array.
-    fn push_events(&self, out: &mut Vec<u8>, record: &RevisionRecord) {
+    /// Appends the events of a revision to the elements of a JSON array. `may_recur` says whether
+    /// other responses are likely to have them too.
+    fn push_events(&self, out: &mut Vec<u8>, record: &RevisionRecord, may_recur: bool) {
         let is_watched = |&at: &usize| self.keys.contains(record.changes[at].key());
         for index in record.positions_of(self.keys).filter(is_watched) {
-            let event = Event::of_change(record, index, false);
             if out.ends_with(b"}") {
                 out.push(b',');
             }
-            out.extend_from_slice(br#"{"type":""#);
-            out.extend_from_slice(name_of(&event).as_bytes());
-            out.extend_from_slice(br#"","#);
-            push_event(out, &event, Some(self.values));
-            out.push(b'}');
+            let encode = |out: &mut Vec<u8>| {
+                let event = Event::of_change(record, index, false);
+                out.extend_from_slice(br#"{"type":""#);
+                out.extend_from_slice(name_of(&event).as_bytes());
+                out.extend_from_slice(br#"","#);
+                push_event(out, &event, Some(self.values));
+                out.push(b'}');
+            };
+            if may_recur {
+                let key = (record.revision, index, self.values);
+                RECENT_EVENTS.with_borrow_mut(|recent| recent.push(out, key, encode));
+            } else {
+                encode(out);
+            }
         }
     }
 }

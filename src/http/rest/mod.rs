@@ -50,6 +50,7 @@ pub mod keys;
 pub mod listing;
 pub mod params;
 pub mod poll;
+mod recent_events;
 pub mod ttl;
 
 /// The path prefix of this API.
