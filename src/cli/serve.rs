@@ -2,7 +2,7 @@
 //! or if the data directory belongs to a proxy, it runs a proxy instead.
 
 use std::{
-    env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process::Command,
+    env, ffi::OsString, fs, io, os::unix::process::CommandExt as _, path::Path, process::Command,
 };
 
 use super::data_owner::DataOwner;
@@ -15,6 +15,9 @@ use crate::telemetry::{self, Telemetry};
 
 /// Set for a process that has replaced itself.
 const RESTARTED_VARIABLE: &str = "_CALLBOARD_RESTARTED";
+/// Passes on the name of such a process, which the kernel would derive from the path of the binary.
+const NAME_VARIABLE: &str = "_CALLBOARD_PROCESS_NAME";
+const NAME_FILE: &str = "/proc/self/comm";
 
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +42,9 @@ pub(super) fn run(
     // The option was meant for the operator's start. Members may have been added since then.
     if env::var_os(RESTARTED_VARIABLE).is_some() {
         loaded.config.force_new_cluster = false;
+    }
+    if let Ok(name) = env::var(NAME_VARIABLE) {
+        _ = fs::write(NAME_FILE, name.trim_end()); // the member works under any name
     }
     // As in etcd, the data directory takes precedence over the flag.
     let mode = loaded.config.proxy;
@@ -91,9 +97,10 @@ fn restart() -> io::Error {
     telemetry::flush();
     let exec = |binary: &Path| {
         let (mut command, mut args) = (Command::new(binary), env::args_os());
+        command.envs(fs::read_to_string(NAME_FILE).map(|name| (NAME_VARIABLE, name)));
         command.arg0(args.next().unwrap_or_default()).args(args).env(RESTARTED_VARIABLE, "1").exec()
     };
-    // The path keeps the name of the process, but is gone if an upgrade has replaced the binary.
+    // The path is gone if an upgrade has replaced the binary.
     _ = env::current_exe().map(|binary| exec(&binary));
     exec(Path::new("/proc/self/exe"))
 }

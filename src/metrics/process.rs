@@ -1,6 +1,6 @@
 //! Process metrics from `/proc`, with the same names and meanings as in etcd and other programs.
 
-use std::fs;
+use std::{fs, time::UNIX_EPOCH};
 
 use prometheus::{
     Counter, IntGauge,
@@ -27,7 +27,7 @@ pub struct ProcessCollector {
 impl ProcessCollector {
     pub fn new() -> prometheus::Result<ProcessCollector> {
         let gauge = |name, help| IntGauge::new(name, help);
-        Ok(ProcessCollector {
+        let collector = ProcessCollector {
             cpu_seconds: Counter::new(
                 "process_cpu_seconds_total",
                 "Total user and system CPU time, in seconds.",
@@ -41,7 +41,10 @@ impl ProcessCollector {
                 "Start time of the process, in seconds since the Unix epoch.",
             )?,
             threads: gauge("process_threads", "Number of threads.")?,
-        })
+        };
+        // The kernel's start time would hide the restart of a process that replaces itself.
+        collector.start_time.set(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64);
+        Ok(collector)
     }
 
     fn metrics(&self) -> [&dyn Collector; 7] {
@@ -73,11 +76,6 @@ impl ProcessCollector {
         self.virtual_memory.set(stat.virtual_bytes as i64);
         self.resident_memory.set((stat.resident_pages * page_size() as u64) as i64);
         self.threads.set(stat.threads as i64);
-        if self.start_time.get() == 0 {
-            let boot_time = fs::read_to_string("/proc/stat").ok().as_deref().and_then(boot_time);
-            self.start_time
-                .set(boot_time.map_or(0, |boot| (boot + stat.start_ticks / ticks) as i64));
-        }
     }
 }
 
@@ -97,7 +95,6 @@ impl Collector for ProcessCollector {
 struct Stat {
     cpu_ticks: u64,
     threads: u64,
-    start_ticks: u64,
     virtual_bytes: u64,
     resident_pages: u64,
 }
@@ -110,16 +107,10 @@ impl Stat {
         Some(Stat {
             cpu_ticks: field(14)? + field(15)?,
             threads: field(20)?,
-            start_ticks: field(22)?,
             virtual_bytes: field(23)?,
             resident_pages: field(24)?,
         })
     }
-}
-
-/// Returns the system boot time as a Unix timestamp, given the contents of `/proc/stat`.
-fn boot_time(stat: &str) -> Option<u64> {
-    stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -129,16 +120,10 @@ mod tests {
     #[test]
     fn the_state_of_the_process_is_parsed() {
         let text = "7 (a) b) S 1 7 7 0 -1 4194560 9 8 7 6 250 50 2 1 20 0 12 0 3000 8192000 200 18446744073709551615";
-        let stat = Stat {
-            cpu_ticks: 300,
-            threads: 12,
-            start_ticks: 3000,
-            virtual_bytes: 8_192_000,
-            resident_pages: 200,
-        };
+        let stat =
+            Stat { cpu_ticks: 300, threads: 12, virtual_bytes: 8_192_000, resident_pages: 200 };
         assert_eq!(Stat::parse(text), Some(stat));
         assert_eq!(Stat::parse("7 (a) S 1"), None);
-        assert_eq!(boot_time("cpu 1 2\nbtime 1700000000\nprocesses 5\n"), Some(1_700_000_000));
     }
 
     #[test]

@@ -117,8 +117,26 @@ fn a_follower_restarts_in_place_to_load_a_snapshot() {
     let environment = fs::read(format!("/proc/{}/environ", member.pid())).unwrap();
     assert!(String::from_utf8_lossy(&environment).contains("_CALLBOARD_RESTARTED=1"));
     member.kill();
-    let variables = [("_CALLBOARD_RESTARTED", "1"), ("ETCD_FORCE_NEW_CLUSTER", "true")];
+    assert!(String::from_utf8_lossy(&environment).contains("_CALLBOARD_PROCESS_NAME=callboard"));
+    let variables = [
+        ("_CALLBOARD_RESTARTED", "1"),
+        ("_CALLBOARD_PROCESS_NAME", "etcd\n"),
+        ("ETCD_FORCE_NEW_CLUSTER", "true"),
+    ];
     member.spawn_with_variables(&variables.map(|(name, value)| (name, value.to_owned())));
     member.wait_for_ok("/readyz", WAIT);
+    assert_eq!(fs::read_to_string(format!("/proc/{}/comm", member.pid())).unwrap(), "etcd\n");
     assert_eq!(cluster.members_at(follower).len(), 3);
+}
+
+#[test]
+fn the_start_time_is_that_of_the_last_exec() {
+    let mut server = Server::prepare(&[]);
+    let script = r#"sleep 2 && exec "$0" serve "$@""#;
+    server.set_command("sh", &["-c", script, env!("CARGO_BIN_EXE_callboard")]);
+    let launched = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    restart(&mut server);
+    let page = client(&server).get("/metrics").unwrap().text();
+    let started = page.lines().find_map(|it| it.strip_prefix("process_start_time_seconds "));
+    assert!(started.unwrap().parse::<u64>().unwrap() >= launched + 2);
 }
