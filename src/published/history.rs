@@ -121,6 +121,14 @@ impl PublishedState {
         self.history.update(|it| it.introduce(&state))
     }
 
+    /// Returns the memory by which this member limits the cluster's writes. An added member has no
+    /// name in its own state until it has held all the data, and limits nothing until then.
+    pub fn announced_memory(&self) -> Option<u64> {
+        let (state, own) = (self.state.load(), self.identity.member_id);
+        state.membership().member(own).filter(|member| !member.name.is_empty())?;
+        self.memory.limit(own)
+    }
+
     /// Returns the handshake that identifies this member to a peer.
     pub fn hello(&self, to: MemberId) -> Hello {
         let (state, from) = (self.state.load(), self.identity.member_id);
@@ -132,7 +140,7 @@ impl PublishedState {
             protocol: PROTOCOL,
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
-            memory_bytes: self.memory.limit(from),
+            memory_bytes: self.announced_memory(),
             is_founding: self.history.is_founding(from) == Some(true),
             store_bytes_max: self.store_limits.load().get(&from).copied(),
             introduction: Some(self.introduce()),

@@ -34,16 +34,16 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,connections,watches-on-one";
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
-const SMALL_ROWS: &str =
-    "fill-1-256-large,oversized-1,history,fragmented,smallest,raised,connections,crowded,watches";
+const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,smallest,added,raised,connections,crowded,watches";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
+    rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
     rows.push(("connections".into(), Box::new(many_connections)));
@@ -278,6 +278,7 @@ fn smallest_member() {
     let is_logged =
         || members[0].process().log().contains("memory is full: member n3").then_some(());
     poll(WAIT, is_logged).unwrap();
+    expect_output(&members[0], &["doctor"], "of memory of n3");
     restart(&mut members[2..]);
 
     note("  starting with too little memory");
@@ -304,6 +305,26 @@ fn smallest_member() {
     expect_output(&members[2], &["get", &key(0), "--keys-only", "--consistency=s"], &key(0));
     assert!(write(&members[..1], 70..130, LARGE, key));
     expect_memory_error(&mut members[2]);
+    members.iter_mut().for_each(Container::kill);
+}
+
+/// A voter that is added with too little memory for the data does not stop writes.
+fn added_voter() {
+    let mut members = Container::cluster(&[512, 512, 48]);
+    let founders =
+        format!("--initial-cluster=n1={},n2={}", members[0].peer_url, members[1].peer_url);
+    for member in &mut members[..2] {
+        member.flags.pop();
+        member.flags.extend([founders.clone(), "--strict-reconfig-check=false".into()]);
+    }
+    restart(&mut members[..2]);
+    assert!(write(&members[..1], 0..50, LARGE, key));
+    let urls = format!("--peer-urls={}", members[2].peer_url);
+    expect_output(&members[0], &["member", "add", "n3", &urls], "added");
+    members[2].flags.push("--initial-cluster-state=existing".into());
+    members[2].start(&binary());
+    expect_memory_error(&mut members[2]);
+    assert!(write(&members[..2], 50..54, LARGE, key));
     members.iter_mut().for_each(Container::kill);
 }
 

@@ -244,8 +244,7 @@ impl PeerTask {
         start: Instant,
     ) -> DisconnectReason {
         let mut redial = Box::pin(self.redial());
-        let own = self.published.identity.member_id;
-        let (announced, mut needs_redial) = (self.published.memory.limit(own), is_reversed);
+        let (announced, mut needs_redial) = (self.published.announced_memory(), is_reversed);
         let Connected { io, read_already, mut roster_size } = connected;
         let mut out = SendBuffer { needs_flush: io.is_secure(), ..SendBuffer::default() };
         let (mut from_peer, mut to_peer) = split(io);
@@ -320,7 +319,7 @@ impl PeerTask {
                 }
                 connected = &mut redial, if needs_redial => return DisconnectReason::Replaced(connected),
                 _ = ticks.tick() => {
-                    needs_redial |= self.published.memory.limit(own) != announced;
+                    needs_redial |= self.published.announced_memory() != announced;
                     let effects = session.handle(start.elapsed(), PeerInput::Tick);
                     if self.perform(effects, &mut out.bytes) {
                         return DisconnectReason::Failed("the peer is not responding".to_owned());

@@ -58,6 +58,14 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "Memory that the data may take on this member; 0 if unknown.",
         memory.limit(api.published.identity.member_id).map_or(0, capacity),
     );
+    let mut smallest = page.family(
+        crate::metrics::Kind::Gauge,
+        "callboard_memory_smallest_voter_bytes",
+        "Memory of the voter that limits the data, even if that voter is down.",
+    );
+    if let Some((id, bytes)) = memory.smallest_voter(&state) {
+        smallest.sample(&[("member_id", &format!("{id:x}"))], bytes);
+    }
     // Short reads finish before they could be counted.
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",

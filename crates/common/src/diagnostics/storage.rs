@@ -67,11 +67,14 @@ fn no_space(state: &ClusterState) -> Problem {
     let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
     let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
     let voters = state.members.iter().filter(|member| member.role != Role::Learner);
-    if let Some((member, memory, fraction)) = fullest_memory(voters, MemberState::capacity_used)
+    let running = fullest_memory(voters, MemberState::capacity_used)
+        .map(|(member, memory, fraction)| (member.label().to_string(), memory, fraction));
+    let reported = state.members.iter().filter_map(|member| smallest_voter(state, &member.metrics));
+    if let Some((name, memory, fraction)) =
+        reported.chain(running).max_by(|a, b| a.2.total_cmp(&b.2))
         && fraction >= QUOTA_USED_MAX.max(used.unwrap_or(0.0))
     {
-        let cause =
-            format!("the data fills the {} of memory of {}", format_size(memory), member.label());
+        let cause = format!("the data fills the {} of memory of {name}", format_size(memory));
         let problem = problem(cause).because(
             "Delete keys and then compact, or restart that member with more memory. After a restart, \
              the alarm may stay until it is disarmed",
@@ -96,6 +99,15 @@ fn no_space(state: &ClusterState) -> Problem {
     let problem = problem(format!("the storage quota{quota} is exceeded"))
         .because(format!("{remedy}. After a restart, the alarm may stay until it is disarmed"));
     free_space(problem, state)
+}
+
+/// Returns the name, the memory and the used fraction of the voter that limits a member's writes.
+/// That voter may be down.
+fn smallest_voter(state: &ClusterState, metrics: &Metrics) -> Option<(String, u64, f64)> {
+    let (id, memory) =
+        metrics.by_label("callboard_memory_smallest_voter_bytes", "member_id").next()?;
+    let fraction = metrics.value("callboard_memory_data_bytes")? / capacity(memory as u64) as f64;
+    Some((state.name_of(u64::from_str_radix(id, 16).ok()?), memory as u64, fraction))
 }
 
 /// The quota should not be close to exhaustion.
