@@ -63,6 +63,9 @@ pub(super) fn build(
     if config.max_response_bytes.is_some_and(|bytes| bytes < 1 << 20) {
         return Err(raw.expected("max-response-bytes", "0, or at least 1048576"));
     }
+    if config.memory_limit.is_some_and(|bytes| bytes < 32 << 20) {
+        return Err(raw.expected("memory-limit", "0, or at least 33554432"));
+    }
     backup::read(&mut config, raw)?;
     services::read_dns(&mut config, raw)?;
     config.client_tls = tls::client_port(raw, notices)?;

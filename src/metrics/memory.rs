@@ -1,6 +1,10 @@
 //! Metrics for defragmentation and the history, and the memory that the process has and may use.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 use prometheus::{Histogram, IntGauge};
 
@@ -25,6 +29,18 @@ define_metrics! {
     }
 }
 
+/// The option `memory-limit`. Like the limits that it replaces, it belongs to the process.
+static CONFIGURED_LIMIT: OnceLock<u64> = OnceLock::new();
+
+/// Replaces the detected limits. Only the first call has an effect.
+pub fn set_memory_limit(bytes: u64) {
+    _ = CONFIGURED_LIMIT.set(bytes);
+}
+
+fn read_file(path: &Path) -> Option<String> {
+    fs::read_to_string(path).ok()
+}
+
 /// Returns the resident memory of this process in bytes, without its program.
 pub fn resident_bytes() -> Option<u64> {
     field_bytes(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
@@ -38,23 +54,23 @@ pub fn resident_bytes_of(pid: u32) -> Option<u64> {
 /// Returns the memory of the machine, or the lowest limit of this process's control groups. Beyond
 /// it, the process may only become slow, so it sizes what is optional, such as queues and history.
 pub fn memory_limit() -> Option<u64> {
-    memory_limit_from(|path| fs::read_to_string(path).ok())
+    CONFIGURED_LIMIT.get().copied().or_else(|| memory_limit_from(read_file))
 }
 
 fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let machine = field_bytes(&read(Path::new("/proc/meminfo"))?, "MemTotal:")?;
-    Some(machine.min(group_limit(&read, &["memory.max", "memory.high", "memory.limit_in_bytes"])))
+    Some(machine.min(hard_limit(&read)).min(group_limit(&read, &["memory.high"])))
 }
 
 /// Returns the memory and swap space beyond which the kernel kills this process. It determines the
 /// capacity.
 pub fn fatal_limit() -> Option<u64> {
-    fatal_limit_from(|path| fs::read_to_string(path).ok())
+    CONFIGURED_LIMIT.get().copied().or_else(|| fatal_limit_from(read_file))
 }
 
 fn fatal_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let machine = read(Path::new("/proc/meminfo"))?;
-    let memory = group_limit(&read, &["memory.max", "memory.limit_in_bytes"]);
+    let memory = hard_limit(&read);
     let total = field_bytes(&machine, "MemTotal:")?;
     // With a swappiness of 0, a group that reaches its limit does not swap.
     let avoids_swap = group_limit(&read, &["memory.swappiness"]) == 0
@@ -64,7 +80,15 @@ fn fatal_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     }
     let swap = group_limit(&read, &["memory.swap.max"]);
     let swap = swap.min(field_bytes(&machine, "SwapTotal:").unwrap_or(0));
-    Some((memory.min(total) + swap).min(group_limit(&read, &["memory.memsw.limit_in_bytes"])))
+    let enclosing = group_statistic(&read, "hierarchical_memsw_limit ").unwrap_or(u64::MAX);
+    let with_swap = group_limit(&read, &["memory.memsw.limit_in_bytes"]).min(enclosing);
+    Some((memory.min(total) + swap).min(with_swap))
+}
+
+/// Only cgroup v1 reports the limit of a group that is hidden from the container.
+fn hard_limit(read: &impl Fn(&Path) -> Option<String>) -> u64 {
+    let enclosing = group_statistic(read, "hierarchical_memory_limit ").unwrap_or(u64::MAX);
+    group_limit(read, &["memory.max", "memory.limit_in_bytes"]).min(enclosing)
 }
 
 /// Returns the bytes of this process that count toward [`fatal_limit`].
@@ -82,8 +106,20 @@ pub fn return_freed_memory() {
 
 /// Returns the lowest number in the files `names` of this process's control groups.
 fn group_limit(read: &impl Fn(&Path) -> Option<String>, names: &[&str]) -> u64 {
-    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| {
+    let files = groups(read).into_iter().flat_map(|it| names.iter().map(move |name| it.join(name)));
+    files.filter_map(|file| read(&file)?.trim().parse().ok()).min().unwrap_or(u64::MAX)
+}
+
+/// Returns the number after `prefix` in the statistics of the innermost control group.
+fn group_statistic(read: &impl Fn(&Path) -> Option<String>, prefix: &str) -> Option<u64> {
+    let text = groups(read).iter().find_map(|group| read(&group.join("memory.stat")))?;
+    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+}
+
+/// Returns the possible directories of this process's control groups, innermost first.
+fn groups(read: &impl Fn(&Path) -> Option<String>) -> Vec<PathBuf> {
+    let text = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let hierarchies = text.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
         let root = match controllers {
             "" => "/sys/fs/cgroup",
@@ -91,11 +127,9 @@ fn group_limit(read: &impl Fn(&Path) -> Option<String>, names: &[&str]) -> u64 {
             _ => return None,
         };
         // In a container, the root is often the group itself.
-        let groups = Path::new(group).ancestors().map(|group| Path::new(root).join(group));
-        let files = groups.flat_map(|group| names.iter().map(move |name| group.join(name)));
-        files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).min()
+        Some(Path::new(group).ancestors().map(move |group| Path::new(root).join(group)))
     });
-    limits.min().unwrap_or(u64::MAX)
+    hierarchies.flatten().collect()
 }
 
 /// Returns the value of a line such as `MemTotal: 16 kB`, in bytes.
@@ -115,6 +149,7 @@ mod tests {
             ("/sys/fs/cgroup/memory.swap.max", "0", 4096),
             ("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes", "5000", 5000),
             ("/sys/fs/cgroup/memory/memory.swappiness", "0", 4096),
+            ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memsw_limit 5000", 5000),
             ("/proc/sys/vm/swappiness", "0\n", 4096),
         ] {
             let files = [
@@ -138,6 +173,7 @@ mod tests {
             ("0::/a", "/sys/fs/cgroup/a/memory.high", "200\n", 200),
             ("0::/", "/sys/fs/cgroup/memory.max", "100\n", 100),
             ("0::/", "/sys/fs/cgroup/memory.max", "9000\n", 8192),
+            ("4:memory:/x", "/sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 9", 9),
             ("5:cpu:/x\n4:memory:/x", "/sys/fs/cgroup/memory/memory.limit_in_bytes", "7", 7),
         ] {
             let files = [

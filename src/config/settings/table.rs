@@ -142,6 +142,8 @@ options! {
             "Size of a preallocated log segment, in bytes.").not_in_etcd();
         setting("quota-backend-bytes", Kind::Signed, "0",
             "Approximate size of keys and history, in bytes, above which writes are rejected. 0 selects 2147483648 (2 GiB); a negative value disables the quota.").cluster_wide();
+        pub memory_limit: Option<usize> = setting("memory-limit", Kind::Count(0, u64::MAX), "0",
+            "Memory, in bytes, within which the process stays. 0 selects the limit of the container or the memory of the machine.").not_in_etcd();
         pub quota_auto_disarm: bool = setting("quota-auto-disarm", Kind::Bool, "true",
             "Clear the NOSPACE alarm once usage falls below 90% of the quota. If false, the alarm stays until `etcdctl alarm disarm`.").not_in_etcd();
         setting("auto-compaction-mode", Kind::Text, "revision",

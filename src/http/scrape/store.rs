@@ -59,7 +59,7 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         memory.limit(api.published.identity.member_id).map_or(0, capacity),
     );
     let mut smallest = page.family(
-        crate::metrics::Kind::Gauge,
+        Gauge,
         "callboard_memory_smallest_voter_bytes",
         "Memory of the voter that limits the data, even if that voter is down.",
     );

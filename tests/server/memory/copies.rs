@@ -140,3 +140,11 @@ fn the_start_time_is_that_of_the_last_exec() {
     let started = page.lines().find_map(|it| it.strip_prefix("process_start_time_seconds "));
     assert!(started.unwrap().parse::<u64>().unwrap() >= launched + 2);
 }
+
+#[test]
+fn the_option_replaces_the_detected_limit() {
+    let (server, _) = start_small(&["--memory-limit=268435456"]);
+    let page = client(&server).get("/metrics").unwrap().text();
+    assert!(page.contains("callboard_memory_limit_bytes 268435456\n"));
+    assert!(page.contains("callboard_memory_capacity_bytes 200487732\n"));
+}

@@ -68,7 +68,7 @@ fn no_space(state: &ClusterState) -> Problem {
     let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
     let voters = state.members.iter().filter(|member| member.role != Role::Learner);
     let running = fullest_memory(voters, MemberState::capacity_used)
-        .map(|(member, memory, fraction)| (member.label().to_string(), memory, fraction));
+        .map(|(member, memory, fraction)| (member.label(), memory, fraction));
     let reported = state.members.iter().filter_map(|member| smallest_voter(state, &member.metrics));
     if let Some((name, memory, fraction)) =
         reported.chain(running).max_by(|a, b| a.2.total_cmp(&b.2))
