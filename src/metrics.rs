@@ -41,7 +41,7 @@ pub use self::{
     mailbox::{MailboxMetrics, PeakDepth},
     memory::{
         fatal_limit, memory_limit, resident_and_swapped_bytes, resident_bytes, resident_bytes_of,
-        return_freed_memory, set_memory_limit,
+        return_freed_memory, set_memory_limit, socket_bytes,
     },
     page::{Kind, Page},
     process::ProcessCollector,

@@ -35,10 +35,10 @@ mod availability;
 mod catalog;
 mod disk;
 mod freshness;
-pub mod headroom;
 mod history;
 mod leader_absence;
-mod memory;
+pub mod memory;
+mod send_allowance;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.
@@ -66,7 +66,7 @@ pub struct PublishedState {
     pub freshness: Freshness,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
-    pub memory: MemoryStatus,
+    pub memory: Arc<MemoryStatus>,
     /// This member's roster, and the peers with a different history.
     pub history: HistoryStatus,
     /// Inputs of [`Self::availability`].
@@ -93,7 +93,7 @@ impl PublishedState {
             raft: RaftStatus::default(),
             freshness: Freshness::default(),
             disk: DiskStatus::default(),
-            memory: MemoryStatus::default(),
+            memory: Arc::default(),
             history,
             obstacles: Obstacles::default(),
             peers: ArcSwap::default(),

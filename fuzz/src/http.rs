@@ -20,7 +20,6 @@ use callboard::{
             protocol::{self, Protocol},
             stream::ClientStream,
         },
-        stall::StallTimer,
     },
     service::auth::certificate::ClientInfo,
 };
@@ -60,8 +59,7 @@ fn detect_protocol(bytes: &[u8], read_size: usize) -> Option<(Protocol, Vec<u8>)
 /// next request is waiting.
 fn read_all(bytes: &[u8], read_size: usize) -> Vec<u8> {
     let mut all = Vec::new();
-    let mut stream =
-        ClientStream::new(ChunkedReader(bytes, read_size), StallTimer::default(), usize::MAX);
+    let mut stream = ClientStream::new(ChunkedReader(bytes, read_size), usize::MAX);
     let state = Rc::clone(stream.state());
     loop {
         match stream.read_buf(&mut all).now_or_never() {

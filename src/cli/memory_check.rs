@@ -21,7 +21,7 @@ pub(super) fn while_loading<T>(file: Option<&Path>, load: impl FnOnce() -> T) ->
     thread::spawn(move || {
         while finished.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             // A version takes up to a quarter more in memory than in the file.
-            if let Err(error) = guard.check_now(KeyRecord::allocated_bytes() / 5 * 4, total) {
+            if let Err(error) = guard.check(KeyRecord::allocated_bytes() / 5 * 4, total) {
                 eprintln!("callboard: {error}");
                 telemetry::exit_with_failure();
             }

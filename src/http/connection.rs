@@ -2,7 +2,7 @@
 //! the application, which handles them. Both run in the same task.
 
 use std::{
-    cell::{Cell, OnceCell},
+    cell::{Cell, OnceCell, RefCell},
     fmt,
     future::poll_fn,
     pin::{Pin, pin},
@@ -76,6 +76,8 @@ pub fn stream_events(request: &HttpRequest, response: ApiResponse) -> HttpRespon
 pub struct ConnectionState {
     /// Attributes the requests to clients. Unset on a proxy.
     pub tracked: OnceCell<Rc<TrackedConnection>>,
+    /// A chunk that follows the contents of actix-http's write buffer.
+    pub unsent: RefCell<Option<Box<dyn bytes::Buf>>>,
     /// Number of responses started.
     answered: Cell<u64>,
     /// Whether the rest of the last request's body can be discarded.

@@ -17,6 +17,7 @@ mod cluster;
 pub(crate) mod connection;
 pub(crate) mod cors;
 pub mod credentials;
+pub(crate) mod direct_body;
 mod find_byte;
 pub mod gateway;
 pub mod grpc;

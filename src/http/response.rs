@@ -17,16 +17,13 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 
 use super::json;
-use crate::service::{activity::trace, responses::SHORT_BYTES};
+use crate::service::responses::SHORT_BYTES;
 
 /// An HTTP API response.
 pub type ApiResponse = HttpResponse<ApiBody>;
 
 /// The JSON content type.
 pub const JSON: &str = "application/json";
-
-/// Maximum size of a body chunk passed to the connection.
-pub const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Ends a body by breaking the connection, or by resetting the HTTP/2 stream. It is the only way to
 /// report a failure after the status has been sent.
@@ -74,20 +71,12 @@ impl MessageBody for ApiBody {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
         let chunk = match &mut *self {
             ApiBody::Whole(bytes) if bytes.is_empty() => None,
-            // The connection copies each chunk into its buffer, which would otherwise grow to the
-            // size of the body.
-            ApiBody::Whole(bytes) => Some(bytes.split_to(bytes.len().min(CHUNK_BYTES))),
+            ApiBody::Whole(bytes) => Some(std::mem::take(bytes)),
             ApiBody::Once(None) => None,
             ApiBody::Once(poll @ Some(_)) => {
                 let future = poll.as_mut().expect("it was just matched");
                 let Poll::Ready(chunk) = future.as_mut().poll(cx) else { return Poll::Pending };
                 *poll = None;
-                if let Some(Ok(bytes)) = &chunk
-                    && bytes.len() > CHUNK_BYTES
-                {
-                    *self = ApiBody::stream(split_event(bytes.clone()));
-                    return self.poll_next(cx);
-                }
                 return Poll::Ready(chunk);
             }
             ApiBody::Stream(stream) => return stream.as_mut().poll_next(cx),
@@ -98,22 +87,10 @@ impl MessageBody for ApiBody {
 
     fn try_into_bytes(self) -> Result<Bytes, ApiBody> {
         match self {
-            ApiBody::Whole(bytes) if bytes.len() <= CHUNK_BYTES => Ok(bytes),
+            ApiBody::Whole(bytes) => Ok(bytes),
             body => Err(body),
         }
     }
-}
-
-/// Splits a large event, which every waiting connection would otherwise copy whole. Its receipts
-/// move to the last chunk.
-fn split_event(mut event: Bytes) -> impl Stream<Item = Bytes> {
-    let mut receipts = trace::detach();
-    stream::iter(0..event.len().div_ceil(CHUNK_BYTES)).map(move |_| {
-        if event.len() <= CHUNK_BYTES {
-            trace::attach(receipts.drain(..));
-        }
-        event.split_to(event.len().min(CHUNK_BYTES))
-    })
 }
 
 /// Returns a body whose chunks come from a function.
@@ -188,9 +165,7 @@ pub fn shared_json(mut start: Vec<u8>, rest: Bytes) -> ApiResponse {
     }
     let length = (start.len() + rest.len()) as u64;
     let start = (!start.is_empty()).then(|| Bytes::from(start));
-    let chunks = (0..rest.len()).step_by(CHUNK_BYTES);
-    let chunks = chunks.map(move |at| rest.slice(at..rest.len().min(at + CHUNK_BYTES)));
-    let body = Box::pin(stream::iter(start.into_iter().chain(chunks)));
+    let body = Box::pin(stream::iter(start.into_iter().chain([rest])));
     with_body(StatusCode::OK, JSON, ApiBody::Chunked(length, body))
 }
 

@@ -3,20 +3,22 @@
 use std::{
     net::SocketAddr,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::service::memory::stall_limit;
+use crate::published::memory::MemoryStatus;
 
 /// How often a stalled response checks whether memory has become short.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Measures how long a client has not accepted any part of a response. The default has no timeout.
-#[derive(Debug, Default)]
+/// Measures how long a client has not accepted any part of a response.
+#[derive(Debug)]
 pub struct StallTimer {
+    pub(super) memory: Arc<MemoryStatus>,
     /// `--stalled-client-timeout`. Zero disables it.
     timeout: Duration,
     client: Option<SocketAddr>,
@@ -26,13 +28,26 @@ pub struct StallTimer {
 
 impl StallTimer {
     /// Creates a timer that is not running.
-    pub fn new(timeout: Duration, client: Option<SocketAddr>) -> StallTimer {
-        StallTimer { timeout, client, stall: None }
+    pub fn new(
+        memory: &Arc<MemoryStatus>,
+        timeout: Duration,
+        client: Option<SocketAddr>,
+    ) -> StallTimer {
+        StallTimer { memory: Arc::clone(memory), timeout, client, stall: None }
     }
 
     /// Stops the timer, because the client has accepted data.
     pub fn reset(&mut self) {
         self.stall = None;
+    }
+
+    /// Like [`Self::poll`], for an HTTP/2 stream. The time for which its connection may be waiting for
+    /// memory does not count, because the client is not at fault.
+    pub fn poll_stream(&mut self, is_large: bool, cx: &mut Context<'_>) -> Poll<()> {
+        if self.memory.sends.is_exhausted() {
+            self.reset();
+        }
+        self.poll(is_large, cx)
     }
 
     /// Runs the timer. Ready when the response must end. A response that is not `is_large` ends only
@@ -46,7 +61,7 @@ impl StallTimer {
             let stalled = since.elapsed();
             let reason = if timeout.is_some_and(|timeout| stalled >= timeout) {
                 "stalled-client-timeout"
-            } else if stall_limit().is_some_and(|limit| stalled >= limit) {
+            } else if self.memory.policy().stall_max.is_some_and(|limit| stalled >= limit) {
                 "memory is short"
             } else {
                 ready!(check.as_mut().poll(cx));

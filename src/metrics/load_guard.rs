@@ -3,15 +3,9 @@
 //! It measures the process instead of estimating the store, so that a store above the capacity still
 //! opens if it can, and its keys can be deleted.
 
-use std::{thread, time::Duration};
-
-use callboard_common::capacity::{capacity, memory_for};
+use callboard_common::capacity::{memory_for, usable};
 
 use super::memory::{fatal_limit, resident_and_swapped_bytes, return_freed_memory};
-
-/// How long the allocator takes to return freed memory, in steps.
-const RETURN_STEPS: u32 = 15;
-const RETURN_STEP: Duration = Duration::from_millis(100);
 
 /// The data does not fit in the memory of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,47 +40,18 @@ pub struct LoadGuard {
 
 impl Default for LoadGuard {
     fn default() -> LoadGuard {
-        LoadGuard::new(fatal_limit().unwrap_or(u64::MAX))
+        LoadGuard { memory: fatal_limit().unwrap_or(u64::MAX) }
     }
 }
 
 impl LoadGuard {
-    /// Creates a guard for a process that is limited to `memory`.
-    pub fn new(memory: u64) -> LoadGuard {
-        LoadGuard { memory }
-    }
-
-    /// Fails if loading must stop after `done` of `total` bytes of input. Before that, it blocks until
-    /// freed memory has been returned.
-    #[expect(clippy::disallowed_methods, reason = "the allocator's delay ends without an event")]
+    /// Fails if loading must stop after `done` of `total` bytes of input.
     pub fn check(self, done: u64, total: u64) -> Result<(), InsufficientMemory> {
-        for _ in 0..RETURN_STEPS {
-            if self.check_now(done, total).is_ok() {
-                return Ok(());
-            }
-            thread::sleep(RETURN_STEP);
-            return_freed_memory();
-        }
-        self.check_now(done, total)
-    }
-
-    /// Returns how much more than `used` bytes the process can take.
-    pub fn headroom(self, used: u64) -> u64 {
-        self.used_max().saturating_sub(used)
-    }
-
-    /// The rest is for the kernel and the program's code.
-    fn used_max(self) -> u64 {
-        self.memory - (self.memory - capacity(self.memory)) / 6
-    }
-
-    /// Like [`Self::check`], but does not block.
-    pub fn check_now(self, done: u64, total: u64) -> Result<(), InsufficientMemory> {
-        match resident_and_swapped_bytes() {
-            Some(used) if used > self.used_max() => {
-                Err(InsufficientMemory::new(self.memory, used, (done, total)))
-            }
-            _ => Ok(()),
-        }
+        let excess = || resident_and_swapped_bytes().filter(|&used| used > usable(self.memory));
+        let used = excess().and_then(|_| {
+            return_freed_memory(true);
+            excess()
+        });
+        used.map_or(Ok(()), |used| Err(InsufficientMemory::new(self.memory, used, (done, total))))
     }
 }

@@ -97,11 +97,22 @@ pub fn resident_and_swapped_bytes() -> Option<u64> {
     Some(field_bytes(&status, "RssAnon:")? + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
 
-/// Makes the allocator return this thread's free memory, which takes a fraction of a millisecond.
-/// mimalloc does that once per 10,000 allocations of more than 1 KiB, and has no safe function that
-/// asks for it. Otherwise, an idle member keeps its memory after a deletion.
-pub fn return_freed_memory() {
-    (0..10_000).for_each(|_| drop(std::hint::black_box(Vec::<u8>::with_capacity(2048))));
+/// Returns the socket buffers that count toward [`fatal_limit`]. Only cgroup v2 charges them.
+pub fn socket_bytes() -> u64 {
+    group_statistic(&read_file, "sock ").unwrap_or(0)
+}
+
+/// Makes the allocator return free pages to the system, which an idle process would otherwise keep.
+/// Unless `is_urgent`, it keeps those that were freed within the last second.
+pub fn return_freed_memory(is_urgent: bool) {
+    use mimalloc as _; // links the function into programs with another allocator, such as tests
+
+    // SAFETY: The signature is that of mimalloc.h. Any thread may call the function at any time.
+    #[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper")]
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(is_urgent);
 }
 
 /// Returns the lowest number in the files `names` of this process's control groups.

@@ -62,7 +62,7 @@ pub async fn forward(
     }
     let mut unavailable = None;
     for endpoint in &candidates {
-        match upstream::send(endpoint, request, &proxy.settings, &proxy.endpoints_tls).await {
+        match upstream::send(endpoint, request, proxy, &proxy.endpoints_tls).await {
             Ok(response) => {
                 // The request may be the cause of an error, so the endpoint stays in rotation.
                 endpoint.mark_up();
@@ -142,7 +142,7 @@ async fn query_readiness(proxy: &Proxy, endpoint: &Arc<Endpoint>) -> bool {
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    match upstream::send(endpoint, &request, &proxy.settings, &proxy.endpoints_tls).await {
+    match upstream::send(endpoint, &request, proxy, &proxy.endpoints_tls).await {
         Ok(UpstreamResponse { head, body }) => {
             _ = body.read_all(READY_BYTES_MAX).await; // makes the connection reusable
             !head.status.is_server_error()

@@ -18,6 +18,7 @@ pub mod gateway;
 mod headers;
 mod local;
 mod metrics;
+mod paced_reader;
 mod pool;
 pub mod refresh;
 pub mod server;
@@ -32,6 +33,7 @@ use tokio::sync::Semaphore;
 use crate::{
     config::Config,
     http::cors::Cors,
+    published::memory::MemoryStatus,
     service::shutdown::ShutdownSignal,
     tls::{Dialer, TlsError},
 };
@@ -54,6 +56,7 @@ pub struct Proxy {
     /// Opens TLS connections to the members' peer ports.
     pub peers_tls: Arc<Dialer>,
     pub metrics: metrics::ProxyMetrics,
+    memory: Arc<MemoryStatus>,
     /// Triggered on proxy shutdown.
     pub shutdown: ShutdownSignal,
     /// Limits the total size of request bodies. One permit is 1 KiB.
@@ -77,6 +80,7 @@ impl Proxy {
             peers_tls,
             shared_watches: share::SharedWatches::default(),
             metrics: metrics::ProxyMetrics::default(),
+            memory: Arc::default(),
             shutdown: ShutdownSignal::default(),
             body_permits: Arc::new(Semaphore::new(BODY_BYTES_TOTAL_MAX >> 10)),
         }))

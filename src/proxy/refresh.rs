@@ -153,7 +153,7 @@ async fn list(
         body: Bytes::new(),
     };
     let response = async {
-        let response = upstream::send(endpoint, &request, &proxy.settings, dialer).await.ok()?;
+        let response = upstream::send(endpoint, &request, proxy, dialer).await.ok()?;
         if response.head.status != StatusCode::OK {
             return None;
         }

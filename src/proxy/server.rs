@@ -9,7 +9,7 @@ use std::{
 use actix_http::{
     ConnectionType, HttpMessage as _, HttpService, Method, Payload, Request, Response, StatusCode,
     Version,
-    body::{BodySize, MessageBody as _},
+    body::{BodySize, BoxBody, MessageBody as _},
     error::DispatchError,
 };
 use actix_service::ServiceFactoryExt as _;
@@ -43,10 +43,12 @@ use crate::{
         body::{self, BodyError},
         connection::{ConnectionState, NO_EVENT, end_with_connection, needs_clean_end},
         cors::{HasCertificate, is_from_browser},
+        direct_body::{WRITE_BUFFER_BYTES, direct_body},
         gateway,
         server::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
             files_max, fit_connections,
+            paced_socket::PacedSocket,
             rejections::Rejections,
             stream::ClientStream,
         },
@@ -54,7 +56,7 @@ use crate::{
     },
     net::{BoundSocket, bind_all},
     tls::{
-        CertificateReloader, Dialer, MaybeTlsStream, PortCertificates, TlsError, port_certificates,
+        CertificateReloader, Dialer, PortCertificates, TlsError, port_certificates,
         watch_certificates,
     },
 };
@@ -108,6 +110,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("listening for signals"))?;
     let hangup = signal(SignalKind::hangup()).map_err(system("listening for signals"))?;
     let proxy = Proxy::new(config)?;
+    actix::spawn(crate::service::memory::guard_proxy(Arc::clone(&proxy.memory)));
     let port = certificates(config)?;
     let mut reloaders: Vec<Arc<dyn CertificateReloader>> =
         vec![Arc::<Dialer>::clone(&proxy.endpoints_tls), Arc::<Dialer>::clone(&proxy.peers_tls)];
@@ -200,9 +203,9 @@ fn connection_service(
     });
     let body_bytes_max = for_accept.body_bytes_max;
     let http = HttpService::build()
-        .on_connect_ext(|io: &ClientStream<MaybeTlsStream>, data| {
+        .on_connect_ext(|io: &ClientStream<PacedSocket>, data| {
             data.insert(Rc::clone(io.state()));
-            if io.get_ref().peer_certificates().is_some() {
+            if io.get_ref().get_ref().peer_certificates().is_some() {
                 data.insert(HasCertificate);
             }
         })
@@ -210,6 +213,7 @@ fn connection_service(
         .client_request_timeout(HEAD_TIMEOUT)
         .client_disconnect_timeout(CLOSE_TIMEOUT)
         .h1_allow_half_closed(true)
+        .h1_write_buffer_size(WRITE_BUFFER_BYTES)
         .graceful_shutdown_signal(move || {
             let proxy = Arc::clone(&for_shutdown);
             async move { proxy.shutdown.triggered().await }
@@ -219,6 +223,9 @@ fn connection_service(
     fn_service(move |tcp: TcpStream| {
         let (security, proxy) = (security.clone(), Arc::clone(&for_accept));
         async move {
+            if proxy.memory.has_too_many_connections() {
+                return Err(DispatchError::Io(io::ErrorKind::OutOfMemory.into()));
+            }
             Socket::set_nodelay(&tcp);
             let peer = tcp.remote();
             let accepted = tokio::select! {
@@ -227,7 +234,12 @@ fn connection_service(
             };
             match accepted {
                 Ok(stream) => {
-                    Ok((ClientStream::new(stream, StallTimer::default(), body_bytes_max), peer))
+                    let stall_timer = StallTimer::new(&proxy.memory, Duration::ZERO, peer);
+                    let socket = PacedSocket::new(stream, stall_timer, true);
+                    if !socket.admit().await {
+                        return Err(DispatchError::Io(io::ErrorKind::OutOfMemory.into()));
+                    }
+                    Ok((ClientStream::new(socket, body_bytes_max), peer))
                 }
                 Err(error) => {
                     if !matches!(error, AcceptError::Silent) {
@@ -242,11 +254,12 @@ fn connection_service(
 }
 
 /// Handles a request, and adapts the response to the HTTP version of the client.
-async fn respond(proxy: Arc<Proxy>, request: Request) -> ProxyResponse {
+async fn respond(proxy: Arc<Proxy>, request: Request) -> Response<BoxBody> {
+    let method = request.method().clone();
     let connection = request.conn_data::<Rc<ConnectionState>>().cloned();
     let is_http10 = request.version() == Version::HTTP_10;
     let watch_connection = connection.clone().filter(|_| awaits_event(request.head()));
-    let handling = handle(proxy, request);
+    let handling = Box::pin(handle(proxy, request)); // otherwise part of every connection
     let mut response = match watch_connection {
         None => handling.await,
         // A client that half-closes the connection stops waiting for an event.
@@ -258,10 +271,9 @@ async fn respond(proxy: Arc<Proxy>, request: Request) -> ProxyResponse {
     if is_http10 && response.body().size() == BodySize::Stream {
         end_with_connection(response.head_mut());
     }
-    if let Some(connection) = connection {
-        connection.count_response(true);
-    }
-    response
+    let Some(connection) = connection else { return response.map_into_boxed_body() };
+    connection.count_response(true);
+    response.map_body(|head, body| direct_body(&connection, &method, head, body))
 }
 
 async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {

@@ -25,13 +25,14 @@ use hyper::{
 };
 use tokio::{net::TcpStream, time::Sleep};
 
-use super::director::Endpoint;
-use super::pool::UpstreamConnection;
-use crate::{config, tls::Dialer};
+use super::{Proxy, director::Endpoint, paced_reader::PacedReader, pool::UpstreamConnection};
+use crate::{config, published::memory::MemoryStatus, tls::Dialer};
 
 /// Idle time before the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
+/// The value of `SO_RCVBUF` that corresponds to the kernel's initial buffer.
+const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
 /// How long the TLS handshake with an endpoint may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -89,9 +90,10 @@ pub struct UpstreamResponse {
 pub async fn send(
     endpoint: &Arc<Endpoint>,
     request: &UpstreamRequest,
-    settings: &config::Config,
+    proxy: &Proxy,
     dialer: &Dialer,
 ) -> Result<UpstreamResponse, UpstreamError> {
+    let settings = &proxy.settings;
     let mut message = request.for_endpoint(endpoint);
     // The endpoint may have closed an idle connection. This is usually detected before anything is
     // sent, in which case the message is handed back and retried on the next connection.
@@ -106,7 +108,8 @@ pub async fn send(
             Err((error, None)) => return Err(error),
         }
     }
-    let connection = dial(endpoint, settings, dialer).await.map_err(UpstreamError::NotSent)?;
+    let connection =
+        dial(endpoint, settings, dialer, &proxy.memory).await.map_err(UpstreamError::NotSent)?;
     let result = exchange(connection, message, endpoint, settings).await;
     result.map_err(|(error, unsent)| match (error, unsent) {
         (UpstreamError::NoResponse(why), Some(_)) => UpstreamError::NotSent(io::Error::other(why)),
@@ -127,6 +130,7 @@ async fn dial(
     endpoint: &Endpoint,
     settings: &config::Config,
     dialer: &Dialer,
+    memory: &Arc<MemoryStatus>,
 ) -> io::Result<UpstreamConnection> {
     let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
     let connecting = TcpStream::connect(endpoint.url.address());
@@ -136,10 +140,16 @@ async fn dial(
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
     let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
+    // A fixed size ends the kernel's tuning, so it is set only if the default would not fit.
+    if let portion @ ..RECEIVE_BUFFER_BYTES = memory.sends.portion_bytes() {
+        rustix::net::sockopt::set_socket_recv_buffer_size(&tcp, portion)?;
+    }
     let destination = endpoint.destination();
     let handshake = dialer.handshake(&destination, tcp);
     let io =
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| timed_out())??;
+    let (reader, writer) = tokio::io::split(io);
+    let io = tokio::io::join(PacedReader::new(reader, memory), writer);
     let mut builder = http1::Builder::new();
     builder.title_case_headers(true);
     Connection::open_with(&builder, io).await.map_err(io::Error::other)

@@ -1,15 +1,63 @@
-//! The memory limits of all members, and how much memory this member has left.
+//! The memory limits of all members, this member's [`MemoryPolicy`], and what remains of the amounts
+//! that the policy allows until the next measurement.
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
 use callboard_common::capacity::capacity;
+use tokio::sync::{Notify, watch};
 
-use super::headroom::Headroom;
+use super::send_allowance::SendAllowance;
 use crate::{storage::mvcc::State, types::MemberId};
+
+/// The memory that a write takes on its way to the log, the peers and the store, as a multiple of its
+/// size.
+pub const COPIES_PER_WRITE: u64 = 8;
+/// The same for an entry on a follower.
+pub const COPIES_PER_ENTRY: u64 = 3;
+/// The reserve has room for the copies of a write of this size, which exceeds the default maximum.
+pub const COVERED_WRITE_BYTES: u64 = 2 << 20;
+/// Work that takes no more than this always fits, so that deletions and alarms do not wait for memory.
+const UNRESERVED_BYTES: u64 = 512 << 10;
+/// About how long it takes until reserved memory is in use, and therefore measured.
+const RESERVATION_TIME: Duration = Duration::from_millis(160);
+
+/// The treatment of writes that need space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WritePolicy {
+    #[default]
+    Accept,
+    /// They are delayed in proportion to their size.
+    Delay,
+    /// They wait for memory to be released, without an alarm.
+    Hold,
+    /// Waiting has not helped, so a voter raises the NOSPACE alarm.
+    Reject,
+}
+
+/// The decisions that follow from a measurement. `None` means that no limit applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryPolicy {
+    pub writes: WritePolicy,
+    pub is_near_limit: bool,
+    /// The memory for reservations and for responses.
+    pub free_bytes: Option<u64>,
+    /// The entries that peers may send until the next measurement.
+    pub peer_bytes: Option<u64>,
+    /// The limit on the connections of a client listener, on streams, and on watches.
+    pub clients_max: Option<usize>,
+    /// How long a client may stop reading.
+    pub stall_max: Option<Duration>,
+    /// The memory of versions outside the state at which a defragmentation waits.
+    pub relocated_bytes_max: Option<u64>,
+}
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -17,23 +65,19 @@ pub struct MemoryStatus {
     /// The memory of each member, as far as it has announced it.
     limits: ArcSwap<BTreeMap<MemberId, u64>>,
     derived_bytes: AtomicU64,
+    policy: watch::Sender<MemoryPolicy>,
+    /// Notified by work that waits for the next measurement.
+    pub demand: Notify,
+    pub sends: SendAllowance,
     /// The memory that the data leaves for the Raft log, or 0 until that is known.
     pub raft_log_bytes: AtomicUsize,
-    /// Whether the process is near its limit.
-    pub is_near_limit: AtomicBool,
-    /// Whether the process must not grow any further, and waiting has not freed memory.
-    pub is_exhausted: AtomicBool,
-    /// Whether writes must slow down until memory has been freed.
-    pub is_short: AtomicBool,
-    /// The memory for large writes, large entries and the backlog of the backup.
-    pub headroom: Headroom,
     /// The capacity that the largest waiting write needs. The default history gives way to it. Store
     /// resets this at each tick.
     pub wanted_bytes: AtomicU64,
-    is_limiting_clients: AtomicBool,
-    is_paced: AtomicBool,
-    /// The bytes that peers may still send while they are paced.
-    allowance: AtomicI64,
+    reserved_bytes: AtomicU64,
+    /// The smallest reservation that has failed since the last measurement, or 0.
+    refused_bytes: AtomicU64,
+    peer_allowance: AtomicI64,
 }
 
 impl MemoryStatus {
@@ -79,23 +123,73 @@ impl MemoryStatus {
         )
     }
 
-    /// Returns how many connections a client listener may have, and how many streams and watches the
-    /// member may have. If memory is exhausted, some remain possible, so that an operator can delete
-    /// keys.
+    pub fn policy(&self) -> MemoryPolicy {
+        *self.policy.borrow()
+    }
+
+    /// Replaces the policy that was published `elapsed` ago, and wakes the work that waits for memory.
+    pub fn publish(&self, policy: MemoryPolicy, elapsed: Duration) {
+        let kept = 1.0 - elapsed.div_duration_f64(RESERVATION_TIME).min(1.0);
+        self.reserved_bytes.update(Relaxed, Relaxed, |bytes| (bytes as f64 * kept) as u64);
+        let debt = self.peer_allowance.load(Relaxed).min(0);
+        self.peer_allowance.store(policy.peer_bytes.map_or(0, |it| debt + it as i64), Relaxed);
+        self.sends.renew(policy.free_bytes.unwrap_or(u64::MAX));
+        self.policy.send_replace(policy);
+    }
+
+    /// Waits until `is_ready`, which is called now and for each new policy.
+    pub async fn wait_until(&self, mut is_ready: impl FnMut() -> bool) {
+        let mut policies = self.policy.subscribe();
+        while !is_ready() {
+            self.demand.notify_one();
+            _ = policies.changed().await; // `self` has the sender
+        }
+    }
+
+    /// Takes `bytes` from the allowance for responses. If they are not available, returns a task that
+    /// ends when it has taken them. A future would keep its share if its stream stopped polling it.
+    pub fn start_send(self: &Arc<Self>, bytes: usize) -> Option<tokio::task::JoinHandle<()>> {
+        (!self.sends.try_take(bytes)).then(|| {
+            self.demand.notify_one();
+            let status = Arc::clone(self);
+            tokio::task::spawn_local(async move { status.sends.take(bytes).await })
+        })
+    }
+
+    /// Like [`Self::start_send`], but waits for the task.
+    pub async fn wait_to_send(self: &Arc<Self>, bytes: usize) {
+        if let Some(task) = self.start_send(bytes) {
+            _ = task.await; // fails only if the worker stops
+        }
+    }
+
+    /// See [`MemoryPolicy::clients_max`].
     pub fn clients_max(&self) -> usize {
-        if self.is_limiting_clients.load(Relaxed) { 256 } else { usize::MAX }
+        self.policy().clients_max.unwrap_or(usize::MAX)
     }
 
-    /// Turns the limit of [`clients_max`](Self::clients_max) on or off.
-    pub fn limit_clients(&self, is_limiting: bool) {
-        self.is_limiting_clients.store(is_limiting, Relaxed);
+    pub fn has_too_many_connections(&self) -> bool {
+        self.sends.connections.load(Relaxed) > self.clients_max()
     }
 
-    /// Lets peers send `bytes` until the next call, or any amount.
-    pub fn pace_peers(&self, bytes: Option<u64>) {
-        let debt = self.allowance.load(Relaxed).min(0);
-        self.allowance.store(bytes.map_or(0, |bytes| debt + bytes as i64), Relaxed);
-        self.is_paced.store(bytes.is_some(), Relaxed);
+    /// Reserves `bytes` for work that is about to allocate them, or returns false if they do not fit.
+    pub fn try_reserve(&self, bytes: u64) -> bool {
+        if bytes <= UNRESERVED_BYTES {
+            return true;
+        }
+        let free = self.policy().free_bytes.unwrap_or(u64::MAX);
+        let add = |reserved: u64| reserved.checked_add(bytes).filter(|&sum| sum <= free);
+        let fits = self.reserved_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
+        if !fits {
+            let smallest = |refused| if refused == 0 { bytes } else { bytes.min(refused) };
+            self.refused_bytes.update(Relaxed, Relaxed, smallest);
+        }
+        fits
+    }
+
+    /// Returns the smallest reservation that has failed since the last call.
+    pub fn take_refused(&self) -> Option<u64> {
+        Some(self.refused_bytes.swap(0, Relaxed)).filter(|&bytes| bytes > 0)
     }
 
     /// Returns whether to accept `bytes` of entries or proposals from a peer, which resends them
@@ -104,9 +198,9 @@ impl MemoryStatus {
     pub fn admits(&self, bytes: usize, copies: u64) -> bool {
         let take = |left: i64| (left > 0).then(|| left - bytes as i64);
         let is_allowed = bytes == 0
-            || !self.is_paced.load(Relaxed)
-            || self.allowance.fetch_update(Relaxed, Relaxed, take).is_ok();
-        is_allowed && self.headroom.try_reserve(bytes as u64 * copies)
+            || self.policy().peer_bytes.is_none()
+            || self.peer_allowance.fetch_update(Relaxed, Relaxed, take).is_ok();
+        is_allowed && self.try_reserve(bytes as u64 * copies)
     }
 }
 
@@ -126,10 +220,24 @@ mod tests {
     }
 
     #[test]
+    fn a_reservation_counts_until_measurements_can_include_it() {
+        let status = MemoryStatus::default();
+        let policy = MemoryPolicy { free_bytes: Some(100 << 20), ..<_>::default() };
+        let reserve = |mib: u64| status.try_reserve(mib << 20);
+        status.publish(policy, RESERVATION_TIME);
+        assert_eq!([101, 80, 30].map(reserve), [false, true, false]);
+        assert_eq!([status.take_refused(), status.take_refused()], [Some(30 << 20), None]);
+        status.publish(policy, RESERVATION_TIME / 2);
+        assert_eq!([61, 60, 1].map(reserve), [false, true, false]);
+        assert!(status.try_reserve(UNRESERVED_BYTES));
+    }
+
+    #[test]
     fn a_shortage_paces_entries_of_any_size() {
         let status = MemoryStatus::default();
         let admitted = [true, true, true, true, false].map(|is_short| {
-            status.pace_peers(is_short.then_some(100));
+            let peer_bytes = is_short.then_some(100);
+            status.publish(MemoryPolicy { peer_bytes, ..<_>::default() }, Duration::ZERO);
             assert!(status.admits(0, 1));
             status.admits(300, 1)
         });

@@ -1,13 +1,13 @@
 //! Compares the data with the capacity of the smallest voter, for the NOSPACE alarm and its warnings.
 
-use std::{fmt, sync::atomic::Ordering};
+use std::fmt;
 
 use callboard_common::{capacity::capacity, sizes::format_size};
 
 use crate::{
     published::{
         PublishedState,
-        headroom::{COPIES_PER_WRITE, COVERED_WRITE_BYTES},
+        memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
     },
     storage::mvcc::State,
     types::MemberId,
@@ -23,7 +23,7 @@ pub(super) fn needed_for(bytes: u64) -> u64 {
 
 /// Returns whether this member is a voter whose process must not grow, whatever has filled it.
 fn is_exhausted(published: &PublishedState, state: &State) -> bool {
-    published.memory.is_exhausted.load(Ordering::Relaxed)
+    published.memory.policy().writes == WritePolicy::Reject
         && state.membership().voters().any(|id| id == published.identity.member_id)
 }
 

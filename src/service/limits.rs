@@ -263,7 +263,9 @@ impl Limits {
 
     /// Adapts the budgets to the memory that the data leaves.
     pub fn resize(&self, memory: MemoryTable) {
-        self.change_sizes(|sizes| sizes.0 = memory);
+        if self.sizes.lock().unwrap_or_else(PoisonError::into_inner).0 != memory {
+            self.change_sizes(|sizes| sizes.0 = memory);
+        }
     }
 
     fn change_sizes(&self, change: impl FnOnce(&mut (MemoryTable, Option<usize>))) {

@@ -184,7 +184,7 @@ fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
 /// Returns whether `bytes` fit within the quota and the capacity. If not, waits until the alarm is
 /// raised or the request times out. A write that lacks only the memory for its copies raises no alarm,
 /// because smaller writes still fit.
-pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
+pub(super) async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     // The second case is rare; boxing keeps write futures small.
     decide(api, Cost::of_write(bytes), limit) == Some(true)
@@ -259,23 +259,21 @@ async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
 
 /// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
 /// the whole store. Raises no alarm, because other writes may still fit.
-pub async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
+pub(super) async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
     let cost = Cost::without_copies(bytes as u64);
     bytes <= api.settings.max_request_bytes || Box::pin(fits_eventually(api, cost, u64::MAX)).await
 }
 
 async fn fits_eventually(api: &ApiContext, cost: Cost, limit: u64) -> bool {
-    const RETRY_DELAY: Duration = Duration::from_millis(10);
-    let compacted = async {
-        loop {
-            if let Some(has_room) = decide(api, cost, limit) {
-                return has_room;
-            }
+    let mut has_room = None;
+    let decided = api.published.memory.wait_until(|| {
+        has_room = decide(api, cost, limit);
+        if has_room.is_none() {
             api.published.memory.wanted_bytes.fetch_max(cost.memory, Ordering::Relaxed);
-            tokio::time::sleep(RETRY_DELAY).await;
         }
-    };
-    timeout(api.settings.request_timeout, compacted).await.unwrap_or(false)
+        has_room.is_some()
+    });
+    timeout(api.settings.request_timeout, decided).await.is_ok() && has_room == Some(true)
 }
 
 fn is_raised(api: &ApiContext, state: &State) -> bool {

@@ -22,9 +22,11 @@ const PART_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct ResponseBudget {
     budget: Arc<Budget>,
-    /// The permits of shared buffers, by their address and length.
-    shared: Mutex<BTreeMap<(usize, usize), Weak<BudgetPermit>>>,
+    /// The shared buffers, by their length and the checksum of their start.
+    shared: Mutex<BTreeMap<(usize, u32), Weak<SharedBuffer>>>,
 }
+
+type SharedBuffer = (Bytes, BudgetPermit);
 
 impl Default for ResponseBudget {
     fn default() -> ResponseBudget {
@@ -79,16 +81,21 @@ impl ResponseBudget {
         attach(response, permit)
     }
 
-    /// Like [`Self::track`], for a buffer that counts once however many clients receive it.
+    /// Like [`Self::track`], for an event that many clients may receive. Equal buffers are stored and
+    /// counted once, so that watchers that do not read cannot delay the others.
     pub fn track_shared(&self, buffer: Bytes) -> Bytes {
+        if buffer.len() <= SHORT_BYTES {
+            return buffer;
+        }
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if shared.len().is_power_of_two() {
             shared.retain(|_, permit| permit.strong_count() > 0);
         }
-        let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
-        let permit = known.upgrade().unwrap_or_else(|| Arc::new(self.hold(buffer.len())));
-        *known = Arc::downgrade(&permit);
-        attach(buffer, permit)
+        let known = shared.entry((buffer.len(), crc32c::crc32c(&buffer[..256]))).or_default();
+        let equal = known.upgrade().filter(|it| it.0.as_ptr() == buffer.as_ptr() || it.0 == buffer);
+        let tracked = equal.unwrap_or_else(|| Arc::new((buffer.clone(), self.hold(buffer.len()))));
+        *known = Arc::downgrade(&tracked);
+        attach(tracked.0.clone(), tracked)
     }
 }
 
@@ -117,8 +124,9 @@ mod tests {
     #[test]
     fn a_shared_buffer_counts_once() {
         let (budget, buffer) = (ResponseBudget::default(), Bytes::from(vec![0; 10_000]));
-        let [first, second] = [(); 2].map(|()| budget.track_shared(buffer.clone()));
-        let other = budget.track_shared(Bytes::copy_from_slice(&buffer));
+        let [first, second] =
+            [buffer.to_vec().into(), buffer.clone()].map(|it| budget.track_shared(it));
+        let other = budget.track_shared([&buffer[1..], &[1]].concat().into());
         assert_eq!(budget.bytes(), 20_000);
         drop((first, other));
         assert_eq!(budget.bytes(), 10_000);

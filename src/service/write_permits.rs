@@ -21,11 +21,12 @@ use super::{
     activity::{connection::WaitingBody, trace},
     budget::{Budget, BudgetClient, BudgetPermit, attach},
     error::RequestError,
-    memory::{reserve, throttle},
+    memory::has_too_many_versions,
+    quota,
 };
 use crate::{
     actors::mailbox::MailboxPermit,
-    published::headroom::{COPIES_PER_WRITE, COVERED_WRITE_BYTES},
+    published::memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
 };
 
 /// The limit on the number of writes is enough for those up to this size.
@@ -69,6 +70,17 @@ impl BodyPermit {
     }
 }
 
+/// Why a write was not admitted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error("the write exceeds the quota or the capacity")]
+    NoSpace,
+    #[error("the stored values that the write copies exceed the capacity")]
+    CopiesTooMuch,
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
 impl ApiContext {
     /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections are served round-robin.
@@ -91,9 +103,28 @@ impl ApiContext {
         Ok(BodyPermit { received, guard })
     }
 
-    /// Reserves the memory for a write that brings `own_bytes`, and copies `copied_bytes` of stored
-    /// values. The result must last until the write has been applied.
-    pub async fn write_permit(
+    /// Waits until a write fits in the quota and in memory. `cost` is its size if it needs space, and it
+    /// copies `copied_bytes` of stored values. The result must last until the write has been applied.
+    pub(crate) async fn admit_write(
+        &self,
+        client: impl FnOnce() -> BudgetClient,
+        cost: Option<u64>,
+        copied_bytes: usize,
+    ) -> Result<Option<BudgetPermit>, AdmissionError> {
+        let bytes = cost.unwrap_or(0);
+        let permit = self.write_permit(client, bytes, copied_bytes).await?;
+        self.throttle(bytes + copied_bytes as u64).await?;
+        if cost.is_some() && !quota::has_room(self, bytes).await {
+            return Err(AdmissionError::NoSpace);
+        }
+        if !quota::has_memory_for_copies(self, copied_bytes).await {
+            return Err(AdmissionError::CopiesTooMuch);
+        }
+        self.reserve_memory(bytes * COPIES_PER_WRITE).await?;
+        Ok(permit)
+    }
+
+    async fn write_permit(
         &self,
         client: impl FnOnce() -> BudgetClient,
         own_bytes: u64,
@@ -116,12 +147,36 @@ impl ApiContext {
                 };
             }
         }
-        if throttle(self, bytes as u64).await { Ok(permit) } else { Err(self.reject_write()) }
+        Ok(permit)
     }
 
-    /// Waits until the process has room for the copies of a write of `bytes` that fits in the store.
-    pub async fn reserve_copies(&self, bytes: u64) -> Result<(), RequestError> {
-        self.reserve_memory(bytes * COPIES_PER_WRITE).await
+    /// Delays a write while memory is short, or there are too many versions or too much history. The
+    /// delay grows with the size, so that heartbeats and locks keep working.
+    async fn throttle(&self, bytes: u64) -> Result<(), RequestError> {
+        const MICROS_PER_BYTE: u64 = 20;
+        let (policy, mut end) = (|| self.published.memory.policy(), None);
+        let may_pass = || {
+            let (state, writes) = (self.published.state.load(), policy().writes);
+            let is_short = writes > WritePolicy::Accept
+                || has_too_many_versions(self)
+                || self.quota.history_outgrows_memory(&state);
+            if bytes == 0 || state.is_full() || !is_short {
+                return true;
+            }
+            let (now, delay) = (Instant::now(), Duration::from_micros(bytes * MICROS_PER_BYTE));
+            now >= *end.get_or_insert(now + delay) && writes != WritePolicy::Hold
+        };
+        // Exhaustion is left to the check of the capacity, which raises the alarm.
+        let has_passed = self.wait_for_memory(may_pass).await
+            || !policy().is_near_limit
+            || policy().writes == WritePolicy::Reject;
+        if has_passed { Ok(()) } else { Err(self.reject_write()) }
+    }
+
+    /// Returns whether `is_ready` within half of the request timeout.
+    async fn wait_for_memory(&self, mut is_ready: impl FnMut() -> bool) -> bool {
+        let (memory, limit) = (&self.published.memory, self.settings.request_timeout / 2);
+        is_ready() || Box::pin(timeout(limit, memory.wait_until(is_ready))).await.is_ok()
     }
 
     /// Waits until the process has room to receive and decode a body of the declared length `len`.
@@ -132,7 +187,8 @@ impl ApiContext {
     }
 
     async fn reserve_memory(&self, bytes: u64) -> Result<(), RequestError> {
-        if reserve(self, bytes).await { Ok(()) } else { Err(self.reject_write()) }
+        let fits = self.wait_for_memory(|| self.published.memory.try_reserve(bytes)).await;
+        if fits { Ok(()) } else { Err(self.reject_write()) }
     }
 
     /// Waits for a permit, unless the leader is lost. Clients must then be able to try another

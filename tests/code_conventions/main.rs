@@ -42,7 +42,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("actors", "types command storage published wire clock identity metrics telemetry tls"),
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls config"),
     ("http", "types command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
-    ("proxy", "types http service clock metrics net systemd tls config"),
+    ("proxy", "types published http service clock metrics net systemd tls config"),
     ("node", "backup_target types command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
     ("cli", "*"),
     ("lib", "*"),
@@ -78,7 +78,7 @@ fn is_pure(path: &str) -> bool {
         Some("types" | "command" | "wire") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
-        Some("actors") => {
+        Some("actors" | "service") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
             is_engine || BESIDE_ENGINES.contains(&path)
         }

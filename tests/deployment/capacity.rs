@@ -28,15 +28,16 @@ use test_support::{
 
 use crate::{
     container::{Container, WAIT, binary},
+    herd::Herd,
     timeline::note,
 };
 
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one";
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
-const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,smallest,added,raised,connections,crowded,watches";
+const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -62,6 +63,10 @@ fn rows() -> Vec<Row> {
                 rows.push((format!("fill-{count}-{mib}-{size}"), Box::new(run)));
             }
         }
+    }
+    for herd in Herd::all() {
+        let name = herd.to_string();
+        rows.push((name, Box::new(move || wake(herd))));
     }
     rows
 }
@@ -157,6 +162,21 @@ fn history_gives_way() {
         delete(&member[0], key(100)..key(101));
     }
     members.iter_mut().for_each(Container::kill);
+}
+
+/// Wakes the watchers of a member whose data takes half of its capacity.
+fn wake(herd: Herd) {
+    let mut members = Container::cluster(&[herd.mib]);
+    members[0].flags.push("--unsafe-no-fsync".into());
+    members[0].flags.push("--max-connections-per-address=20000".into());
+    restart(&mut members);
+    let values = members[0].metric("callboard_memory_capacity_bytes") / 2 / MIB;
+    assert!(write(&members, 0..values, LARGE, key));
+    herd.wake(&members[0]);
+    members[0].wait_ready();
+    wait_for_no_alarm(&members[0]);
+    assert!(write(&members, 0..1, 100, key));
+    members[0].kill();
 }
 
 /// Opens long polls until the member rejects one for lack of memory.
@@ -323,8 +343,9 @@ fn added_voter() {
     expect_output(&members[0], &["member", "add", "n3", &urls], "added");
     members[2].flags.push("--initial-cluster-state=existing".into());
     members[2].start(&binary());
-    expect_memory_error(&mut members[2]);
-    assert!(write(&members[..2], 50..54, LARGE, key));
+    poll(WAIT / 5, || members[2].process().exited()).expect("the data does not fit");
+    members.truncate(2);
+    assert!(write(&members, 50..54, LARGE, key));
     members.iter_mut().for_each(Container::kill);
 }
 

@@ -106,6 +106,14 @@ impl Container {
         self.process = None;
     }
 
+    /// Returns the group's anonymous memory and the socket buffers that count toward its limit.
+    pub fn used_mib(&self) -> u64 {
+        let statistics = fs::read_to_string(self.cgroup.join("memory.stat")).unwrap();
+        let lines = statistics.lines().filter_map(|line| line.split_once(' '));
+        let used = lines.filter(|(name, _)| ["rss", "anon", "sock"].contains(name));
+        used.map(|(_, bytes)| bytes.parse::<u64>().unwrap()).sum::<u64>() >> 20
+    }
+
     fn kills(&self) -> u64 {
         let read = |name| fs::read_to_string(self.cgroup.join(name));
         let events = read("memory.events").or_else(|_| read("memory.oom_control")).unwrap();

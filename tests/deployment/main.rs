@@ -6,13 +6,14 @@
 //! checks of its clients. `faults` carries out the `schedule`, and `timeline` reports.
 //! Long runs add a second fault (`overlap`) and a `flood` of writes.
 //! `memory` is a separate run, with heavy load and tight limits. `capacity` fills members, each in
-//! a `container`.
+//! a `container`, and wakes a `herd` of watchers.
 
 mod capacity;
 mod container;
 mod deployment;
 mod faults;
 mod flood;
+mod herd;
 mod history;
 mod kubernetes;
 #[allow(dead_code, reason = "shared with the simulator")]

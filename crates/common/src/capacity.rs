@@ -11,6 +11,11 @@ pub fn capacity(memory: u64) -> u64 {
     memory - (RESERVE_BYTES + memory / RESERVE_DIVISOR).min(memory / 8 * 3)
 }
 
+/// Returns how much of `memory` the process may take. The rest is for the kernel and the code.
+pub fn usable(memory: u64) -> u64 {
+    memory - (memory - capacity(memory)) / 6
+}
+
 /// Returns the lowest limit, in whole MiB, whose [`capacity`] is at least `data_bytes`.
 pub fn memory_for(data_bytes: u64) -> u64 {
     let (mut low, mut high) = (0, u64::MAX / MIB);

@@ -115,7 +115,7 @@ impl Output {
     #[expect(clippy::disallowed_methods, reason = "memory becomes free without an event")]
     fn reserve(&self, bytes: u64) -> bool {
         for _ in 0..MEMORY_WAIT_TICKS {
-            if self.published.memory.headroom.try_reserve(bytes) {
+            if self.published.memory.try_reserve(bytes) {
                 return true;
             }
             thread::sleep(TICK);

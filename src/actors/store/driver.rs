@@ -183,7 +183,7 @@ impl StoreDriver {
         let wanted = memory.wanted_bytes.swap(0, Ordering::Relaxed);
         let space = Space {
             capacity: memory.size_at_capacity(self.engine.state(), wanted),
-            is_short: wanted > 0 || memory.is_near_limit.load(Ordering::Relaxed),
+            is_short: wanted > 0 || memory.policy().is_near_limit,
         };
         self.engine.set_space(self.published.store_limit(), space);
         self.handle(StoreInput::Tick { is_leader, term }, output);

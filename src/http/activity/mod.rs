@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::{members::PartError, query::QueryError};
 use super::{
     long_poll::{self, LongPoll},
-    response::{self, ApiResponse, CHUNK_BYTES},
+    response::{self, ApiResponse},
     rest::{HttpCaller, RestError},
     routing::{Api, get_only},
     v3::error::RpcError,
@@ -116,7 +116,7 @@ async fn respond(
 /// it shows which client has exhausted that.
 fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
     let responses = &api.limits.read_responses;
-    if body.len() > CHUNK_BYTES && !responses.has_room(body.len()) {
+    if body.len() > 64 << 10 && !responses.has_room(body.len()) {
         return Err(LimitExceeded);
     }
     Ok(responses.track(body))

@@ -19,6 +19,7 @@ use crate::{
     http::{
         body,
         connection::{AwaitedEvent, ConnectionState},
+        direct_body::direct_body,
         response::{body_fn, poll_chunk},
         rest,
         routing::{api_of, decoded_path, strip_scope},
@@ -59,11 +60,18 @@ pub async fn track(request: ServiceRequest, next: Next<BoxBody>) -> Result<Servi
             log_slow(response.request(), took, response.status(), bytes);
         }
     });
-    if size != BodySize::Stream && !trace.has_receipts() {
-        return Ok(response);
-    }
-    trace.set_long_lived();
-    Ok(response.map_body(|_, body| traced_body(body, trace)))
+    let (request, response) = response.into_parts();
+    let response = response.map_body(|head, mut body| {
+        if size == BodySize::Stream || trace.has_receipts() {
+            trace.set_long_lived();
+            body = traced_body(body, trace);
+        }
+        match ConnectionState::of(&request) {
+            Some(connection) => direct_body(connection, request.method(), head, body),
+            None => body,
+        }
+    });
+    Ok(ServiceResponse::new(request, response))
 }
 
 fn start_trace(request: &HttpRequest) -> RequestTrace {

@@ -24,7 +24,7 @@ use actix_http::{
 };
 use actix_web::HttpRequest;
 use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
 use super::{Rpc, error, message_bytes_max, run, timeout};
@@ -94,6 +94,8 @@ pub(super) fn handle(
         let frames = poll_fn(|cx| session.poll(cx)).await?;
         Some((frames, session))
     });
+    let budget = Arc::clone(&api.limits.events);
+    let frames = frames.map(move |frames| budget.track_shared(frames));
     match upgrade_response.message_body(ApiBody::stream(frames)) {
         Ok(response) => response.into(),
         Err(_) => response::empty(StatusCode::INTERNAL_SERVER_ERROR), // impossible: fixed headers
@@ -280,6 +282,7 @@ impl WebSocketSession {
                     self.line.extend_from_slice(&chunk);
                     let Some(last_break) = last_break else { continue };
                     let lines = split_lines(&self.line.split_to(line_len + last_break + 1));
+                    self.line = BytesMut::from(&self.line[..]); // frees the memory of those lines
                     if !lines.is_empty() {
                         return Poll::Ready(Some(lines));
                     }

@@ -97,9 +97,14 @@ impl GrpcContext {
         self.api.monitoring.audit.as_ref()
     }
 
+    /// Whether this is a metrics listener, which must respond when clients have filled the memory.
+    pub fn is_for_probes(&self) -> bool {
+        self.apis == ApiSet::Probes
+    }
+
     /// Returns a timer for a response that `client` stops reading.
     pub fn stall_timer(&self, client: Option<std::net::SocketAddr>) -> StallTimer {
-        StallTimer::new(self.api.settings.stalled_timeout, client)
+        StallTimer::new(&self.api.published.memory, self.api.settings.stalled_timeout, client)
     }
 
     pub fn max_request_bytes(&self) -> usize {

@@ -230,7 +230,7 @@ pub async fn send_all<E: From<ClientGone>>(
                 0 => match stream.poll_capacity(cx) {
                     Poll::Ready(Some(Ok(capacity))) => Poll::Ready(Ok(capacity)),
                     Poll::Ready(_) => Poll::Ready(Err(ClientGone.into())),
-                    Poll::Pending => stall_timer.poll(is_long, cx).map(|()| {
+                    Poll::Pending => stall_timer.poll_stream(is_long, cx).map(|()| {
                         // After CANCEL, etcd's client would end its watches for good. After
                         // REFUSED_STREAM, gRPC might repeat a write.
                         stream.send_reset(Reason::INTERNAL_ERROR);

@@ -61,7 +61,7 @@ pub async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let activity = Rc::new(ConnectionActivity::default());
-    let (io, is_write_incomplete) = WriteMonitor::new(io, context.stall_timer(from.address));
+    let (io, is_write_incomplete) = WriteMonitor::new(io);
     let write_buffer = WriteBuffer::new(io);
     let io =
         MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);

@@ -13,49 +13,25 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::http::stall::StallTimer;
-
-/// A socket that records incomplete writes, and fails if they stall while memory is short. Resetting a
-/// stream frees nothing until the socket has taken its data.
+/// A socket that records incomplete writes.
 pub struct WriteMonitor<S> {
     io: S,
     /// Set by a write or flush that has to wait or fails.
     is_incomplete: Rc<Cell<bool>>,
-    stall_timer: StallTimer,
 }
 
 impl<S> WriteMonitor<S> {
     /// Wraps a socket. Also returns the flag, which the caller clears.
-    pub fn new(io: S, stall_timer: StallTimer) -> (WriteMonitor<S>, Rc<Cell<bool>>) {
+    pub fn new(io: S) -> (WriteMonitor<S>, Rc<Cell<bool>>) {
         let is_incomplete = Rc::new(Cell::new(false));
-        (WriteMonitor { io, is_incomplete: Rc::clone(&is_incomplete), stall_timer }, is_incomplete)
+        (WriteMonitor { io, is_incomplete: Rc::clone(&is_incomplete) }, is_incomplete)
     }
 
-    fn record<T>(
-        &mut self,
-        result: Poll<io::Result<T>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<T>> {
+    fn record<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if !matches!(result, Poll::Ready(Ok(_))) {
             self.is_incomplete.set(true);
         }
-        match result {
-            Poll::Pending => {
-                self.stall_timer.poll(false, cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
-            }
-            result @ Poll::Ready(_) => result,
-        }
-    }
-
-    fn record_write(
-        &mut self,
-        result: Poll<io::Result<usize>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<usize>> {
-        if result.is_ready() {
-            self.stall_timer.reset();
-        }
-        self.record(result, cx)
+        result
     }
 }
 
@@ -76,7 +52,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteMonitor<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.record_write(result, cx)
+        self.record(result)
     }
 
     fn poll_write_vectored(
@@ -85,7 +61,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteMonitor<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write_vectored(cx, slices);
-        self.record_write(result, cx)
+        self.record(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -94,7 +70,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteMonitor<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.io).poll_flush(cx);
-        self.record(result, cx)
+        self.record(result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -27,7 +27,7 @@ use crate::{
     },
     published::{
         PeerStatus,
-        headroom::{COPIES_PER_ENTRY, COPIES_PER_WRITE},
+        memory::{COPIES_PER_ENTRY, COPIES_PER_WRITE},
     },
     storage::roster::Roster,
     tls::MaybeTlsStream,

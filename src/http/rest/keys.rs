@@ -64,7 +64,11 @@ impl RestRequest {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
             self.api.limits.read_responses.wait_for_room(current.value.len()).await;
-            let value = self.track_response(current.value.to_vec());
+            let value = if self.params.wait {
+                self.api.limits.read_responses.track_shared(current.value.to_vec().into())
+            } else {
+                self.track_response(current.value.to_vec())
+            };
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
         set_key_headers(&mut response, &current);

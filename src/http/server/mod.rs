@@ -35,9 +35,11 @@ use crate::{
         api_set::ApiSet,
         app::{app, handshake_rejected},
         cors::HasCertificate,
+        direct_body::WRITE_BUFFER_BYTES,
         gateway,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
+            paced_socket::PacedSocket,
             protocol::{PeekedStream, Protocol},
             rejections::Rejections,
             stream::ClientStream,
@@ -57,6 +59,7 @@ pub mod accept;
 mod connection_limits;
 pub mod framing;
 mod head;
+pub(crate) mod paced_socket;
 pub mod protocol;
 pub(crate) mod rejections;
 pub mod stream;
@@ -290,9 +293,9 @@ fn connections<C: Connection>(
             let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));
             let needs_name = is_user || api.monitoring.audit.is_some();
             let http1 = HttpService::build()
-                .on_connect_ext(move |io: &ClientStream<PeekedStream<MaybeTlsStream>>, data| {
+                .on_connect_ext(move |io: &ClientStream<PeekedStream<PacedSocket>>, data| {
                     data.insert(Rc::clone(io.state()));
-                    let stream = io.get_ref().get_ref();
+                    let stream = io.get_ref().get_ref().get_ref();
                     if stream.peer_certificates().is_some() {
                         data.insert(HasCertificate);
                     }
@@ -304,6 +307,7 @@ fn connections<C: Connection>(
                 .client_request_timeout(HEAD_TIMEOUT)
                 .client_disconnect_timeout(CLOSE_TIMEOUT)
                 .h1_allow_half_closed(true)
+                .h1_write_buffer_size(WRITE_BUFFER_BYTES)
                 .graceful_shutdown_signal(move || {
                     let api = Arc::clone(&stopping);
                     async move { api.shutdown.triggered().await }
@@ -332,7 +336,7 @@ fn connections<C: Connection>(
 }
 
 /// The input of the HTTP/1.1 service: a connection and its client's address.
-pub(super) type Parsed = (ClientStream<PeekedStream<MaybeTlsStream>>, Option<SocketAddr>);
+pub(super) type Parsed = (ClientStream<PeekedStream<PacedSocket>>, Option<SocketAddr>);
 
 /// Accepts one connection, with a handshake if it uses TLS, and serves it until it is closed.
 pub(super) async fn accept_and_serve<C, S>(
@@ -343,7 +347,7 @@ pub(super) async fn accept_and_serve<C, S>(
 ) -> Result<(), Infallible>
 where
     C: Socket,
-    S: Service<(ClientStream<PeekedStream<MaybeTlsStream>>, Option<SocketAddr>)>,
+    S: Service<Parsed>,
 {
     socket.set_nodelay();
     let peer = socket.remote();
@@ -380,40 +384,44 @@ pub(super) async fn serve<S>(
     grpc: Rc<GrpcContext>,
 ) -> Result<(), Infallible>
 where
-    S: Service<(ClientStream<PeekedStream<MaybeTlsStream>>, Option<SocketAddr>)>,
+    S: Service<Parsed>,
 {
     let tracked = TrackedConnection::open(grpc.clients(), peer);
     let detected = tokio::select! {
         detected = tokio::time::timeout(HEAD_TIMEOUT, protocol::read(io)) => detected,
         () = grpc.stopping() => return Ok(()),
     };
-    if matches!(&detected, Ok(Ok((_, io))) if io.first_byte() == Some(TLS_HANDSHAKE)) {
+    let Ok(Ok((protocol, io))) = detected else { return Ok(()) }; // nothing was sent
+    if io.first_byte() == Some(TLS_HANDSHAKE) {
         log_rejection(&AcceptError::UnexpectedTls, peer, &grpc); // the parser then responds with status 400
     }
+    let io = io.map(|io| PacedSocket::new(io, grpc.stall_timer(peer), protocol == Protocol::Http1));
+    if !grpc.is_for_probes() && !io.get_ref().admit().await {
+        if let Some(peer) = peer {
+            grpc.clients().reject_connection(peer.ip());
+        }
+        return Ok(());
+    }
     // Connection errors are ignored: they affect only the client.
-    match detected {
-        Ok(Ok((Protocol::Http2, io))) => {
+    match protocol {
+        Protocol::Http2 => {
+            let stream = io.get_ref().get_ref();
             let is_user = grpc.has_client_cert_auth();
             let needs_name = is_user || grpc.audit().is_some();
-            let certificate = needs_name.then(|| CommonName::of_connection(io.get_ref(), is_user));
+            let certificate = needs_name.then(|| CommonName::of_connection(stream, is_user));
             let certificate = certificate.flatten();
-            let has_certificate = io.get_ref().peer_certificates().is_some();
+            let has_certificate = stream.peer_certificates().is_some();
             let from = ClientInfo { address: peer, has_certificate, certificate, watches: None };
             // Boxed: HTTP/1.1 connections would otherwise reserve memory for it.
             Box::pin(grpc::server::serve(io, from, tracked, grpc)).await;
         }
-        Ok(Ok((Protocol::Http1, _))) if !grpc.has_http() => {} // closed without a response, as in etcd
-        Ok(Ok((Protocol::Http1, io))) => {
-            let io = ClientStream::new(
-                io,
-                grpc.stall_timer(peer),
-                gateway::body_bytes_max(grpc.max_request_bytes()),
-            );
+        Protocol::Http1 if !grpc.has_http() => {} // closed without a response, as in etcd
+        Protocol::Http1 => {
+            let io = ClientStream::new(io, gateway::body_bytes_max(grpc.max_request_bytes()));
             let state = Rc::clone(io.state());
             _ = state.tracked.set(tracked);
             _ = state.drive(pin!(http.call((io, peer)))).await;
         }
-        Ok(Err(_)) | Err(_) => {} // nothing was sent
     }
     Ok(())
 }

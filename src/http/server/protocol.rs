@@ -39,6 +39,11 @@ impl<S> PeekedStream<S> {
         &self.io
     }
 
+    /// Replaces the wrapped connection.
+    pub fn map<T>(self, wrap: impl FnOnce(S) -> T) -> PeekedStream<T> {
+        PeekedStream { io: wrap(self.io), peeked: self.peeked }
+    }
+
     /// Returns the first byte to replay, or `None` if all have been consumed.
     pub fn first_byte(&self) -> Option<u8> {
         self.peeked.first().copied()

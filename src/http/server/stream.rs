@@ -1,13 +1,13 @@
 //! The byte stream between a client and the HTTP/1 parser. It passes requests through one at a
-//! time, rewritten by [`RequestRewriter`] where necessary, and times out clients that stop reading
-//! a response.
+//! time, rewritten by [`RequestRewriter`] where necessary, and sends the large chunks of
+//! responses.
 //!
 //! Some clients (`nc`, socat, some proxies) half-close the connection right after a request and
 //! still expect the response. The parser would drop in-flight requests on EOF, so EOF is withheld
 //! until after the last response.
 
 use std::{
-    io,
+    io::{self, IoSlice},
     mem::{self, MaybeUninit},
     pin::Pin,
     rc::Rc,
@@ -24,7 +24,6 @@ use tokio::{
 use crate::http::{
     connection::ConnectionState,
     server::framing::{FramingStep, RequestRewriter},
-    stall::StallTimer,
 };
 
 /// Maximum read-ahead while a request waits for earlier responses.
@@ -63,13 +62,11 @@ pub struct ClientStream<S> {
     reset_delay: Option<Pin<Box<Sleep>>>,
     /// Whether the client's remaining input is ignored.
     is_rest_ignored: bool,
-    /// Runs while the client is not reading.
-    stall_timer: StallTimer,
 }
 
 impl<S> ClientStream<S> {
     /// Wraps a new connection. `body_bytes_max` is the maximum body size that any handler reads.
-    pub fn new(io: S, stall_timer: StallTimer, body_bytes_max: usize) -> ClientStream<S> {
+    pub fn new(io: S, body_bytes_max: usize) -> ClientStream<S> {
         ClientStream {
             io,
             rewriter: RequestRewriter::new(body_bytes_max),
@@ -82,27 +79,12 @@ impl<S> ClientStream<S> {
             unwanted_timer: None,
             reset_delay: None,
             is_rest_ignored: false,
-            stall_timer,
         }
     }
 
     /// Returns the state shared with this connection's service.
     pub fn state(&self) -> &Rc<ConnectionState> {
         &self.state
-    }
-
-    /// Returns the result of a write, or an error if it has been pending for too long.
-    fn check_stalled(
-        &mut self,
-        written: Poll<io::Result<usize>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<usize>> {
-        if written.is_ready() {
-            self.stall_timer.reset();
-            return written;
-        }
-        ready!(self.stall_timer.poll(true, cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Returns the wrapped connection.
@@ -288,13 +270,30 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.check_stalled(written, cx)
+        let ClientStream { io, state, .. } = &mut *self;
+        let mut unsent = state.unsent.borrow_mut();
+        let Some(chunk) = &mut *unsent else { return Pin::new(io).poll_write(cx, bytes) };
+        // `bytes` is the whole rest of actix-http's buffer, so the chunk can follow it.
+        let mut slices = [IoSlice::new(bytes); 4];
+        let count = chunk.chunks_vectored(&mut slices[1..]);
+        let written = ready!(Pin::new(io).poll_write_vectored(cx, &slices[..=count]))?;
+        if written == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        chunk.advance(written.saturating_sub(bytes.len()));
+        if !chunk.has_remaining() {
+            *unsent = None;
+            cx.waker().wake_by_ref();
+        }
+        Poll::Ready(Ok(written.min(bytes.len())))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.io).poll_flush(cx))?;
         // actix-http flushes only after it has written its whole buffer.
+        while self.state.unsent.borrow().is_some() {
+            ready!(self.as_mut().poll_write(cx, &[]))?;
+        }
+        ready!(Pin::new(&mut self.io).poll_flush(cx))?;
         self.state.flushed();
         Poll::Ready(Ok(()))
     }
@@ -341,7 +340,7 @@ mod tests {
         client.write_all(&PUT.repeat(2)).await.unwrap();
         client.write_all(b"PUT / HT").await.unwrap(); // incomplete, so it is ignored
         drop(client);
-        let mut stream = ClientStream::new(Abrupt(server), StallTimer::default(), 100);
+        let mut stream = ClientStream::new(Abrupt(server), 100);
         let state = Rc::clone(stream.state());
         let mut read = Vec::new();
         for answered in 0..2 {

@@ -12,7 +12,10 @@ use crate::{
         json,
         response::{self, ApiResponse},
     },
-    service::{ApiContext, error::RequestError, limits::LimitExceeded, v2_access::V2AccessError},
+    service::{
+        ApiContext, error::RequestError, limits::LimitExceeded, v2_access::V2AccessError,
+        write_permits::AdmissionError,
+    },
     storage::v2_tree::{V2Code, V2StoreError},
 };
 
@@ -63,6 +66,15 @@ pub enum V2Error {
     /// This member's data has diverged from the other members', so it serves none of it.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
+}
+
+impl From<AdmissionError> for V2Error {
+    fn from(error: AdmissionError) -> V2Error {
+        match error {
+            AdmissionError::NoSpace | AdmissionError::CopiesTooMuch => V2Error::OverQuota,
+            AdmissionError::Request(error) => error.into(),
+        }
+    }
 }
 
 impl From<V2AccessError> for V2Error {

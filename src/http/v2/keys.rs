@@ -395,13 +395,12 @@ async fn write(
         let request_path = RequestPath { path: &command.path, has_slash };
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
         let client = || credentials.budget_client(&grant);
-        let cost = quota::v2_cost(&command).unwrap_or(0);
-        let permit = api.write_permit(client, cost, quota::v2_copied_bytes(api, &command)).await?;
+        check_depth(&command)?;
+        let copied_bytes = quota::v2_copied_bytes(api, &command);
+        let permit = api.admit_write(client, quota::v2_cost(&command), copied_bytes).await?;
         if attempt == 0 {
-            check_depth_and_quota(api, &command).await?;
             check_target(api, &command).await?;
         }
-        api.reserve_copies(cost).await?;
         command.caller = grant.is_checked_in_log.then(|| grant.caller.clone());
         let result = match api.propose(Command::V2(command.clone())).await? {
             Applied::V2(result) => result,
@@ -432,16 +431,11 @@ async fn write(
     Err(RequestError::MailboxFull.into()) // users or roles changed during every attempt
 }
 
-async fn check_depth_and_quota(api: &ApiContext, command: &V2Command) -> Result<(), V2Error> {
+fn check_depth(command: &V2Command) -> Result<(), V2Error> {
     let more = usize::from(matches!(command.op, V2Op::CreateInOrder(_))); // the generated component
     if is_too_deep(&command.path, more) {
         let cause = format!("a path has at most {COMPONENTS_MAX} components");
         return Err(invalid_request(RequestCode::InvalidField, cause));
-    }
-    if let Some(bytes) = quota::v2_cost(command)
-        && !quota::has_room(api, bytes).await
-    {
-        return Err(V2Error::OverQuota);
     }
     Ok(())
 }

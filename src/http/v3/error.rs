@@ -14,6 +14,7 @@ use crate::{
         feed::FeedError,
         limits::LimitExceeded,
         membership::MemberChangeError,
+        write_permits::AdmissionError,
     },
     storage::{
         mvcc::{MemberError, auth::AuthError, reconfig::ReconfigError},
@@ -229,6 +230,19 @@ impl RpcError {
                     | RpcError::AuthFailed
                     | RpcError::NoPasswordUser
             )
+    }
+}
+
+impl From<AdmissionError> for RpcError {
+    fn from(error: AdmissionError) -> RpcError {
+        match error {
+            AdmissionError::NoSpace => RpcError::NoSpace,
+            AdmissionError::CopiesTooMuch => RpcError::new(
+                Code::ResourceExhausted,
+                "callboard: the values that ignore_value copies do not fit in memory; split the transaction",
+            ),
+            AdmissionError::Request(error) => error.into(),
+        }
     }
 }
 

@@ -8,10 +8,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 
-use self::{
-    error::{Code, RpcError},
-    pb::etcdserverpb::ResponseHeader,
-};
+use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
 use crate::{
     command::{Command, V3Command, V3Op},
     service::{ApiContext, access::Confirm, caller::RequestContext, quota},
@@ -68,11 +65,6 @@ pub type RequestStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 /// Messages to the client of a streaming RPC. An error is the last item.
 pub type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 
-const COPIES_TOO_MUCH: RpcError = RpcError::new(
-    Code::ResourceExhausted,
-    "callboard: the values that ignore_value copies do not fit in memory; split the transaction",
-);
-
 impl RpcHandlers {
     /// Creates the RPC handlers of a member.
     pub fn new(api: Arc<ApiContext>) -> RpcHandlers {
@@ -106,16 +98,7 @@ impl RpcHandlers {
         let caller =
             self.api.confirm_denial(Confirm::Always, || self.api.authorize(caller, &op)).await?;
         let copied_bytes = quota::v3_copied_bytes(&self.api, &op);
-        let _permit = self.api.write_permit(client, cost.unwrap_or(0), copied_bytes).await?;
-        if let Some(bytes) = cost
-            && !quota::has_room(&self.api, bytes).await
-        {
-            return Err(RpcError::NoSpace);
-        }
-        if !quota::has_memory_for_copies(&self.api, copied_bytes).await {
-            return Err(COPIES_TOO_MUCH);
-        }
-        self.api.reserve_copies(cost.unwrap_or(0)).await?;
+        let _permit = self.api.admit_write(client, cost, copied_bytes).await?;
         match self.api.propose(Command::V3(V3Command { caller, op })).await? {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
             other => unreachable!("a v3 command was applied as {other:?}"),

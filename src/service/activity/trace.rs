@@ -201,11 +201,6 @@ pub fn attach(receipts: impl IntoIterator<Item = Receipt>) {
     with(|figures| figures.receipts.extend(receipts));
 }
 
-/// Takes back the receipts that [`attach`] has attached.
-pub fn detach() -> Vec<Receipt> {
-    with(|figures| mem::take(&mut figures.receipts)).unwrap_or_default()
-}
-
 /// Records that response data is waiting, for memory or for the connection to accept it.
 pub fn set_blocked() {
     with(|figures| figures.is_blocked.as_ref().map(|flag| flag.store(true, Relaxed)));

@@ -9,7 +9,7 @@ use crate::http::v3::pb::etcdserverpb::{ResponseHeader, WatchResponse};
 /// Once a response reaches this size, no further revisions or initial keys are added to it.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The same for JSON and server-sent events, measured as Protobuf. Their text is up to several times
-/// as long, and an HTTP/1 connection copies it to a buffer that `--max-response-bytes` does not cover.
+/// as long.
 pub const TEXT_RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// The encoded parts of a response with events for one watch.

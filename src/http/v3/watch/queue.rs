@@ -84,6 +84,11 @@ impl ResponseSender {
         self.0.borrow_mut().push_shared(changes, ids)
     }
 
+    /// Returns whether the transport has taken all responses.
+    pub fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+
     /// Returns whether the API allows [`Self::push_piece`].
     pub fn can_send_pieces(&self) -> bool {
         self.0.borrow().has_codec()

@@ -255,7 +255,7 @@ impl ResponseBuffer {
 
     /// Adds a separate item in which this many responses start.
     fn push_alone(&mut self, bytes: Bytes, messages: usize) {
-        let bytes = self.budget.track(bytes);
+        let bytes = self.budget.track_shared(bytes);
         self.close();
         self.closed.push_back(EncodedMessages { bytes, messages, is_last: false });
     }

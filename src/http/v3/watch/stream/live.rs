@@ -20,7 +20,7 @@ use super::{
 use crate::{
     actors::store::watch_channel::WatchTags,
     http::v3::{error::RpcError, pb::Event},
-    service::activity::progress::Progress,
+    service::{activity::progress::Progress, responses::SHORT_BYTES},
     storage::mvcc::watch::SharedRecord,
     types::Revision,
 };
@@ -64,11 +64,20 @@ impl WatchStream {
                 continue;
             }
             let events = watch.filter.shared_events(&watch.keys, shared);
-            self.sender.wait_for_memory(events.iter().map(|events| events.len()).sum()).await;
+            self.wait_to_encode(events.iter().map(|events| events.len()).sum()).await;
             self.send_events(*tag, header, events, tags.len(), Some(revision)).await?;
         }
         self.group = self.group_of(tags, revision);
         Ok(())
+    }
+
+    /// Waits for the memory of a response. No budget counts a short one, but one write can cause
+    /// thousands of them, so each batch takes from the allowance.
+    async fn wait_to_encode(&self, len: usize) {
+        if self.sender.is_empty() {
+            self.api().published.memory.wait_to_send(len.min(SHORT_BYTES)).await;
+        }
+        self.sender.wait_for_memory(len).await;
     }
 
     /// Ends the group, if there is one, and updates the `next` revisions of its watches.
@@ -106,7 +115,7 @@ impl WatchStream {
         let mut sent = 0;
         while sent < group.ids.len() {
             self.sender.wait_for_room().await;
-            self.sender.wait_for_memory(event.len()).await;
+            self.wait_to_encode(event.len()).await;
             if self.rpcs.api.auth_revision() != self.auth_revision {
                 // Users or roles have changed, so each watch must be reauthorized.
                 self.mark_sent(&tags[..sent], revision);

@@ -1,0 +1,255 @@
+//! Turns a measurement into a [`MemoryPolicy`] and effects.
+//!
+//! The capacity limits only the data. Connections, fragmentation and compacted versions that are
+//! still in use share the rest of the memory, which is called the reserve.
+
+#[cfg(test)]
+mod tests;
+
+use std::{mem, time::Duration};
+
+use callboard_common::capacity::{capacity, usable};
+
+use crate::published::memory::{
+    COPIES_PER_ENTRY, COPIES_PER_WRITE, COVERED_WRITE_BYTES, MemoryPolicy, WritePolicy,
+};
+
+/// How fast peers may send entries, and the process may grow, while memory is short.
+const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
+/// How long writes may wait for the release of compacted versions without an alarm.
+const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
+/// How long exhausted memory may take to recover without an alarm, once writes have stopped.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The clients that a full member accepts, so that an operator can delete keys.
+const CLIENTS_MIN: usize = 256;
+
+/// The input of the engine. Amounts are in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
+pub(super) struct Measurement {
+    /// The time since the last measurement.
+    pub elapsed: Duration,
+    /// The memory at which the kernel kills the process.
+    pub limit: u64,
+    /// The memory at which the process becomes slow.
+    pub soft_limit: u64,
+    /// Everything that counts toward the limit.
+    pub used: u64,
+    /// The part of `used` in socket buffers.
+    pub sockets: u64,
+    pub data: u64,
+    /// The size of the store, as the quota counts it.
+    pub size: u64,
+    /// The versions that the record of the compacted revision keeps.
+    pub kept: u64,
+    /// The other compacted versions, which snapshots and readers hold.
+    pub pinned: u64,
+    /// The smallest reservation that has failed since the last measurement.
+    pub refused: Option<u64>,
+    pub has_too_many_versions: bool,
+    pub has_waiting_responses: bool,
+    pub has_revisions_to_free: bool,
+    pub has_oversized_files: bool,
+    pub is_learner: bool,
+}
+
+impl Measurement {
+    fn reserve(&self) -> u64 {
+        self.limit - capacity(self.limit)
+    }
+
+    /// Returns the amount of compacted versions or of growth that is harmless in any case.
+    fn tolerance(&self) -> u64 {
+        self.reserve() / 16
+    }
+
+    /// Returns whether compacted versions exceed the free capacity and their part of the reserve.
+    fn has_too_much_pinned(&self, limit: u64) -> bool {
+        let capacity = capacity(limit);
+        self.used > capacity
+            && self.pinned > capacity.saturating_sub(self.data) + (limit - capacity) / 8
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemoryEffect {
+    /// Divides the memory that `used` bytes leave among the queues.
+    ResizeQueues {
+        used: u64,
+    },
+    ReturnFreedMemory {
+        is_urgent: bool,
+    },
+    Defragment,
+    WarnOfPinnedVersions,
+    /// A learner does not stop writes, so nothing else would end its growth.
+    ExitLearner,
+}
+
+/// How close the process is to its limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Pressure {
+    #[default]
+    Low,
+    /// Near the limit, but steady, because new versions reuse freed memory.
+    Steady,
+    Growing,
+    Exhausted,
+}
+
+/// Makes all decisions that follow from the measured memory.
+#[derive(Debug, Default)]
+pub(super) struct MemoryEngine {
+    now: Duration,
+    pressure: Pressure,
+    /// The memory that needs no slowing. It follows the measurements at a limited rate.
+    accepted: u64,
+    /// When writes stopped, and since when compacted versions have not been the cause.
+    stopped: Option<(Duration, Duration)>,
+    /// The size of a reservation that has found no room, and its first and last failure.
+    shortage: Option<(u64, Duration, Duration)>,
+    pinned_since: Option<Duration>,
+    returned_at: Duration,
+    /// The last size of the store, and the sum of its decreases.
+    size: u64,
+    freed: u64,
+    /// When the last defragmentation started, and the used memory then.
+    defragmented: Option<(Duration, u64)>,
+}
+
+impl MemoryEngine {
+    pub fn handle(&mut self, input: &Measurement) -> (MemoryPolicy, Vec<MemoryEffect>) {
+        self.now += input.elapsed;
+        let growth = SHORT_BYTES_PER_MILLI * input.elapsed.as_millis().min(100) as u64;
+        self.update_pressure(input, growth);
+        let is_exhausted = self.pressure == Pressure::Exhausted;
+        let is_pinned = input.has_too_much_pinned(input.limit)
+            || (input.pinned > input.data / 8 && input.has_too_much_pinned(input.soft_limit));
+        let is_short = is_pinned || self.pressure >= Pressure::Growing;
+        self.pinned_since = (is_pinned || input.has_too_many_versions)
+            .then(|| self.pinned_since.unwrap_or(self.now));
+
+        let free = usable(input.limit).saturating_sub(input.used);
+        let (is_held, is_starved) = (self.awaits_release(input), self.is_starved(input, free));
+        let writes = match () {
+            () if is_starved || (is_exhausted && !is_held) => WritePolicy::Reject,
+            () if is_held => WritePolicy::Hold,
+            () if is_short => WritePolicy::Delay,
+            () => WritePolicy::Accept,
+        };
+        let left = input.limit.saturating_sub(input.used);
+        let peer_bytes = match () {
+            () if is_held && (input.pinned > input.tolerance() || left <= input.reserve() / 8) => {
+                Some(0)
+            }
+            () if is_exhausted => Some(growth / 4),
+            () if is_short => Some(growth),
+            // A leader sends megabytes at a time, and a follower copies each entry several times.
+            () => (left < input.reserve()).then_some(left / 32),
+        };
+        // A follower without room for an entry could not accept any later one, such as a deletion.
+        let is_full = is_exhausted || free < COVERED_WRITE_BYTES * COPIES_PER_ENTRY;
+        let free_capacity = capacity(input.limit).saturating_sub(input.used);
+        let policy = MemoryPolicy {
+            writes,
+            is_near_limit: self.pressure > Pressure::Low,
+            free_bytes: Some(free),
+            peer_bytes,
+            clients_max: is_full.then_some(CLIENTS_MIN),
+            stall_max: self.stall_seconds_max(input).map(Duration::from_secs),
+            relocated_bytes_max: Some(input.kept + free_capacity + input.tolerance()),
+        };
+        (policy, self.effects(input, &policy))
+    }
+
+    fn update_pressure(&mut self, input: &Measurement, growth: u64) {
+        let near = input.limit - input.reserve() / 5 * 2;
+        let divisor = if self.pressure == Pressure::Exhausted { 4 } else { 5 }; // hysteresis
+        self.accepted = input.used.min(self.accepted + growth).max(near);
+        self.pressure = match input.used {
+            used if used > input.limit - input.reserve() / divisor => Pressure::Exhausted,
+            used if used > self.accepted => Pressure::Growing,
+            used if used > near => Pressure::Steady,
+            _ => Pressure::Low,
+        };
+    }
+
+    /// Returns whether writes must wait for the release of compacted versions or buffers. Released
+    /// versions leave gaps instead of shrinking the process, so writes stop before it is exhausted.
+    fn awaits_release(&mut self, input: &Measurement) -> bool {
+        let is_pinned = match self.pressure {
+            Pressure::Low => false,
+            Pressure::Steady | Pressure::Growing => input.has_too_much_pinned(input.limit),
+            Pressure::Exhausted => input.pinned > input.tolerance(),
+        };
+        let (first, last) = self.stopped.unwrap_or((self.now, self.now));
+        let last = if is_pinned { self.now } else { last };
+        self.stopped = (is_pinned || self.pressure == Pressure::Exhausted).then_some((first, last));
+        self.stopped.is_some()
+            && self.now < (first + RELEASE_WAIT_MAX).min(last + RECOVERY_WAIT_MAX)
+    }
+
+    /// Returns whether writes of an ordinary size have long found no room. They would otherwise be
+    /// rejected forever without an alarm.
+    fn is_starved(&mut self, input: &Measurement, free: u64) -> bool {
+        if let Some(bytes) =
+            input.refused.filter(|&it| it <= COVERED_WRITE_BYTES * COPIES_PER_WRITE)
+        {
+            let (largest, first, _) = self.shortage.unwrap_or((bytes, self.now, self.now));
+            let first = if input.pinned > input.tolerance() { self.now } else { first };
+            self.shortage = Some((bytes.max(largest), first, self.now));
+        }
+        self.shortage.take_if(|(bytes, ..)| *bytes <= free);
+        self.shortage.is_some_and(|(_, first, last)| last > first + RECOVERY_WAIT_MAX)
+    }
+
+    fn stall_seconds_max(&self, input: &Measurement) -> Option<u64> {
+        match (self.pinned_since, self.pressure) {
+            // The versions are then held by clients that do read, but slowly.
+            (Some(since), _) if self.now >= since + Duration::from_secs(3) => Some(0),
+            (Some(_), _) | (_, Pressure::Growing | Pressure::Exhausted) => Some(1),
+            (_, Pressure::Steady) if input.sockets > input.reserve() / 4 => Some(1),
+            _ => input.has_waiting_responses.then_some(5),
+        }
+    }
+
+    fn effects(&mut self, input: &Measurement, policy: &MemoryPolicy) -> Vec<MemoryEffect> {
+        let is_near = policy.is_near_limit;
+        let used = if is_near { input.used } else { input.data + input.pinned };
+        let mut effects = vec![MemoryEffect::ResizeQueues { used }];
+        let is_urgent = is_near || input.refused.is_some();
+        if self.now >= self.returned_at + Duration::from_millis(if is_urgent { 100 } else { 500 }) {
+            self.returned_at = self.now;
+            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent });
+        }
+        if self.pinned_since == Some(self.now) {
+            effects.push(MemoryEffect::WarnOfPinnedVersions);
+        }
+        if self.is_defragmentation_due(input, policy.writes) {
+            self.defragmented = Some((self.now, input.used));
+            effects.push(MemoryEffect::Defragment);
+        }
+        if input.is_learner && is_near && input.data > capacity(input.limit) {
+            effects.push(MemoryEffect::ExitLearner);
+        }
+        effects
+    }
+
+    /// Returns whether the process has entered the reserve with more than its versions, queues and
+    /// sockets explain, or has stayed large after a deletion.
+    fn is_defragmentation_due(&mut self, input: &Measurement, writes: WritePolicy) -> bool {
+        let explained = input.data + input.pinned + input.sockets + input.reserve() / 2;
+        let is_urgent = self.pressure == Pressure::Exhausted && writes == WritePolicy::Hold;
+        let interval = Duration::from_secs(if is_urgent { 5 } else { 120 });
+        let mut is_due = input.used > explained.max(capacity(input.limit))
+            && self.defragmented.is_none_or(|(at, used)| {
+                self.now > at + interval || input.used > used + input.tolerance()
+            });
+        self.freed += mem::replace(&mut self.size, input.size).saturating_sub(input.size);
+        if self.freed > (input.size / 4).max(64 << 20) && !input.has_revisions_to_free {
+            self.freed = 0;
+            is_due |= input.used > input.size / 2 * 3 + (128 << 20) || input.has_oversized_files;
+        }
+        is_due
+    }
+}
