@@ -55,12 +55,15 @@ async fn run(
         let kernel = complete(&mut input) as u64 * SOCKET_BYTES + input.sockets;
         input.used = metrics::resident_and_swapped_bytes().unwrap_or(0) + kernel;
         let (policy, effects) = engine.handle(&input);
-        status.publish(policy, input.elapsed);
+        let interval =
+            if input.used > input.limit / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        // Whatever has delayed this thread has also delayed the work that holds reservations.
+        status.publish(policy, input.elapsed.min(interval));
         for effect in effects {
             perform(effect, &input);
         }
         sleep(FAST_CHECK_INTERVAL).await;
-        if input.used < input.limit / 2 && !status.sends.is_exhausted() {
+        if interval == CHECK_INTERVAL && !status.sends.is_exhausted() {
             let rest = CHECK_INTERVAL.saturating_sub(FAST_CHECK_INTERVAL);
             _ = timeout(rest, status.demand.notified()).await;
         }
