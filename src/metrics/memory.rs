@@ -29,10 +29,10 @@ define_metrics! {
     }
 }
 
-/// The option `memory-limit`. Like the limits that it replaces, it belongs to the process.
+/// The option `memory-limit`. Like the limits of the kernel, it belongs to the process.
 static CONFIGURED_LIMIT: OnceLock<u64> = OnceLock::new();
 
-/// Replaces the detected limits. Only the first call has an effect.
+/// Replaces the detected limits where they are higher. Only the first call has an effect.
 pub fn set_memory_limit(bytes: u64) {
     _ = CONFIGURED_LIMIT.set(bytes);
 }
@@ -54,7 +54,7 @@ pub fn resident_bytes_of(pid: u32) -> Option<u64> {
 /// Returns the memory of the machine, or the lowest limit of this process's control groups. Beyond
 /// it, the process may only become slow, so it sizes what is optional, such as queues and history.
 pub fn memory_limit() -> Option<u64> {
-    CONFIGURED_LIMIT.get().copied().or_else(|| memory_limit_from(read_file))
+    CONFIGURED_LIMIT.get().copied().into_iter().chain(memory_limit_from(read_file)).min()
 }
 
 fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -65,7 +65,7 @@ fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
 /// Returns the memory and swap space beyond which the kernel kills this process. It determines the
 /// capacity.
 pub fn fatal_limit() -> Option<u64> {
-    CONFIGURED_LIMIT.get().copied().or_else(|| fatal_limit_from(read_file))
+    CONFIGURED_LIMIT.get().copied().into_iter().chain(fatal_limit_from(read_file)).min()
 }
 
 fn fatal_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

@@ -25,7 +25,9 @@ use hyper::{
 };
 use tokio::{net::TcpStream, time::Sleep};
 
-use super::{Proxy, director::Endpoint, paced_reader::PacedReader, pool::UpstreamConnection};
+use super::{
+    Proxy, director::Endpoint, paced_reader::PacedReader, pool::UpstreamConnection, waiting,
+};
 use crate::{config, published::memory::MemoryStatus, tls::Dialer};
 
 /// Idle time before the kernel sends TCP keepalive probes.
@@ -51,6 +53,11 @@ impl UpstreamRequest {
     /// Whether it is safe to execute the request twice.
     pub fn is_repeatable(&self) -> bool {
         self.method == Method::GET || self.method == Method::HEAD || self.method == Method::OPTIONS
+    }
+
+    fn is_watch(&self) -> bool {
+        let accept = self.headers.get("accept").and_then(|value| value.to_str().ok());
+        waiting::is_watch(self.method.as_str(), self.target.path(), self.target.query(), accept)
     }
 
     /// Builds the HTTP request for an endpoint.
@@ -93,11 +100,11 @@ pub async fn send(
     proxy: &Proxy,
     dialer: &Dialer,
 ) -> Result<UpstreamResponse, UpstreamError> {
-    let settings = &proxy.settings;
+    let (settings, is_watch) = (&proxy.settings, request.is_watch());
     let mut message = request.for_endpoint(endpoint);
     // The endpoint may have closed an idle connection. This is usually detected before anything is
     // sent, in which case the message is handed back and retried on the next connection.
-    while let Some(connection) = endpoint.pool.take() {
+    while let Some(connection) = endpoint.pool.take(is_watch) {
         match exchange(connection, message, endpoint, settings).await {
             Ok(response) => return Ok(response),
             Err((_, Some(unsent))) => message = unsent,
@@ -108,8 +115,9 @@ pub async fn send(
             Err((error, None)) => return Err(error),
         }
     }
-    let connection =
-        dial(endpoint, settings, dialer, &proxy.memory).await.map_err(UpstreamError::NotSent)?;
+    let connection = dial(endpoint, settings, dialer, &proxy.memory, is_watch)
+        .await
+        .map_err(UpstreamError::NotSent)?;
     let result = exchange(connection, message, endpoint, settings).await;
     result.map_err(|(error, unsent)| match (error, unsent) {
         (UpstreamError::NoResponse(why), Some(_)) => UpstreamError::NotSent(io::Error::other(why)),
@@ -131,6 +139,7 @@ async fn dial(
     settings: &config::Config,
     dialer: &Dialer,
     memory: &Arc<MemoryStatus>,
+    is_watch: bool,
 ) -> io::Result<UpstreamConnection> {
     let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
     let connecting = TcpStream::connect(endpoint.url.address());
@@ -140,8 +149,10 @@ async fn dial(
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
     let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
-    // A fixed size ends the kernel's tuning, so it is set only if the default would not fit.
-    if let portion @ ..RECEIVE_BUFFER_BYTES = memory.sends.portion_bytes() {
+    // A fixed size ends the kernel's tuning, so it is set only if a woken herd would not fit otherwise.
+    let portion = memory.sends.portion_bytes();
+    let is_narrow = is_watch && portion < RECEIVE_BUFFER_BYTES;
+    if is_narrow {
         rustix::net::sockopt::set_socket_recv_buffer_size(&tcp, portion)?;
     }
     let destination = endpoint.destination();
@@ -152,7 +163,8 @@ async fn dial(
     let io = tokio::io::join(PacedReader::new(reader, memory), writer);
     let mut builder = http1::Builder::new();
     builder.title_case_headers(true);
-    Connection::open_with(&builder, io).await.map_err(io::Error::other)
+    let http = Connection::open_with(&builder, io).await.map_err(io::Error::other)?;
+    Ok(UpstreamConnection { http, is_narrow })
 }
 
 /// Sends a request and waits for the response head. If nothing was sent, the error contains the
@@ -163,7 +175,7 @@ async fn exchange(
     endpoint: &Arc<Endpoint>,
     settings: &config::Config,
 ) -> Result<UpstreamResponse, (UpstreamError, Option<Request<Full<Bytes>>>)> {
-    let sending = connection.try_send(request);
+    let sending = connection.http.try_send(request);
     let Some(result) = within(settings.proxy_read_timeout, sending).await else {
         return Err((UpstreamError::NoResponse("i/o timeout".to_owned()), None));
     };
@@ -214,7 +226,7 @@ impl UpstreamBody {
         let Some(mut connection) = self.connection.take() else { return };
         let endpoint = Arc::clone(&self.endpoint);
         tokio::spawn(async move {
-            if connection.ready().await.is_ok() {
+            if connection.http.ready().await.is_ok() {
                 endpoint.pool.put(connection);
             }
         });

@@ -55,7 +55,7 @@ impl SendAllowance {
     }
 
     fn queue(&self, bytes: usize) -> &(Semaphore, AtomicUsize) {
-        &self.queues[usize::from(bytes > 512)]
+        &self.queues[usize::from(bytes > 1024)]
     }
 
     pub(super) fn try_take(&self, bytes: usize) -> bool {
@@ -90,7 +90,7 @@ mod tests {
         for _ in 0..2 {
             assert!(long.as_mut().now_or_never().is_none());
             (0..5).for_each(|_| sends.renew(0));
-            assert!(sends.is_exhausted() && !sends.try_take(1000) && sends.try_take(100));
+            assert!(sends.is_exhausted() && !sends.try_take(2000) && sends.try_take(100));
         }
         assert!(long.now_or_never().is_some());
     }

@@ -143,7 +143,7 @@ options! {
         setting("quota-backend-bytes", Kind::Signed, "0",
             "Approximate size of keys and history, in bytes, above which writes are rejected. 0 selects 2147483648 (2 GiB); a negative value disables the quota.").cluster_wide();
         pub memory_limit: Option<usize> = setting("memory-limit", Kind::Count(0, u64::MAX), "0",
-            "Memory, in bytes, within which the process stays. 0 selects the limit of the container or the memory of the machine.").not_in_etcd();
+            "Memory, in bytes, within which the process stays: at least 33554432 (32 MiB). The limit of the container or the memory of the machine applies if it is lower, or if this is 0.").not_in_etcd().for_proxy();
         pub quota_auto_disarm: bool = setting("quota-auto-disarm", Kind::Bool, "true",
             "Clear the NOSPACE alarm once usage falls below 90% of the quota. If false, the alarm stays until `etcdctl alarm disarm`.").not_in_etcd();
         setting("auto-compaction-mode", Kind::Text, "revision",

@@ -64,11 +64,7 @@ impl RestRequest {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
             self.api.limits.read_responses.wait_for_room(current.value.len()).await;
-            let value = if self.params.wait {
-                self.api.limits.read_responses.track_shared(current.value.to_vec().into())
-            } else {
-                self.track_response(current.value.to_vec())
-            };
+            let value = self.api.limits.read_responses.track_shared(current.value.to_vec().into());
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
         set_key_headers(&mut response, &current);

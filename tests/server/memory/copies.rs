@@ -142,9 +142,11 @@ fn the_start_time_is_that_of_the_last_exec() {
 }
 
 #[test]
-fn the_option_replaces_the_detected_limit() {
-    let (server, _) = start_small(&["--memory-limit=268435456"]);
-    let page = client(&server).get("/metrics").unwrap().text();
-    assert!(page.contains("callboard_memory_limit_bytes 268435456\n"));
-    assert!(page.contains("callboard_memory_capacity_bytes 200487732\n"));
+fn the_option_replaces_a_higher_detected_limit() {
+    let flags = ["--memory-limit=268435456"];
+    for (server, applies) in [(Server::start(&flags), true), (start_small(&flags).0, false)] {
+        let page = client(&server).get("/metrics").unwrap().text();
+        assert_eq!(page.contains("callboard_memory_limit_bytes 268435456\n"), applies);
+        assert_eq!(page.contains("callboard_memory_capacity_bytes 200487732\n"), applies);
+    }
 }
