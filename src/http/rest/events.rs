@@ -105,8 +105,12 @@ impl RestRequest {
         keep_alive.reset();
         let api = Arc::clone(&self.api);
         let shutdown = Box::pin(async move { api.shutdown.triggered().await });
-        let progress_requests = requests.clone();
-        let request_progress = move || _ = progress_requests.try_send(progress_request());
+        let (progress_requests, published) = (requests.clone(), Arc::clone(&self.api.published));
+        let request_progress = move || {
+            _ = progress_requests.try_send(progress_request());
+            // A watch reports no progress before its first revision exists.
+            since.is_none_or(|since| since < published.state.load().revision.0 as i64)
+        };
         let sse_stream = SseStream { responses: Some(responses), requests, keep_alive, shutdown };
         let later = stream::unfold(sse_stream, async |mut sse_stream| {
             Some((sse_stream.next().await?, sse_stream))

@@ -13,6 +13,8 @@ use crate::{
     service::{ApiContext, staleness::MaxStale},
 };
 
+const CURRENT: &[u8] = b"event: current\ndata: {}\n\n";
+
 /// The changes in a member's freshness, as one client is told of them.
 pub(super) struct FreshnessEvents {
     api: Arc<ApiContext>,
@@ -34,20 +36,22 @@ impl FreshnessEvents {
     /// Returns `events` with these in between. On a stale member, `stale` comes first, and beyond the
     /// bound nothing follows. That is no error, because `EventSource` would not reconnect after one.
     /// `current` follows the missed changes, whose end is marked by the result of `request_progress`.
+    /// That function returns false if there can be no missed changes.
     pub fn add_to(
         self,
         events: impl Stream<Item = Bytes>,
-        request_progress: impl Fn(),
+        request_progress: impl Fn() -> bool,
     ) -> impl Stream<Item = Bytes> {
         let changes = stream::unfold(self, async |mut own| Some((own.next().await?, own)));
         let (mut changes, mut events) = (Box::pin(changes), Box::pin(events));
         let mut is_current_due = false;
         stream::poll_fn(move |cx| {
             while let Poll::Ready(change) = changes.poll_next_unpin(cx) {
-                is_current_due = matches!(change, Some(Change::Current));
+                is_current_due = false;
                 match change {
                     None => return Poll::Ready(None),
-                    Some(Change::Current) => request_progress(),
+                    Some(Change::Current) if request_progress() => is_current_due = true,
+                    Some(Change::Current) => return Poll::Ready(Some(Bytes::from_static(CURRENT))),
                     Some(Change::Stale(age)) => {
                         let data = serde_json::json!({ "age_seconds": age });
                         return Poll::Ready(Some(format!("event: stale\ndata: {data}\n\n").into()));
@@ -59,7 +63,7 @@ impl FreshnessEvents {
                     return text;
                 }
                 is_current_due = false;
-                [&text[..], b"event: current\ndata: {}\n\n"].concat().into()
+                [&text[..], CURRENT].concat().into()
             }))
         })
     }
