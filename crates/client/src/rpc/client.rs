@@ -304,7 +304,7 @@ impl Client {
                     _ if stale_mode.is_none() => {}
                     Ok(response) => self.staleness.served(&response.endpoint, response.stale_age),
                     Err(error) if is_last_resort && error.is(NoLeader) => {
-                        self.staleness.rejected(endpoint)
+                        self.staleness.rejected(endpoint);
                     }
                     Err(_) => {}
                 }
