@@ -134,7 +134,7 @@ impl Poller {
             let (connection, etag) = (folder.connect().await, "\"0\"".to_owned());
             let mut poller = Poller { folder, connection, revision, etag, is_checking: index == 0 };
             if folder.kind == PollKind::Folder {
-                poller.send().await; // returns the current tag at once
+                poller.send().await; // returns the current tag immediately
                 poller.receive().await;
             }
             pollers.push(poller);

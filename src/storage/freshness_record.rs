@@ -67,7 +67,7 @@ impl FreshnessRecord {
         file.write_at(&bytes, 0)
     }
 
-    /// Adds a confirmation.
+    /// Records that the log up to `index` was current at `time`, and thins out older confirmations.
     pub fn add(&mut self, index: Index, time: MachineTime) {
         if let [(_, latest), (_, earlier), ..] = self.confirmations[..]
             && latest.unix_ms.abs_diff(earlier.unix_ms) < SPACING_MS

@@ -39,7 +39,7 @@ impl BatchSize {
 /// Consecutive revisions that have changed a range of keys.
 #[derive(Debug)]
 pub struct Batch {
-    /// Never empty.
+    /// The revisions in order. There is at least one.
     pub records: Vec<Arc<RevisionRecord>>,
     pub size: BatchSize,
     /// The revision up to which there are no further changes, or `None` if more are waiting.

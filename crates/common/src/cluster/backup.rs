@@ -3,7 +3,7 @@
 
 use super::{ClusterState, MemberState, Role};
 
-/// What is known about the continuous backup.
+/// The last good backup, as far as the responding members know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupState {
     /// The latest known Unix time up to which all changes were in the backup.
