@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -28,6 +28,7 @@ const FILES: [&str; 11] = [
     "backup.proto",
     "migration.proto",
     "cluster_version.proto",
+    "replicas.proto",
     "health.proto",
     "reflection.proto",
 ];

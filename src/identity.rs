@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use callboard_common::replica::replica_id;
 use sha1::{Digest, Sha1};
 
 use crate::types::{ClusterId, MemberId};
@@ -27,6 +28,11 @@ pub fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> MemberId {
 pub fn successor_id(member: MemberId, is_voter: bool) -> MemberId {
     let role: &[u8] = if is_voter { b"voter" } else { b"learner" };
     MemberId(hash(&[&member.0.to_be_bytes()[..], role].concat()))
+}
+
+/// Returns the ID of the replica that automatically replaces the replica `member`.
+pub fn replica_successor_id(member: MemberId) -> MemberId {
+    MemberId(replica_id(successor_id(member, false).0))
 }
 
 /// Returns whether `id` automatically replaces a voter, given the IDs of the removed members.

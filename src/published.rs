@@ -119,6 +119,11 @@ impl PublishedState {
         state.members().iter().filter_map(|member| limits.get(&member.id)).min().copied()
     }
 
+    /// Returns whether this member is a replica.
+    pub fn is_replica(&self) -> bool {
+        self.state.load().membership().is_replica(self.identity.member_id)
+    }
+
     /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.raft.leader() == Some(self.identity.member_id)
@@ -192,6 +197,8 @@ pub struct PeerStatus {
     pub received_failures: AtomicU64,
     /// Round trips, one for each ping.
     round_trips: Mutex<RoundTrips>,
+    /// The ticks since a replica had every committed entry, if this member is its leader and knows.
+    lag_ticks: Mutex<Option<u64>>,
     /// The progress of the snapshot that this member, as the leader, is sending to the peer.
     snapshot: Mutex<Option<SnapshotProgress>>,
     /// Notified when the peer connects to this member, which shows that it is reachable despite any
@@ -269,6 +276,16 @@ impl PeerStatus {
     /// Returns the progress of the snapshot that the peer is receiving, if there is one.
     pub fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the ticks since a replica had every committed entry.
+    pub fn set_lag_ticks(&self, ticks: Option<u64>) {
+        *self.lag_ticks.lock().unwrap_or_else(PoisonError::into_inner) = ticks;
+    }
+
+    /// Returns the value of [`Self::set_lag_ticks`].
+    pub fn lag_ticks(&self) -> Option<u64> {
+        *self.lag_ticks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the round trips so far.

@@ -127,13 +127,47 @@ impl Server {
 
     /// Starts a member that has been added to this server's cluster, without waiting for it.
     pub fn spawn_joiner(&self, parent: &Path, peer: SocketAddr) -> Server {
-        let member = prepare_member(parent, peer);
+        self.spawn_added(prepare_member(parent, peer))
+    }
+
+    fn spawn_added(&self, member: Member) -> Server {
         let followers = self.followers.iter().map(|follower| &follower.member);
         let cluster = initial_cluster(followers.chain([&self.member, &member]));
         let flags = [&format!("--initial-cluster={cluster}"), "--initial-cluster-state=existing"];
         let mut joiner = Server::new(&self.program, member.with(flags), &self.flags);
         joiner.spawn();
         joiner
+    }
+
+    /// Adds and starts a replica. `advertise` returns the address at which the other members reach a
+    /// peer port.
+    pub fn start_replica(
+        &self,
+        parent: &Path,
+        advertise: impl FnOnce(SocketAddr) -> SocketAddr,
+    ) -> Server {
+        let peer = free_addr();
+        let url = format!("http://{}", advertise(peer));
+        let body = format!(r#"{{"peer_urls":["{url}"]}}"#);
+        let add = format!(
+            "POST /v3/replicas/add HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let started = now();
+        while !exchange(self.address(), &add).is_some_and(|it| it.contains("200 OK")) {
+            assert!(started.elapsed() < START_TIMEOUT, "the replica is not added");
+            pause(Duration::from_millis(200));
+        }
+        let member =
+            prepare_member(parent, peer).with([format!("--initial-advertise-peer-urls={url}")]);
+        let mut replica = self.spawn_added(member);
+        replica.wait_until_serving();
+        replica
+    }
+
+    /// Stops the process with SIGSTOP, or lets it continue.
+    pub fn set_frozen(&self, is_frozen: bool) {
+        self.signal(if is_frozen { Signal::STOP } else { Signal::CONT });
     }
 
     fn new(program: &Program, member: Member, flags: &[String]) -> Server {

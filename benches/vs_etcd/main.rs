@@ -7,7 +7,7 @@
 //! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
-//!   `cluster`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`,
+//!   `cluster`, `replicas`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`,
 //!   separated by commas. `polls-woken`, `polls-parked`, `herd-http1` and `herd-http2` select one
 //!   part. So do `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
 //!   `-folder`, `-consul` or `-etcd` can be appended.
@@ -17,6 +17,7 @@
 //!   as many as the open file limit allows)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
+//! - `BENCH_REPLICAS`: the largest number of replicas for `replicas` (20)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)
 //! - `BENCH_CHART`: an SVG file to write the chart to
@@ -41,6 +42,7 @@ mod load;
 mod long_polls;
 mod overhead;
 mod probe;
+mod replicas;
 mod results;
 #[path = "../support/mod.rs"]
 mod support;
@@ -136,6 +138,7 @@ async fn run(bench: &mut Bench) {
         compare(bench, &programs, "cluster", cluster::throughput).await;
         compare(bench, &programs, "cluster", cluster::failover).await;
         compare(bench, &programs, "restart", cluster::restart).await;
+        compare(bench, &[Program::callboard()], "replicas", replicas::run).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
     }
     compare(bench, &programs, "memory", v3::memory).await;

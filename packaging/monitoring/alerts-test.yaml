@@ -43,6 +43,44 @@ tests:
           - {labels: '{alertname="CallboardMemberDown",severity="critical"}', value: 2}
           - {labels: '{alertname="CallboardNoLeader",severity="critical"}', value: 1}
 
+  - name: two replicas are down and one is cut off, which is no risk to the voter
+    interval: 1m
+    input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x70"}
+      - {series: 'up{job="callboard",instance="n1"}', values: "1x70"}
+      - {series: 'up{job="callboard",instance="r1"}', values: "1 0x70"}
+      - {series: 'up{job="callboard",instance="r2"}', values: "1 0x70"}
+      - {series: 'up{job="callboard",instance="r3"}', values: "1x70"}
+      - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r1"}', values: "1"}
+      - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r2"}', values: "1"}
+      - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r3"}', values: "0+60x70"}
+      - {series: 'etcd_server_has_leader{job="callboard",instance="r3"}', values: "0x70"}
+      - {series: 'etcd_server_is_learner{job="callboard",instance="r3"}', values: "1x70"}
+      - {series: 'etcd_server_id{job="callboard",instance="r3",server_id="c"}', values: "1x70"}
+      - {series: 'etcd_network_active_peers{job="callboard",instance="n1",Remote="a"}', values: "0x70"}
+      - {series: 'etcd_network_active_peers{job="callboard",instance="n1",Remote="c"}', values: "0x70"}
+      - {series: 'callboard_replica_lag_seconds{job="callboard",instance="n1",Remote="a",name="r1"}', values: "0+60x70"}
+      - {series: 'callboard_replica_lag_seconds{job="callboard",instance="n1",Remote="b",name="r2"}', values: "0+60x70"}
+      - {series: 'callboard_replica_lag_seconds{job="callboard",instance="n1",Remote="c",name="r3"}', values: "0+60x70"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: [{labels: '{alertname="CallboardReplicaBehind",severity="warning"}', value: 3}]
+
+  - name: the Prometheus of a site sees only its replica
+    interval: 1m
+    input_series:
+      - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r1"}', values: "0+60x10"}
+    alert_rule_test:
+      - alertname: CallboardReplicaBehind
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: callboard, instance: r1}
+            exp_annotations:
+              summary: the replica r1 is 10m 0s behind
+              description: "A replica is down, cut off or slow, so its clients get stale data or none. The voters are not affected."
+              command: callboard doctor
+
   - name: a member restarts repeatedly
     interval: 1m
     input_series:

@@ -11,8 +11,10 @@ groups:
   - name: callboard-members
     rules:
       - alert: CallboardMajorityDown
+        # A target that has recently been a replica has no vote.
         expr: |
-          count by (job) (up{job=~".*callboard.*"} == 0) >= count by (job) (up{job=~".*callboard.*"}) / 2
+          count by (job) (up{job=~".*callboard.*"} == 0 unless on (job, instance) last_over_time(callboard_replica_data_age_seconds[14d]))
+            >= count by (job) (up{job=~".*callboard.*"} unless on (job, instance) last_over_time(callboard_replica_data_age_seconds[14d])) / 2
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -20,7 +22,9 @@ groups:
           description: "At least half of the members are down. The cluster has lost quorum and cannot accept writes."
           command: "systemctl restart callboard"
       - alert: CallboardNoLeader
-        expr: etcd_server_has_leader == 0 and on (job) callboard_build_info
+        expr: |
+          etcd_server_has_leader == 0 and on (job) callboard_build_info
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -28,7 +32,9 @@ groups:
           description: "The member has no leader and rejects writes and linearizable reads."
           command: "callboard doctor"
       - alert: CallboardMemberDown
-        expr: up{job=~".*callboard.*"} == 0
+        expr: |
+          up{job=~".*callboard.*"} == 0
+            unless on (job, instance) last_over_time(callboard_replica_data_age_seconds[14d])
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -44,6 +50,7 @@ groups:
               and on (job, Remote) label_replace(last_over_time(etcd_server_id[1d]), "Remote", "$1", "server_id", "(.*)")
               unless on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
               unless on (job) up == 0
+              unless on (job, Remote) callboard_replica_lag_seconds
               and on (job) callboard_build_info
           ) or (
             max by (job) (last_over_time(up{job=~".*callboard.*"}[1d])) unless on (job) up
@@ -74,6 +81,7 @@ groups:
           max by (job, Remote) (etcd_network_active_peers) == 0
             unless on (job, Remote) label_replace(last_over_time(etcd_server_id[1d]), "Remote", "$1", "server_id", "(.*)")
             and on (job) callboard_build_info
+            unless on (job, Remote) callboard_replica_lag_seconds
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -86,6 +94,8 @@ groups:
           etcd_network_active_peers == 0
             and on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
             and on (job) callboard_build_info
+            unless on (job, Remote) callboard_replica_lag_seconds
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 3m
         labels: {severity: warning}
         annotations:
@@ -98,12 +108,24 @@ groups:
           max by (job) (etcd_server_proposals_committed_total offset 1m)
             - on (job) group_right () etcd_server_proposals_applied_total > 5000
             and on (job) callboard_build_info
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} log entries behind the others"
           description: "The member lags by more than 5000 log entries and serves stale reads. Its disk, CPU or network is too slow."
           command: "iostat -x 1 3; uptime"
+      - alert: CallboardReplicaBehind
+        # The leader reports every replica. If this Prometheus sees no leader, each reports itself.
+        expr: |
+          max by (job, name, Remote) (callboard_replica_lag_seconds) > 30
+            or (callboard_replica_data_age_seconds > 30 unless on (job) callboard_replica_lag_seconds)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the replica {{ or $labels.name $labels.Remote $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: "A replica is down, cut off or slow, so its clients get stale data or none. The voters are not affected."
+          command: "callboard doctor"
       - alert: CallboardLeaderChanges
         expr: |
           increase(etcd_server_leader_changes_seen_total[1h]) > 3
@@ -117,6 +139,8 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket[5m]))) > 0.1
             and on (job) callboard_build_info
+            unless on (job, To) label_replace(callboard_replica_lag_seconds, "To", "$1", "Remote", "(.*)")
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -124,7 +148,9 @@ groups:
           description: "The p99 round-trip time between members exceeds 100 ms, the default heartbeat-interval."
           command: "callboard top"
       - alert: CallboardLearner
-        expr: etcd_server_is_learner == 1 and on (job) callboard_build_info
+        expr: |
+          etcd_server_is_learner == 1 and on (job) callboard_build_info
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 1h
         labels: {severity: info}
         annotations:

@@ -34,6 +34,7 @@ pub fn caller(request: &HttpRequest) -> RequestContext {
         has_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
         max_stale: None,
         is_go_client: false,
+        is_callboard: false,
         remote: request.peer_addr(),
         certificate: common_name(request),
         authenticated: None,

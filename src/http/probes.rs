@@ -18,6 +18,7 @@ use crate::{
     command::AlarmKind,
     published::Unavailable,
     service::{ApiContext, error::RequestError},
+    storage::mvcc::Member,
 };
 
 /// The etcd version that this server is compatible with. Clients use it to select their protocol.
@@ -135,7 +136,7 @@ enum Check {
     SerializableRead,
     /// The member can read the latest committed state, and its own data is not corrupt.
     LinearizableRead,
-    /// The member is not a learner.
+    /// The member is a voter or a replica.
     NonLearner,
     /// The member is not shutting down.
     NotStopping,
@@ -172,7 +173,7 @@ impl Check {
             Check::NonLearner => {
                 let state = api.published.state.load();
                 let own = state.membership().member(api.published.identity.member_id);
-                let is_learner = own.is_some_and(|member| member.learner);
+                let is_learner = own.is_some_and(Member::is_ordinary_learner);
                 is_learner.then(|| "this member is a learner".to_owned())
             }
             Check::LinearizableRead if availability.is(Unavailable::Corrupt) => {

@@ -69,6 +69,7 @@ pub(super) fn write(page: &mut Page, api: &ApiContext) {
     }
     server(page, api);
     peers::write(page, &api.published);
+    peers::write_replicas(page, &api.published, api.settings.heartbeat_interval);
     peers::write_port(page, &api.published.peer_port);
     peers::write_conflicts(page, &api.published.history_conflicts());
     store::write(page, api);

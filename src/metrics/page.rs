@@ -94,9 +94,13 @@ impl Family<'_> {
         self.add("", labels, value, value as f64);
     }
 
-    /// Adds a sample that may be negative or a fraction.
+    /// Adds a sample that may be negative, a fraction or infinite.
     pub fn float(&mut self, labels: Labels<'_>, value: f64) {
-        self.add("", labels, value, value);
+        if value == f64::INFINITY {
+            self.add("", labels, "+Inf", value);
+        } else {
+            self.add("", labels, value, value);
+        }
     }
 
     /// Adds a sample for each value of a single label.

@@ -113,9 +113,10 @@ impl<'a> RunningMember<'a> {
     }
 
     /// Completes if the member cannot catch up. It then still serves the requests that need no
-    /// quorum, and tells other clients why it cannot serve them. It does not report readiness.
+    /// quorum, and tells other clients why it cannot serve them. Only a replica reports readiness.
     pub(super) async fn stuck(&self) {
-        publish::stuck_for(10 * self.config.election_timeout, &self.runtime.published).await;
+        let timeouts = if self.api.published.is_replica() { 3 } else { 10 };
+        publish::stuck_for(timeouts * self.config.election_timeout, &self.runtime.published).await;
     }
 
     /// Stops a member that has not served clients yet. Fails if it was removed from the cluster.
@@ -179,7 +180,14 @@ impl<'a> RunningMember<'a> {
             if self.api.published.raft.leader().is_none() {
                 tracing::warn!("no quorum; serving only requests that do not need one");
             }
+            // Serving while it is cut off is a replica's purpose, so systemd must not restart it.
+            if self.api.published.is_replica() && self.api.require_data().is_ok() {
+                systemd::notify(systemd::READY);
+            }
             publishing.await?;
+        }
+        if self.config.replica_max_stale.is_some() && !self.api.published.is_replica() {
+            tracing::warn!("replica-max-stale has no effect, because this member is not a replica");
         }
         publish::vote_regained(&self.api.published).await;
         announce_readiness(self.config, &self.api);

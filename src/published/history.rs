@@ -133,6 +133,9 @@ impl PublishedState {
     pub fn hello(&self, to: MemberId) -> Hello {
         let (state, from) = (self.state.load(), self.identity.member_id);
         let own = state.membership().member(from);
+        // A small replica must not shorten the history of the voters.
+        let store_bytes_max = self.store_limits.load().get(&from).copied();
+        let store_bytes_max = store_bytes_max.filter(|_| !self.is_replica());
         Hello {
             cluster: self.identity.cluster_id,
             from,
@@ -142,7 +145,7 @@ impl PublishedState {
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
             memory_bytes: self.announced_memory(),
             is_founding: self.history.is_founding(from) == Some(true),
-            store_bytes_max: self.store_limits.load().get(&from).copied(),
+            store_bytes_max,
             introduction: Some(self.introduce()),
         }
     }

@@ -27,6 +27,8 @@ pub struct RequestContext {
     pub max_stale: Option<Arc<MaxStale>>,
     /// Whether the request has the `client-api-version` metadata, which etcd's Go client sends.
     pub is_go_client: bool,
+    /// Whether the `User-Agent` is that of Callboard's own commands, which know about replicas.
+    pub is_callboard: bool,
     /// The client's address.
     pub remote: Option<SocketAddr>,
     /// The common name of the client's certificate. A token takes precedence.
@@ -47,6 +49,7 @@ impl fmt::Debug for RequestContext {
             .field("has_leader", &self.has_leader)
             .field("max_stale", &self.max_stale)
             .field("is_go_client", &self.is_go_client)
+            .field("is_callboard", &self.is_callboard)
             .field("remote", &self.remote)
             .field("api", &self.api)
             .field("certificate", &self.certificate)

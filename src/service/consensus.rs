@@ -168,9 +168,9 @@ fn timeout_cause(
         None => false, // etcd also reports no cause without a leader
         Some(leader) if leader == own => {
             let state = published.state.load();
-            let members = state.members();
-            let reached = members.iter().filter(|m| m.id == own || was_connected(m.id)).count();
-            reached < members.len() / 2 + 1
+            let members = state.members().iter().filter(|member| !member.is_replica());
+            let reached = members.clone().filter(|m| m.id == own || was_connected(m.id)).count();
+            reached < members.count() / 2 + 1
         }
         Some(leader) => !was_connected(leader),
     };

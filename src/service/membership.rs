@@ -5,6 +5,8 @@ pub(crate) mod rejoin_log;
 
 use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
+use callboard_common::replica::replica_id;
+
 use crate::{
     clock::{steady_clock, wall_clock},
     command::{Command, MemberChange},
@@ -20,6 +22,7 @@ use crate::{
             reconfig::{ClusterHealth, PeerHealth, ReconfigError},
         },
     },
+    types::MemberId,
 };
 
 /// How long a member must have been reachable to count as healthy.
@@ -34,6 +37,9 @@ pub enum MemberChangeError<E: Display> {
     /// The change is not valid.
     #[error("{0}")]
     Invalid(MemberError),
+    /// The member to promote is a replica.
+    #[error("a replica is never promoted")]
+    Replica,
     /// The cluster could lose its quorum.
     #[error("{0}")]
     Unsafe(ReconfigError),
@@ -80,7 +86,10 @@ async fn try_change<E: Display>(
         api.shutdown.triggered().await;
         api.published.obstacles.is_removed.load(Ordering::Acquire)
     };
-    let change = change.clone().with_learners_max(api.settings.max_learners as u64);
+    let change = match learners_max(api, change) {
+        Some(max) => change.clone().with_learners_max(max as u64),
+        None => change.clone(),
+    };
     let applied = tokio::select! {
         applied = api.propose(Command::Members(change)) => applied?,
         true = is_removed, if removes_itself => return Ok(()),
@@ -98,13 +107,40 @@ async fn try_change<E: Display>(
     }
 }
 
+/// The role of a member that is added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewRole {
+    Voter,
+    Learner,
+    Replica,
+}
+
+impl NewRole {
+    /// Returns the role that etcd's APIs select with `isLearner`.
+    pub fn of_etcd(is_learner: bool) -> NewRole {
+        if is_learner { NewRole::Learner } else { NewRole::Voter }
+    }
+}
+
 /// Creates a change that adds a member with a new, unique ID.
-pub fn addition(api: &ApiContext, peer_urls: Vec<String>, learner: bool) -> MemberChange {
+pub fn addition(api: &ApiContext, peer_urls: Vec<String>, role: NewRole) -> MemberChange {
     let (state, seconds) = (api.published.state.load(), wall_clock().0 / 1_000_000_000);
     // A member with these URLs may have been added and removed in this second.
-    let mut ids = (seconds..u64::MAX).map(|seconds| identity::added_member_id(&peer_urls, seconds));
+    let ids = (seconds..u64::MAX).map(|seconds| identity::added_member_id(&peer_urls, seconds));
+    let mut ids =
+        ids.map(|id| if role == NewRole::Replica { MemberId(replica_id(id.0)) } else { id });
     let id = ids.find(|id| !state.membership().removed().contains(id)).expect("few IDs are used");
-    MemberChange::Add { id, peer_urls, learner, learners_max: None }
+    MemberChange::Add { id, peer_urls, learner: role != NewRole::Voter, learners_max: None }
+}
+
+/// Returns the limit on learners if `change` adds an ordinary one. The replicas come on top of
+/// `max-learners`, because every release counts them as learners when it applies the change.
+fn learners_max(api: &ApiContext, change: &MemberChange) -> Option<usize> {
+    let MemberChange::Add { id, learner: true, .. } = change else { return None };
+    let state = api.published.state.load();
+    let replicas = state.membership().replicas().count();
+    (!state.membership().is_replica(*id))
+        .then(|| api.settings.max_learners.saturating_add(replicas))
 }
 
 /// Rejects unsafe changes based on this member's current view, as etcd does.
@@ -131,9 +167,11 @@ fn check_safety<E: Display>(
         };
         safe.map_err(MemberChangeError::Unsafe)?;
     }
-    let learners = membership.learners().count();
     match change {
-        MemberChange::Add { learner: true, .. } if learners >= api.settings.max_learners => {
+        MemberChange::Promote { id } if membership.replicas().any(|it| it == *id) => {
+            Err(MemberChangeError::Replica)
+        }
+        _ if learners_max(api, change).is_some_and(|max| membership.learners().count() >= max) => {
             Err(MemberChangeError::Invalid(MemberError::TooManyLearners))
         }
         _ => Ok(()),

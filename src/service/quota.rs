@@ -280,8 +280,12 @@ fn is_raised(api: &ApiContext, state: &State) -> bool {
     state.alarms().contains(&(api.published.identity.member_id, AlarmKind::NoSpace))
 }
 
-/// Records a rejected write, and waits until the alarm is raised.
+/// Records a rejected write, and waits until the alarm is raised. A replica raises none, because its
+/// limits must not stop the writes of other members.
 async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
+    if api.published.is_replica() {
+        return;
+    }
     let alarm = &api.quota.alarm;
     let mut attempted = std::pin::pin!(alarm.attempted.notified());
     attempted.as_mut().enable(); // register now so that no notification is missed

@@ -52,16 +52,15 @@ impl ApiContext {
         self: &Arc<Self>,
         caller: &RequestContext,
     ) -> impl Future<Output = ()> + use<> {
-        let (has_bound, is_stale) = (caller.max_stale.is_some(), caller.stale_age().is_some());
+        let (max_stale, is_stale) = (caller.max_stale.clone(), caller.stale_age().is_some());
         let api = Arc::clone(self);
         async move {
-            if is_stale {
+            match max_stale {
+                Some(max_stale) if max_stale.is_implied => max_stale.exceeded(&api).await,
                 // Only its headers say that a stream is stale, so it ends even if a leader returns.
-                tokio::time::sleep(api.leaderless_max()).await;
-            } else if has_bound {
-                api.published.freshness.changed(false).await;
-            } else {
-                api.leader_lost().await;
+                Some(_) if is_stale => tokio::time::sleep(api.leaderless_max()).await,
+                Some(_) => api.published.freshness.changed(false).await,
+                None => api.leader_lost().await,
             }
         }
     }

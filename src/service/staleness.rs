@@ -14,13 +14,21 @@ use crate::published::Moment;
 #[derive(Debug)]
 pub struct MaxStale {
     bound: Duration,
+    /// Whether the bound is `replica-max-stale`, so that the client does not know about it.
+    pub(super) is_implied: bool,
     /// When the served data was current. `None` if it is not stale.
     served: Mutex<Option<Moment>>,
 }
 
 impl MaxStale {
     pub fn new(bound: Duration) -> Arc<MaxStale> {
-        Arc::new(MaxStale { bound, served: Mutex::default() })
+        Arc::new(MaxStale { bound, is_implied: false, served: Mutex::default() })
+    }
+
+    /// Returns the bound for the reads of etcd's clients, if this member is a replica that has one.
+    pub fn of_replica(api: &ApiContext) -> Option<Arc<MaxStale>> {
+        let bound = api.settings.replica_max_stale.filter(|_| api.published.is_replica())?;
+        Some(Arc::new(MaxStale { bound, is_implied: true, served: Mutex::default() }))
     }
 
     fn served(&self) -> MutexGuard<'_, Option<Moment>> {
@@ -51,6 +59,15 @@ impl MaxStale {
         }
         *self.served() = None;
         Ok(())
+    }
+
+    /// Completes when the member is stale beyond the bound.
+    pub(super) async fn exceeded(&self, api: &ApiContext) {
+        let freshness = &api.published.freshness;
+        while !freshness.is_stale() || self.acceptable(api).is_some() {
+            freshness.changed(false).await;
+            self.changed(api, true).await;
+        }
     }
 
     /// Completes when the member is no longer as `was_stale` says, or is stale beyond the bound.

@@ -461,21 +461,29 @@ impl Eligibility {
             })
     }
 
-    /// Checks, as etcd does, that the configuration lists exactly the members of the cluster.
+    /// Checks, as etcd does, that the configuration lists exactly the members of the cluster. It need
+    /// not list replicas, so that they come and go without a change to the other members' files.
     fn check_members(
         &self,
         view: &ClusterView,
         is_same: IsSameAddress<'_>,
     ) -> Result<(), EligibilityError> {
-        let initial = &self.applicant.initial;
-        let (configured, actual) = (initial.len(), view.members.len());
+        let replicas = || view.members.iter().filter(|member| member.is_replica());
+        // etcdctl lists all members that have not started under one empty name.
+        let is_replica = |configured: &Member| {
+            let has_url = |url| replicas().any(|replica| replica.peer_urls.contains(url));
+            configured.peer_urls.iter().all(has_url)
+                || replicas().any(|replica| is_same(&replica.peer_urls, &configured.peer_urls))
+        };
+        let initial: Vec<_> = self.applicant.initial.iter().filter(|it| !is_replica(it)).collect();
+        let (configured, actual) = (initial.len(), view.members.len() - replicas().count());
         if configured != actual {
             return Err(EligibilityError::MemberCount { configured, actual });
         }
         let is_unknown = |configured: &&Member| {
             !view.members.iter().any(|member| is_same(&member.peer_urls, &configured.peer_urls))
         };
-        let unknown = initial.iter().find(is_unknown);
+        let unknown = initial.into_iter().find(is_unknown);
         unknown.map_or(Ok(()), |member| Err(EligibilityError::UnknownPeerUrls(member.clone())))
     }
 }

@@ -10,8 +10,11 @@
 
 use std::collections::BTreeSet;
 
+use callboard_common::replica::is_replica;
+
 use super::eligibility::{Eligibility, EligibilityError};
 use crate::{
+    identity::successor_id,
     storage::{
         aside::AsideNumber,
         data_dir::DataDir,
@@ -164,6 +167,13 @@ impl Rejoin {
             match reply {
                 Reply::Response(RejoinResponse::Added) => {
                     step = self.request.successor.map(RejoinStep::Join).or(step);
+                }
+                // Release 0.5.0 would replace a replica with a learner, which could be promoted.
+                Reply::Response(RejoinResponse::Agreed { successor })
+                    if is_replica(self.request.member.0, true)
+                        && successor == successor_id(self.request.member, false) =>
+                {
+                    has_old_peer = true;
                 }
                 Reply::Response(RejoinResponse::Agreed { successor }) => {
                     step = step.or(Some(RejoinStep::Record(successor)));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::{
     command::{AlarmKind, MemberChange},
-    identity::{replaces_voter, successor_id},
+    identity::{replaces_voter, replica_successor_id, successor_id},
     storage::{
         mvcc::{Member, State},
         roster::Roster,
@@ -102,7 +102,8 @@ impl Replacements {
             return Err(RejoinRejection::OtherCluster);
         }
         // Any member can report this, which matters because such a cluster has no leader.
-        if old.is_some() && membership.voters().filter(|&id| id != request.member).count() < 2 {
+        let other_voters = membership.voters().filter(|&id| id != request.member).count();
+        if old.is_some_and(|old| !old.is_replica()) && other_voters < 2 {
             return Err(RejoinRejection::TooFewVoters);
         }
         match view.role {
@@ -143,7 +144,8 @@ impl Replacements {
             return Err(RejoinRejection::NoQuorum);
         }
         let is_replacement = |id: MemberId| {
-            replaces_voter(id, membership.removed()) || !membership.has_published(id)
+            !membership.is_replica(id)
+                && (replaces_voter(id, membership.removed()) || !membership.has_published(id))
         };
         if membership.learners().any(|id| id != old.id && is_replacement(id)) {
             return Err(RejoinRejection::OtherReplacement);
@@ -157,7 +159,11 @@ impl Replacements {
             return Err(RejoinRejection::NotSilent);
         }
         let is_voter = !old.learner || replaces_voter(old.id, membership.removed());
-        let successor = successor_id(old.id, is_voter);
+        let successor = if old.is_replica() {
+            replica_successor_id(old.id)
+        } else {
+            successor_id(old.id, is_voter)
+        };
         Ok(if request.successor == Some(successor) {
             Verdict::Propose(MemberChange::Remove { id: old.id })
         } else {
@@ -173,9 +179,11 @@ fn add_successor(
 ) -> Result<Verdict, RejoinRejection> {
     let membership = view.state.membership();
     let successors = [true, false].map(|is_voter| successor_id(request.member, is_voter));
+    let is_successor =
+        |id: &MemberId| successors.contains(id) || *id == replica_successor_id(request.member);
     // Without an earlier agreement, it was an operator who removed the member.
     let id = (request.successor)
-        .filter(|id| successors.contains(id) && membership.removed().contains(&request.member))
+        .filter(|id| is_successor(id) && membership.removed().contains(&request.member))
         .ok_or(RejoinRejection::Superseded)?;
     let Some(successor) = membership.member(id) else {
         // The learner takes the place of a member, so `max-learners` does not apply.

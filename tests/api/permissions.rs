@@ -8,9 +8,9 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
         callboardpb::{
-            ExpiringDirectoriesRequest, GetClusterVersionRequest, ImportUserRequest,
-            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest,
+            AddReplicaRequest, ExpiringDirectoriesRequest, GetClusterVersionRequest,
+            ImportUserRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -82,6 +82,7 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::LeaseTimeToLive => of!(AnyUser pb::LeaseTimeToLiveRequest { id: 404, keys: true }),
         Unary::LeaseLeases => of!(AnyUser pb::LeaseLeasesRequest {}),
         Unary::MemberAdd => of!(Root pb::MemberAddRequest::default()),
+        Unary::AddReplica => of!(Root AddReplicaRequest::default()),
         Unary::MemberRemove => of!(Root pb::MemberRemoveRequest { id: 404 }),
         Unary::MemberUpdate => of!(Root pb::MemberUpdateRequest { id: 404, ..Default::default() }),
         Unary::MemberList => of!(Credentials pb::MemberListRequest::default()),

@@ -1,4 +1,4 @@
-"""Three members of Callboard or etcd, with TLS for clients and peers."""
+"""Three members of Callboard or etcd, and possibly a replica, with TLS for clients and peers."""
 
 import json
 import os
@@ -56,8 +56,20 @@ class Cluster:
         certificates.create_ca(directory)
         certificates.issue_all(directory)
         self.tls = {name: self.tls_context(name) for name in ["root", "password"]}
+        replica = Member("r0", ports[6], ports[7], ports[7], None)
+        self.endpoints = [replica] if event.has_replica else self.members  # for the clients
         self.start_proxy()
         self.start(*self.members)
+        if event.has_replica:
+            self.add_replica(replica)
+
+    def add_replica(self, replica):
+        body = json.dumps({"peer_urls": [url(replica.peer_port)]})
+        with closing(self.connect(self.members[0])) as connection:
+            add = ("POST", "/v3/replicas/add", body)
+            wait_until("the replica is added", lambda: request(connection, *add)[0] == 200)
+        self.start(replica)
+        wait_until("the replica is healthy", lambda: self.is_healthy(replica))
 
     def tls_context(self, certificate):
         context = ssl.create_default_context(cafile=self.directory / "ca.crt")
@@ -65,8 +77,9 @@ class Cluster:
         return context
 
     def start(self, *members):
-        peers = ",".join(f"{it.name}={url(it.advertised_peer_port)}" for it in self.members)
         for member in members:
+            added = [] if member in self.members else [member]
+            peers = ",".join(f"{it.name}={url(it.advertised_peer_port)}" for it in self.members + added)
             plain = f",http://127.0.0.1:{member.plain_port}" if member.plain_port else ""
             command = [self.server.path, "--enable-v2" if self.server.is_etcd else "serve"]
             command += [
@@ -77,6 +90,7 @@ class Cluster:
                 f"--listen-peer-urls={url(member.peer_port)}",
                 f"--initial-advertise-peer-urls={url(member.advertised_peer_port)}",
                 f"--initial-cluster={peers}",
+                f"--initial-cluster-state={'existing' if added else 'new'}",
                 "--heartbeat-interval=400",
                 f"--election-timeout={ELECTION_TIMEOUT * 1000}",
                 "--bcrypt-cost=4",
@@ -106,7 +120,7 @@ class Cluster:
         ]:
             lines += [f"listen port-{port}", f"bind 127.0.0.1:{port}", "balance first"]
             lines += [f"default-server ssl ca-file ca.crt {options}"]
-            lines += [f"server {it.name} 127.0.0.1:{it.port}" for it in self.members]
+            lines += [f"server {it.name} 127.0.0.1:{it.port}" for it in self.endpoints]
         (self.directory / "haproxy.cfg").write_text("\n".join(lines) + "\n")
         spawn(self.cleanup, self.directory, "haproxy", [os.environ["HAPROXY"], "-f", "haproxy.cfg"])
 

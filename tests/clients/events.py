@@ -24,6 +24,8 @@ class Event:
     flags: tuple = ()
     revokes: tuple = ()  # the kinds of login that lose access for good
     has_relay: bool = False
+    has_replica: bool = False  # whether the clients are given only a replica
+    expects_like: str = None  # the event whose recordings apply, if no reference can run this one
     has_routes: bool = False  # whether the clients are the examples on each route
     starts_with_auth: bool = True
     starts_with_previous_release: bool = False
@@ -31,7 +33,8 @@ class Event:
     @property
     def is_recorded(self):
         """Whether any of CLIENTS runs and keeps its access, so that the references matter."""
-        return not self.has_routes and any(client.login not in self.revokes for client in CLIENTS)
+        has_access = any(client.login not in self.revokes for client in CLIENTS)
+        return has_access and not self.has_routes and not self.expects_like
 
     def clients(self, is_etcd):
         """Returns the clients that can start before this event."""
@@ -74,6 +77,11 @@ def leader_killed(scenario):
     leader.process.wait()
     scenario.publish()
     scenario.cluster.start(leader)
+
+
+@event(has_replica=True, expects_like="leader-killed")
+def replica(scenario):
+    leader_killed(scenario)
 
 
 @event()

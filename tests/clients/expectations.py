@@ -73,7 +73,8 @@ RECORDED = {path.stem: recordings.read(path) for path in sorted(recordings.DIREC
 
 def references(event, client, activity):
     """Returns the servers on which the activity continued in every recorded run."""
-    rows = {server: rows[event.name, client.name] for server, rows in RECORDED.items()}
+    name = event.expects_like or event.name
+    rows = {server: rows[name, client.name] for server, rows in RECORDED.items()}
     return [server for server, row in rows.items() if 0 < row["runs"] == row[activity]]
 
 

@@ -22,7 +22,7 @@ PREVIOUS = Server(os.environ["CALLBOARD_PREVIOUS"])
 FREE_PORTS = SimpleQueue()
 
 # A graceful restart across releases, a crash, changes that must disturb no client, and a revocation.
-DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,partition,same-password"
+DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,partition,same-password,replica"
 
 # How many seconds a recording waits for the activities. Most events stop some of them.
 RECORDING_WAIT = 15

@@ -86,7 +86,7 @@ class Scenario:
     def start_client(self, client):
         self.put_members(client, ["ready"])
         variables = {
-            "ENDPOINTS": ",".join(url(member.port) for member in self.cluster.members),
+            "ENDPOINTS": ",".join(url(member.port) for member in self.cluster.endpoints),
             "HTTP_PROXY_URL": f"http://127.0.0.1:{self.cluster.http_proxy_port}",
             "GRPC_PROXY_URL": f"http://127.0.0.1:{self.cluster.grpc_proxy_port}",
             "CA": "ca.crt",

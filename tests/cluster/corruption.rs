@@ -120,6 +120,20 @@ fn a_leader_with_different_data_is_replaced() {
     assert_eq!(rejected.status(), 500, "{}", rejected.text());
 }
 
+/// An alarm would stop the writes of all members.
+#[test]
+fn a_replica_with_different_data_is_removed_without_an_alarm() {
+    let mut cluster = Cluster::start(1, &["--corrupt-check-time=1s"]);
+    let replica = cluster.start_replica(0, &[]);
+    cluster.put(replica, "/k", RIGHT);
+    corrupt_newest_snapshot(&mut cluster, replica);
+    cluster[replica].spawn();
+    cluster[replica].wait_exit();
+    cluster[0].wait_for_log("a replica's state differs");
+    assert_eq!(cluster.members_at(0).len(), 1);
+    assert_eq!(cluster.client(0).get("/health").unwrap().status(), 200);
+}
+
 /// Kills a member and alters a value in its newest snapshot, with correct checksums.
 fn corrupt_newest_snapshot(cluster: &mut Cluster, corrupt_member: usize) {
     cluster.member(corrupt_member).signal(Signal::USR1);

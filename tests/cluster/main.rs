@@ -26,6 +26,7 @@ mod peer_stream;
 #[path = "../api/permissions.rs"]
 mod permissions;
 mod rejoin;
+mod replicas;
 mod rolling_options;
 mod snapshot_state;
 mod snapshot_transfer;

@@ -4,6 +4,7 @@ mod backup;
 mod cluster_version;
 mod commands;
 mod generated;
+mod replicas;
 mod requests;
 
 use std::path::Path;

@@ -12,6 +12,9 @@ use super::world::{Event, World, id_of};
 impl World {
     pub fn fault(&mut self, number: usize) {
         let mut fault = self.plan.0[number].fault.clone();
+        if self.misses_replica(&mut fault) {
+            return;
+        }
         self.redirect(&mut fault);
         if self.is_spared(&fault) {
             return;

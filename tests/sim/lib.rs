@@ -38,6 +38,7 @@ mod outputs;
 mod plan;
 mod random;
 mod refounding;
+pub mod replicas;
 mod replies;
 pub mod runner;
 pub mod settings;

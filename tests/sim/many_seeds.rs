@@ -28,6 +28,8 @@ fn no_seed_breaks_an_invariant() {
     if seeds >= FEW_SEEDS {
         let events = [stats.torn_logs, stats.auth_changes, stats.wal_reads, stats.denied];
         assert!(events.iter().all(|&count| count > 0), "events are missing: {}", summary.text());
+        let at_replicas = stats.notices.get(callboard_sim::replicas::FAULT_OF_REPLICA);
+        assert!(at_replicas > Some(&5), "too few faults of replicas: {}", summary.text());
         // Every change to the order of events draws the runs anew, so a short series needs a margin.
         assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
     }

@@ -9,6 +9,7 @@ use super::clients::{Ended, Kind};
 use super::member::Member;
 use super::plan::Change;
 use super::random::Random;
+use super::replicas::REPLICAS;
 use super::settings::{MS, SECOND};
 use super::world::{Event, World, founder, id_of, number_of};
 
@@ -26,6 +27,7 @@ pub struct Operator {
 
 impl Operator {
     pub fn new(seed: u64) -> Operator {
+        REPLICAS.set(0);
         let random = Random::of(seed, "operator", 0);
         Operator { random, queue: VecDeque::new(), current: None, waiting: false }
     }
@@ -112,21 +114,24 @@ impl World {
         let membership = self.ledger.state.membership();
         let voters: Vec<MemberId> = membership.voters().collect();
         let learners: Vec<MemberId> = membership.learners().collect();
+        let promotable: Vec<MemberId> =
+            membership.learners().filter(|&id| !membership.is_replica(id)).collect();
         let random = &mut self.operator.random;
         match change {
-            Change::AddLearner | Change::AddVoter => {
+            Change::AddLearner | Change::AddReplica | Change::AddVoter => {
                 let m = self.members.len();
                 if m >= MEMBERS_MAX {
                     return None;
                 }
+                REPLICAS.set(REPLICAS.get() | (u64::from(change == Change::AddReplica) << m));
                 let member = Member::new(&self.options, &self.settings, m, false);
                 self.members.push(member);
-                let (id, learner) = (id_of(m), change == Change::AddLearner);
+                let (id, learner) = (id_of(m), change != Change::AddVoter);
                 let peer_urls = founder(m).peer_urls;
                 Some(MemberChange::Add { id, peer_urls, learner, learners_max: None })
             }
-            Change::Promote if learners.is_empty() => None,
-            Change::Promote => Some(MemberChange::Promote { id: random.pick(&learners) }),
+            Change::Promote if promotable.is_empty() => None,
+            Change::Promote => Some(MemberChange::Promote { id: random.pick(&promotable) }),
             Change::Remove => {
                 let mut from = learners;
                 if voters.len() > 2 {

@@ -40,6 +40,7 @@ pub enum Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     AddLearner,
+    AddReplica,
     AddVoter,
     Promote,
     /// Removes a member that was not lost.
@@ -266,6 +267,7 @@ impl Plan {
         }
         plan.extend(leader_disk::draw(seed, settings));
         add_deployment_faults(&mut Random::of(seed, "deployment", 0), settings, &mut plan);
+        super::replicas::add_to_plan(seed, settings, &mut plan);
         plan.sort_by_key(|planned| planned.at);
         Plan(plan)
     }

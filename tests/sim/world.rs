@@ -11,6 +11,7 @@ use callboard::metrics::Metrics;
 use callboard::storage::mvcc::Member as MemberRecord;
 use callboard::storage::wal::EntryRange;
 use callboard::types::MemberId;
+use callboard_common::replica::{is_replica, replica_id};
 
 use super::backup::Backups;
 use super::client_operations::Client;
@@ -426,11 +427,14 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
 }
 
 pub fn id_of(m: usize) -> MemberId {
-    SUCCESSOR.get().filter(|it| it.0 == m).map_or(MemberId(m as u64 + 1), |it| it.1)
+    let number = m as u64 + 1;
+    let id = if super::replicas::is_replica(m) { replica_id(number << 32) } else { number };
+    SUCCESSOR.get().filter(|it| it.0 == m).map_or(MemberId(id), |it| it.1)
 }
 
 pub fn number_of(id: MemberId) -> usize {
-    SUCCESSOR.get().filter(|it| it.1 == id).map_or(id.0 as usize - 1, |it| it.0)
+    let number = if is_replica(id.0, true) { id.0 >> 32 } else { id.0 };
+    SUCCESSOR.get().filter(|it| it.1 == id).map_or_else(|| number as usize - 1, |it| it.0)
 }
 
 /// Returns a first member as the cluster knows it.

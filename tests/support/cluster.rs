@@ -108,6 +108,29 @@ impl Cluster {
         self.spawn_added(member)
     }
 
+    /// Adds a replica through member `via` without starting it, and returns its number. Its
+    /// `initial-cluster` lists only the founders and itself.
+    pub fn add_replica(&mut self, via: usize, flags: &[&str]) -> usize {
+        let n = self.members.len();
+        let member = behind_proxy(n, &self.links);
+        let urls = format!("--peer-urls={}", member.peer_url());
+        let add = || self.command(&[via], &["member", "add", "r", "--replica", &urls]);
+        poll(SETTLE, || add().status.success().then_some(())).expect("the replica is added");
+        let initial =
+            format!("--initial-cluster={},n{n}={}", self.initial_members, member.peer_url());
+        let member = member.with([&initial, "--initial-cluster-state=existing"]);
+        self.members.push(member.with(&self.flags).with(flags));
+        n
+    }
+
+    /// Like [`Cluster::add_replica`], but also waits until the replica is ready.
+    pub fn start_replica(&mut self, via: usize, flags: &[&str]) -> usize {
+        let n = self.add_replica(via, flags);
+        self.members[n].spawn();
+        self.members[n].wait_ready();
+        n
+    }
+
     pub fn member(&mut self, n: usize) -> &mut Server {
         &mut self.members[n]
     }

@@ -65,7 +65,7 @@ impl CorruptionChecker {
 
     /// Returns the diverging members with the index of the state, and closes rounds that are
     /// complete or timed out. If no quorum agrees, no member can be trusted, so all that sent a
-    /// hash are returned.
+    /// hash are returned, except replicas.
     pub fn differing(&mut self, membership: &Membership) -> Vec<(Index, MemberId)> {
         let (now, timeout) = (self.now, self.timeout);
         let ended = self.rounds.extract_if(.., |_, round| {
@@ -94,8 +94,9 @@ impl HashRound {
             return Vec::new();
         }
         let right = members.iter().map(|&(_, &hash)| hash).find(|&hash| votes(hash) >= quorum);
-        let differs = |hash: u64| right != Some(hash);
-        members.into_iter().filter(|&(_, &hash)| differs(hash)).map(|(&id, _)| id).collect()
+        let differs =
+            |id, hash| right.map_or_else(|| !membership.is_replica(id), |right| right != hash);
+        members.into_iter().filter(|&(&id, &hash)| differs(id, hash)).map(|(&id, _)| id).collect()
     }
 }
 

@@ -146,14 +146,16 @@ impl Network for Peers {
 
     fn members(&mut self, membership: &Membership) {
         let own = self.deps.published.identity.member_id;
+        // Replicas have no messages for each other, and their sites may have no link.
+        let is_peer = |id| id != own && !(membership.is_replica(own) && membership.is_replica(id));
         self.tasks.retain(|id, peer| {
             let is_member = membership.member(*id).is_some();
             let may_join = peer.is_unknown && !membership.removed().contains(id);
             peer.is_unknown &= !is_member;
-            (is_member || may_join) && *id != own
+            (is_member || may_join) && is_peer(*id)
         });
 
-        for member in membership.members().iter().filter(|member| member.id != own) {
+        for member in membership.members().iter().filter(|member| is_peer(member.id)) {
             match self.tasks.get_mut(&member.id) {
                 None => {
                     let peer = self.start(member.id, member.peer_urls.clone());

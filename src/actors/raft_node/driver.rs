@@ -310,7 +310,7 @@ impl RaftDriver {
         let change = self.engine.last_membership_change().0;
         if status.membership_change.swap(change, Ordering::AcqRel) != change {
             // Until the next tick, a promoted learner would look like a voter that is behind.
-            self.publish_snapshot_transfers();
+            self.publish_progress();
         }
         let leader = self.engine.leader().map_or(0, |id| id.0);
         if status.leader.swap(leader, Ordering::AcqRel) == leader {
@@ -454,7 +454,7 @@ impl RaftDriver {
     }
 
     /// Scales the WAL that is retained for followers with the state, because a larger snapshot
-    /// takes longer to transfer. Publishes which peers are receiving a snapshot.
+    /// takes longer to transfer. Publishes the peers' snapshots and lag.
     fn track_catch_up(&mut self) {
         let published = &self.config.published;
         let state = published.state.load();
@@ -463,17 +463,18 @@ impl RaftDriver {
         if let bytes @ 1.. = published.memory.raft_log_bytes.load(Ordering::Relaxed) {
             self.engine.retention_mut().reduced_memory_bytes = bytes;
         }
-        self.publish_snapshot_transfers();
+        self.publish_progress();
     }
 
-    fn publish_snapshot_transfers(&self) {
+    fn publish_progress(&self) {
         for (&id, peer) in self.config.published.peers.load().iter() {
             peer.set_receiving_snapshot(self.engine.is_sending_snapshot_to(id));
+            peer.set_lag_ticks(self.engine.replica_lag(id));
         }
     }
 
     /// Proposes a checkpoint when a state comparison is due, and an alarm for each diverging
-    /// member.
+    /// member. An alarm stops all writes, so a diverging replica is removed instead.
     fn check_for_corruption(&mut self, now: UnixNanos) {
         let is_alone = self.engine.membership().members().len() < 2;
         if self.config.corruption_checker.tick(self.engine.is_leader() && !is_alone) {
@@ -481,6 +482,15 @@ impl RaftDriver {
         }
         let differing = self.config.corruption_checker.differing(self.engine.membership());
         for (index, member) in differing {
+            if self.engine.membership().is_replica(member) {
+                tracing::error!(
+                    member = format!("{member:x}"), %index,
+                    "a replica's state differs from the majority; removing it from the cluster"
+                );
+                let remove = Command::Members(MemberChange::Remove { id: member });
+                self.propose_within_turn(remove, now);
+                continue;
+            }
             tracing::error!(
                 member = format!("{member:x}"), %index,
                 "this member's state differs from the majority; raising the CORRUPT alarm"

@@ -18,6 +18,7 @@ mod fingerprinting;
 mod handover;
 mod promotion;
 mod proposing;
+mod replicas;
 mod startup_guard;
 mod transfers;
 
@@ -37,6 +38,7 @@ use self::{
     failover::Failover,
     fingerprinting::FingerprintFinder,
     promotion::Promotions,
+    replicas::Replicas,
     startup_guard::StartupGuard,
     transfers::SnapshotTransfers,
 };
@@ -109,6 +111,7 @@ struct Replication {
     retention: Retention,
     transfers: SnapshotTransfers,
     promotions: Promotions,
+    replicas: Replicas,
     /// Term and index of the last acknowledgement of entries to a leader.
     acknowledged: (u64, u64),
 }
@@ -172,6 +175,7 @@ impl RaftEngine {
                 retention: Retention::new(boot.catch_up_entries, boot.keeps_log),
                 transfers: SnapshotTransfers::default(),
                 promotions: Promotions::new(boot.promote_learners),
+                replicas: Replicas::default(),
                 acknowledged: (0, 0),
             },
         };
@@ -338,6 +342,7 @@ impl RaftEngine {
         self.probe_voters();
         self.check_followers();
         self.release_transfers();
+        self.tick_replicas();
         self.batches.hard_state_due = self.is_quiet();
         for abandoned in self.requests.proposals.expire(self.now, self.config.proposal_ticks) {
             self.effects.push(match abandoned {
@@ -381,6 +386,7 @@ impl RaftEngine {
         self.note_response(&message);
         self.note_latency(&message);
         self.note_learner_response(&message);
+        self.note_replica_response(&message);
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
         }
@@ -446,7 +452,9 @@ impl RaftEngine {
         };
         if can_start {
             let context = self.requests.reads.start_round(self.now);
+            let queued = self.node.queue_len();
             self.node.read_index(context);
+            self.spare_replicas_a_read(queued);
         }
     }
 

@@ -588,6 +588,9 @@ mod promotion;
 #[path = "engine/reads_tests.rs"]
 mod reads;
 
+#[path = "engine/replicas_tests.rs"]
+mod replicas;
+
 #[path = "engine/startup_guard_tests.rs"]
 mod startup_guard;
 

@@ -5,12 +5,13 @@
 //! still needed but do not fit in memory are evicted and read back from the WAL in chunks.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     cmp::min,
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::RangeInclusive,
 };
 
+use callboard_common::replica::is_replica;
 use raft::{
     Error, GetEntriesContext, RaftState, Result, Storage, StorageError,
     eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata},
@@ -42,6 +43,8 @@ pub struct LogStorage {
     snapshot_request: Cell<Option<Index>>,
     /// Peers to which no snapshot may be sent for now.
     held_back: BTreeSet<u64>,
+    /// The replicas to which one snapshot may be sent.
+    admitted_replicas: RefCell<BTreeSet<u64>>,
 }
 
 impl LogStorage {
@@ -57,6 +60,7 @@ impl LogStorage {
             offered: None,
             snapshot_request: Cell::new(None),
             held_back: BTreeSet::new(),
+            admitted_replicas: RefCell::default(),
         }
     }
 
@@ -95,6 +99,15 @@ impl LogStorage {
     /// Allows snapshots to this peer again.
     pub fn release(&mut self, peer: u64) {
         self.held_back.remove(&peer);
+    }
+
+    pub fn is_held_back(&self, peer: u64) -> bool {
+        self.held_back.contains(&peer)
+    }
+
+    /// Allows one snapshot to each of these replicas, and none to the others.
+    pub fn admit_replicas(&mut self, replicas: BTreeSet<u64>) {
+        self.admitted_replicas = replicas.into();
     }
 
     /// Sets the voters and learners.
@@ -263,7 +276,8 @@ impl Storage for LogStorage {
     /// Returns the metadata of the offered snapshot. The snapshot must reach the start of the log
     /// and include `to` as a member, because a peer ignores a snapshot that does not list it.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        if self.held_back.contains(&to) {
+        let is_replica = is_replica(to, self.conf_state.learners.contains(&to));
+        if self.is_held_back(to) || (is_replica && !self.admitted_replicas.borrow().contains(&to)) {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let least = request_index.max(self.evicted.offset().0);
@@ -274,6 +288,7 @@ impl Storage for LogStorage {
             self.snapshot_request.set(Some(Index(older)));
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
+        self.admitted_replicas.borrow_mut().remove(&to);
         let mut snapshot = Snapshot::default();
         snapshot.set_metadata(offered.clone());
         Ok(snapshot)

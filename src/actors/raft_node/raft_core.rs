@@ -266,16 +266,19 @@ impl RaftCore {
         all.filter(|&(id, _)| id != self.0.raft.id)
     }
 
-    /// Limits the bytes in flight to the recipients of `messages`. The crate only counts appends.
-    pub fn limit_in_flight(&mut self, messages: &[Message]) {
-        for append in messages.iter().filter(|message| !message.entries.is_empty()) {
-            let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
-            if bytes as u64 >= APPEND_BYTES_MAX / 2 {
-                self.0.raft.adjust_max_inflight_msgs(append.to, LARGE_APPENDS_IN_FLIGHT_MAX);
-            } else if self.progress(append.to).is_some_and(|it| it.next_idx > self.last_index()) {
-                self.0.raft.adjust_max_inflight_msgs(append.to, APPENDS_IN_FLIGHT_MAX);
-            }
+    /// Limits the bytes in flight to a peer that is sent an append of `bytes`. The crate only counts
+    /// appends.
+    pub fn limit_large_appends(&mut self, peer: u64, bytes: usize) {
+        if bytes as u64 >= APPEND_BYTES_MAX / 2 {
+            self.limit_appends_to(peer, LARGE_APPENDS_IN_FLIGHT_MAX);
+        } else if self.progress(peer).is_some_and(|it| it.next_idx > self.last_index()) {
+            self.limit_appends_to(peer, APPENDS_IN_FLIGHT_MAX);
         }
+    }
+
+    /// Limits the number of appends in flight to a peer.
+    pub fn limit_appends_to(&mut self, peer: u64, count: usize) {
+        self.0.raft.adjust_max_inflight_msgs(peer, count.clamp(2, APPENDS_IN_FLIGHT_MAX));
     }
 
     /// Probes an unreachable peer, and stops counting its earlier acknowledgements.

@@ -183,6 +183,8 @@ options! {
             "Maximum number of learners in the cluster.").aliases(&["experimental-max-learners"]).cluster_wide();
         pub promote_learners: bool = setting("promote-learners", Kind::Bool, "false",
             "Promote learners to voting members as soon as they have caught up.").not_in_etcd().cluster_wide();
+        pub replica_max_stale: Option<Duration> = setting("replica-max-stale", Kind::Duration, "0s",
+            "On a replica without a leader, serve the default reads of etcd's v3 clients from its own data, up to this age. Those reads are then not linearizable. 0s disables this.").not_in_etcd();
         pub wait_for_all_founders: bool = setting("wait-for-all-founders", Kind::Bool, "false",
             "Found a new cluster only when every initial member is running, rather than a quorum. auto-rejoin implies this.").not_in_etcd();
         pub adopt_etcd_data: bool = setting("adopt-etcd-data", Kind::Bool, "false",

@@ -126,11 +126,12 @@ async fn handle(api: Api, request: HttpRequest, body: RequestBody) -> HttpRespon
 async fn run(
     api: Arc<ApiContext>,
     rpc: Rpc,
-    caller: RequestContext,
+    mut caller: RequestContext,
     timeout: Option<Duration>,
     payload: Payload,
     declared: Option<u64>,
 ) -> ApiResponse {
+    Method::from(rpc).imply_max_stale(&api, &mut caller);
     let mut metrics = CallMetricsGuard::begin(&api.monitoring.grpc, Method::from(rpc).index());
     let result = match rpc {
         Rpc::Unary(rpc) => {
@@ -172,7 +173,7 @@ async fn run_unary(
     let request = read_message(&api, payload, declared).await?;
     let request = request::to_protobuf(rpc.grpc_path(), &request)?;
     metrics.received(request.len());
-    require_leader(&api, caller)?;
+    api.require_leader(caller)?;
     let response = rpc.call(&RpcHandlers::new(api), caller, &Json::Unary, request).await?;
     let (len, response) = match response {
         EncodedResponse::Whole(bytes) => {
@@ -208,10 +209,6 @@ pub fn body_bytes_max(max_request_bytes: usize) -> usize {
 
 fn message_bytes_max(api: &ApiContext) -> usize {
     body_bytes_max(api.settings.max_request_bytes)
-}
-
-fn require_leader(api: &ApiContext, caller: &RequestContext) -> Result<(), RpcError> {
-    if caller.has_leader && api.has_no_leader() { Err(RpcError::NoLeader) } else { Ok(()) }
 }
 
 /// Parses the `Grpc-Timeout` header.

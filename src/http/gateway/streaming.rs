@@ -18,7 +18,6 @@ use super::{
     objects::Objects,
     read_message,
     request::to_protobuf,
-    require_leader,
 };
 use crate::{
     http::{
@@ -70,7 +69,7 @@ pub async fn handle(
             return Err(error);
         }
     };
-    let cancelled = Box::pin(cancelled(api, call.caller.has_leader, call.deadline));
+    let cancelled = Box::pin(cancelled(api, call.caller, call.deadline));
     let lines = JsonLines { first, responses: Some(responses), cancelled, metrics: call.metrics };
     let body = stream::unfold(lines, async |mut lines| Some((lines.next().await?, lines)));
     let body = ApiBody::stream(body);
@@ -88,7 +87,7 @@ async fn start(
     payload: Payload,
     declared: Option<u64>,
 ) -> Result<(Option<Line>, ResponseStream<EncodedMessages>), RpcError> {
-    require_leader(api, caller)?;
+    api.require_leader(caller)?;
     let requests: RequestStream<Bytes> = if rpc.takes_stream() {
         Box::pin(Objects::new(payload, message_bytes_max(api)))
     } else {
@@ -164,7 +163,7 @@ fn to_line(response: Result<EncodedMessages, RpcError>) -> Result<Line, RpcError
 /// Waits until the stream must be cancelled, and returns the error for its client.
 async fn cancelled(
     api: Arc<ApiContext>,
-    needs_leader: bool,
+    caller: RequestContext,
     deadline: Option<Instant>,
 ) -> RpcError {
     let deadline_passed = async {
@@ -175,7 +174,7 @@ async fn cancelled(
     };
     tokio::select! {
         () = api.shutdown.triggered() => RpcError::Stopped,
-        () = api.leader_lost(), if needs_leader => RpcError::NoLeader,
+        () = api.stream_needs_leader(&caller), if caller.has_leader => RpcError::NoLeader,
         () = deadline_passed => RpcError::DeadlineExceeded,
     }
 }

@@ -54,7 +54,7 @@ pub fn start(
     let mut responder = GrpcResponder::new(respond, stall_timer, client_version.is_before_3_6);
     // Send errors are ignored here and below: they mean that the client has gone away.
     let admitted = check_origin(&context.cors, &head, from);
-    let metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {
+    let mut metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {
         Ok(metadata) => metadata,
         Err(invalid) => {
             _ = responder.reject_call(&invalid);
@@ -66,6 +66,7 @@ pub fn start(
         _ = responder.send_error(&unknown_method(path));
         return;
     };
+    method.imply_max_stale(&context.api, &mut metadata.caller);
     responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
     if is_reset {

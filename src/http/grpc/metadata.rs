@@ -174,6 +174,7 @@ impl Metadata {
             has_leader: text(headers.has_leader) == "true",
             max_stale: max_stale.map(MaxStale::new),
             is_go_client: head.headers.contains_key(CLIENT_API_VERSION),
+            is_callboard: headers.agent.is_some_and(|it| it.as_bytes().starts_with(b"callboard")),
             remote: from.address,
             certificate,
             authenticated: None,
@@ -188,6 +189,7 @@ impl Metadata {
 /// the name.
 #[derive(Default)]
 struct CallHeaders<'a> {
+    agent: Option<&'a HeaderValue>,
     authorization: Option<&'a HeaderValue>,
     content_type: Option<&'a HeaderValue>,
     encoding: Option<&'a HeaderValue>,
@@ -210,6 +212,7 @@ impl<'a> CallHeaders<'a> {
                 "grpc-timeout" => &mut found.timeout,
                 "hasleader" => &mut found.has_leader,
                 "token" => &mut found.token,
+                "user-agent" => &mut found.agent,
                 _ => continue,
             };
             field.get_or_insert(value);

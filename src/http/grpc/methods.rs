@@ -2,7 +2,7 @@
 
 use crate::{
     http::v3::methods::{Streaming, Unary},
-    service::rpc_metrics::MethodLabels,
+    service::{ApiContext, caller::RequestContext, rpc_metrics::MethodLabels, staleness::MaxStale},
 };
 
 /// A method that a client can call.
@@ -29,6 +29,19 @@ const GRPC_SERVICES: [(&str, Method); 4] = [
 ];
 
 impl Method {
+    /// Applies `replica-max-stale` to the reads of a client that cannot send a bound itself, and to the
+    /// login that precedes them.
+    pub fn imply_max_stale(self, api: &ApiContext, caller: &mut RequestContext) {
+        let is_read = matches!(
+            self,
+            Method::Unary(Unary::Range | Unary::Txn | Unary::Authenticate)
+                | Method::Streaming(Streaming::RangeStream | Streaming::Watch)
+        );
+        if is_read && !caller.is_callboard && caller.max_stale.is_none() {
+            caller.max_stale = MaxStale::of_replica(api);
+        }
+    }
+
     /// Looks up a method by request path.
     pub fn from_path(path: &str) -> Option<Method> {
         if let Some(rpc) = Unary::of_grpc(path) {

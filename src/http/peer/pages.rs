@@ -57,7 +57,8 @@ fn members(api: &PeerApiContext) -> PeerResponse {
         if at > 0 {
             body.push(b',');
         }
-        push_member(&mut body, member);
+        let client_urls = member.discoverable_urls(api.published.identity.member_id).to_vec();
+        push_member(&mut body, &Member { client_urls, ..member.clone() });
     }
     body.extend_from_slice(b"]\n");
     let mut response = whole(StatusCode::OK, "application/json", body);

@@ -81,6 +81,7 @@ fn status(error: &RpcError) -> StatusCode {
         | RpcError::MemberBadUrls
         | RpcError::MemberNotLearner
         | RpcError::LearnerNotReady
+        | RpcError::ReplicaNotPromoted
         | RpcError::TooManyLearners
         | RpcError::UnknownAlarm
         | RpcError::WrongDowngradeVersionFormat

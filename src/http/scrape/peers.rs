@@ -1,6 +1,8 @@
 //! Metrics for connections between members.
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
+
+use callboard_common::cluster::{REPLICA_AGE_METRIC, REPLICA_LAG_METRIC};
 
 use super::load;
 use crate::{
@@ -64,6 +66,27 @@ pub fn write(page: &mut Page, published: &PublishedState) {
         let trips = peer.round_trips();
         let buckets = ROUND_TRIP_BOUNDS.into_iter().zip(trips.buckets);
         family.histogram(&[("To", id)], buckets, trips.sum, trips.count);
+    }
+}
+
+/// Writes the lag of each replica on the leader, and its own on a replica. An unknown lag is infinite.
+pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duration) {
+    let (state, peers) = (published.state.load(), published.peers.load());
+    if published.is_replica() {
+        let age = published.freshness.confirmed().map(|moment| moment.age().as_secs_f64());
+        let help = "On a replica, the time since it last confirmed that its data was current; infinite if unknown.";
+        page.family(Gauge, REPLICA_AGE_METRIC, help).float(&[], age.unwrap_or(f64::INFINITY));
+    }
+    if !published.is_leader() || state.membership().replicas().next().is_none() {
+        return;
+    }
+    let help = "On the leader, the time since a replica had every committed write; infinite if it has not had them since the election.";
+    let mut family = page.family(Gauge, REPLICA_LAG_METRIC, help);
+    for replica in state.members().iter().filter(|member| member.is_replica()) {
+        let ticks = peers.get(&replica.id).and_then(|peer| peer.lag_ticks());
+        let seconds = ticks.map(|ticks| tick.saturating_mul(ticks as u32).as_secs_f64());
+        let labels = [("Remote", &format!("{:x}", replica.id)[..]), ("name", &replica.name)];
+        family.float(&labels, seconds.unwrap_or(f64::INFINITY));
     }
 }
 

@@ -28,7 +28,7 @@ use crate::{
     service::{
         ApiContext,
         error::RequestError,
-        membership::{self, MemberChangeError},
+        membership::{self, MemberChangeError, NewRole},
         v2_access::{Credentials, V2AccessError},
     },
     storage::mvcc::{Member, MemberError, State},
@@ -72,8 +72,9 @@ async fn add(
     credentials: Credentials,
     body: RequestBody,
 ) -> ApiResponse {
-    let addition =
-        |new: MemberChangeRequest| membership::addition(&api, new.peer_urls, new.learner);
+    let addition = |new: MemberChangeRequest| {
+        membership::addition(&api, new.peer_urls, NewRole::of_etcd(new.learner))
+    };
     change_with_body(&api, &request, &credentials, body, addition).await
 }
 
@@ -126,8 +127,9 @@ async fn change_with_body(
 /// Lists the client URLs of all members.
 async fn machines(api: Api) -> ApiResponse {
     let state = api.published.state.load();
-    let mut urls: Vec<&str> =
-        state.members().iter().flat_map(|m| m.client_urls.iter().map(String::as_str)).collect();
+    let own = api.published.identity.member_id;
+    let urls = state.members().iter().flat_map(|member| member.discoverable_urls(own));
+    let mut urls: Vec<&str> = urls.map(String::as_str).collect();
     urls.sort_unstable();
     response::text(StatusCode::OK, urls.join(", "))
 }
@@ -153,7 +155,7 @@ fn list(api: &ApiContext, which: &[u8]) -> ApiResponse {
                 if at > 0 {
                     body.push(b',');
                 }
-                push_member(&mut body, member);
+                push_member(&mut body, api, member);
             }
             body.extend_from_slice(b"]}\n");
             response::json(StatusCode::OK, body)
@@ -164,7 +166,7 @@ fn list(api: &ApiContext, which: &[u8]) -> ApiResponse {
                 return response::message(StatusCode::SERVICE_UNAVAILABLE, b"During election");
             };
             let mut body = Vec::new();
-            push_member(&mut body, member);
+            push_member(&mut body, api, member);
             body.push(b'\n');
             response::json(StatusCode::OK, body)
         }
@@ -176,11 +178,12 @@ fn find(state: &State, id: MemberId) -> Option<&Member> {
     state.members().iter().find(|member| member.id == id)
 }
 
-fn push_member(out: &mut Vec<u8>, member: &Member) {
+fn push_member(out: &mut Vec<u8>, api: &ApiContext, member: &Member) {
+    let client_urls = member.discoverable_urls(api.published.identity.member_id);
     out.extend_from_slice(format!(r#"{{"id":"{:x}","name":"#, member.id).as_bytes());
     json::push_string(out, member.name.as_bytes());
     for (name, urls) in
-        [(r#","peerURLs":["#, &member.peer_urls), (r#","clientURLs":["#, &member.client_urls)]
+        [(r#","peerURLs":["#, &member.peer_urls[..]), (r#","clientURLs":["#, client_urls)]
     {
         out.extend_from_slice(name.as_bytes());
         for (at, url) in urls.iter().enumerate() {
@@ -217,7 +220,7 @@ async fn change(api: &ApiContext, credentials: &Credentials, change: MemberChang
                 let (name, client_urls) = (String::new(), Vec::new());
                 let added = Member { id, name, peer_urls, client_urls, learner };
                 let mut body = Vec::new();
-                push_member(&mut body, &added);
+                push_member(&mut body, api, &added);
                 body.push(b'\n');
                 response::json(StatusCode::CREATED, body)
             }
@@ -257,7 +260,7 @@ fn error_response(change: &MemberChange, error: MemberChangeError<V2AccessError>
                 _,
             ) => internal(),
         },
-        MemberChangeError::Unsafe(_) => internal(),
+        MemberChangeError::Unsafe(_) | MemberChangeError::Replica => internal(),
         MemberChangeError::Failed(error) => match error {
             RequestError::MailboxFull => {
                 let mut response = with_text(StatusCode::SERVICE_UNAVAILABLE);

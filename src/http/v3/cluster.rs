@@ -4,6 +4,7 @@
 use super::{
     RpcHandlers,
     error::RpcError,
+    pb::callboardpb::AddReplicaRequest,
     pb::etcdserverpb::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
         MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -15,7 +16,7 @@ use crate::{
     service::{
         access::Confirm,
         caller::RequestContext,
-        membership::{self},
+        membership::{self, NewRole},
     },
     storage::mvcc::{self},
     types::MemberId,
@@ -28,10 +29,27 @@ impl RpcHandlers {
         caller: &RequestContext,
         request: MemberAddRequest,
     ) -> Result<MemberAddResponse, RpcError> {
+        self.add(caller, &request.peer_ur_ls, NewRole::of_etcd(request.is_learner)).await
+    }
+
+    /// Adds a replica. This RPC is a Callboard extension.
+    pub async fn add_replica(
+        &self,
+        caller: &RequestContext,
+        request: AddReplicaRequest,
+    ) -> Result<MemberAddResponse, RpcError> {
+        self.add(caller, &request.peer_urls, NewRole::Replica).await
+    }
+
+    async fn add(
+        &self,
+        caller: &RequestContext,
+        peer_urls: &[String],
+        role: NewRole,
+    ) -> Result<MemberAddResponse, RpcError> {
         self.api.require_root(caller, Confirm::Always).await?;
-        let urls =
-            membership::peer_urls(&request.peer_ur_ls).map_err(|_| RpcError::MemberBadUrls)?;
-        let change = membership::addition(&self.api, urls.clone(), request.is_learner);
+        let urls = membership::peer_urls(peer_urls).map_err(|_| RpcError::MemberBadUrls)?;
+        let change = membership::addition(&self.api, urls.clone(), role);
         let MemberChange::Add { id, .. } = change else {
             unreachable!("adding a member returns it")
         };
@@ -41,10 +59,10 @@ impl RpcHandlers {
             member: Some(Member {
                 id: id.0,
                 peer_ur_ls: urls,
-                is_learner: request.is_learner,
+                is_learner: role != NewRole::Voter,
                 ..Member::default()
             }),
-            members: self.members(),
+            members: self.members(caller),
         })
     }
 
@@ -56,7 +74,7 @@ impl RpcHandlers {
     ) -> Result<MemberRemoveResponse, RpcError> {
         self.api.require_root(caller, Confirm::Always).await?;
         self.change_members(caller, MemberChange::Remove { id: MemberId(request.id) }).await?;
-        let (header, mut members) = (self.header_without_revision(), self.members());
+        let (header, mut members) = (self.header_without_revision(), self.members(caller));
         // A member may learn of its own removal from a peer, without applying it.
         members.retain(|member| member.id != request.id);
         Ok(MemberRemoveResponse { header, members })
@@ -73,7 +91,7 @@ impl RpcHandlers {
         peer_urls.sort_unstable();
         self.change_members(caller, MemberChange::Update { id: MemberId(request.id), peer_urls })
             .await?;
-        let (header, members) = (self.header_without_revision(), self.members());
+        let (header, members) = (self.header_without_revision(), self.members(caller));
         Ok(MemberUpdateResponse { header, members })
     }
 
@@ -87,7 +105,7 @@ impl RpcHandlers {
             self.api.admin_read_index(caller).await?;
         }
         self.api.require_credentials(caller, Confirm::Briefly).await?;
-        let (header, members) = (self.header_without_revision(), self.members());
+        let (header, members) = (self.header_without_revision(), self.members(caller));
         Ok(MemberListResponse { header, members })
     }
 
@@ -99,7 +117,7 @@ impl RpcHandlers {
     ) -> Result<MemberPromoteResponse, RpcError> {
         self.api.require_root(caller, Confirm::Always).await?;
         self.change_members(caller, MemberChange::Promote { id: MemberId(request.id) }).await?;
-        let (header, members) = (self.header_without_revision(), self.members());
+        let (header, members) = (self.header_without_revision(), self.members(caller));
         Ok(MemberPromoteResponse { header, members })
     }
 
@@ -112,8 +130,11 @@ impl RpcHandlers {
         membership::change(&self.api, change, authorize).await.map_err(RpcError::from)
     }
 
-    fn members(&self) -> Vec<Member> {
-        self.api.published.state.load().members().iter().map(member).collect()
+    /// Lists the members. Only Callboard's commands get the client URLs of all replicas.
+    fn members(&self, caller: &RequestContext) -> Vec<Member> {
+        let published = &self.api.published;
+        let lister = (!caller.is_callboard).then_some(published.identity.member_id);
+        published.state.load().members().iter().map(|it| member(it, lister)).collect()
     }
 
     /// Returns the header of this service's responses, which has no revision.
@@ -122,12 +143,14 @@ impl RpcHandlers {
     }
 }
 
-fn member(member: &mvcc::Member) -> Member {
+fn member(member: &mvcc::Member, lister: Option<MemberId>) -> Member {
     Member {
         id: member.id.0,
         name: member.name.clone(),
         peer_ur_ls: member.peer_urls.clone(),
-        client_ur_ls: member.client_urls.clone(),
+        client_ur_ls: lister
+            .map_or(&member.client_urls[..], |it| member.discoverable_urls(it))
+            .to_vec(),
         is_learner: member.learner,
     }
 }

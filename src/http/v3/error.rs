@@ -159,6 +159,8 @@ errors! {
     MemberNotLearner = FailedPrecondition "etcdserver: can only promote a learner member";
     /// The learner is too far behind the leader to be promoted.
     LearnerNotReady = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
+    /// The member to promote is a replica. etcd has no such error.
+    ReplicaNotPromoted = FailedPrecondition "callboard: a replica is never promoted; remove it, and add it as a learner";
     /// The cluster would exceed `--max-learners`.
     TooManyLearners = FailedPrecondition "etcdserver: too many learner members in cluster";
     /// The action or the alarm is unknown.
@@ -382,6 +384,7 @@ impl From<MemberChangeError<AccessError>> for RpcError {
                 MemberError::TooManyLearners => RpcError::TooManyLearners,
                 MemberError::LastVoter => RpcError::NotEnoughStarted,
             },
+            MemberChangeError::Replica => RpcError::ReplicaNotPromoted,
             MemberChangeError::Unsafe(ReconfigError::NotEnoughStarted) => {
                 RpcError::NotEnoughStarted
             }

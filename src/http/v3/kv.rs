@@ -132,6 +132,10 @@ impl RpcHandlers {
         let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
         if v3::writes(&txn) {
             self.check_size(size)?;
+            // A caller that accepts stale reads has not been checked for this yet.
+            if caller.has_leader && self.api.has_no_leader() {
+                return Err(RpcError::NoLeader);
+            }
             let mut permit = None;
             if keys_read > INLINE_WORK_MAX {
                 let authorize = || self.api.authorize_txn(caller, &txn);
@@ -153,7 +157,7 @@ impl RpcHandlers {
         }
         let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);
         if !serializable {
-            self.api.read_index().await?;
+            self.api.wait_until_readable(caller).await?;
         }
         let header = self.header(Revision(0));
         let cost = |state: &State, txn: &V3Txn, (): &()| v3::read_txn_cost(state, txn);

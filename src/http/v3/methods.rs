@@ -236,6 +236,7 @@ unary! {
     ImportUser "/callboardpb.Migration/ImportUser" ["/v3/migration/importuser"] import_user;
     GetClusterVersion "/callboardpb.ClusterVersion/GetClusterVersion" ["/v3/clusterversion/get"] get_cluster_version;
     RaiseClusterVersion "/callboardpb.ClusterVersion/RaiseClusterVersion" ["/v3/clusterversion/raise"] raise_cluster_version;
+    AddReplica "/callboardpb.Replicas/AddReplica" ["/v3/replicas/add"] add_replica;
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" ["/v3/maintenance/transfer-leadership"] move_leader;
     Downgrade "/etcdserverpb.Maintenance/Downgrade" ["/v3/maintenance/downgrade"] downgrade;
     AuthEnable "/etcdserverpb.Auth/AuthEnable" ["/v3/auth/enable"] auth_enable;

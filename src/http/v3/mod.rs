@@ -12,6 +12,7 @@ use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
 use crate::{
     command::{Command, V3Command, V3Op},
     service::{ApiContext, access::Confirm, caller::RequestContext, quota},
+    storage::mvcc::Member,
     storage::{
         apply::Applied,
         v3::{V3Applied, V3Outcome},
@@ -105,13 +106,13 @@ impl RpcHandlers {
         }
     }
 
-    /// Returns an error if this member is a learner. As in etcd, a learner serves only its status,
+    /// Returns an error if this member is an ordinary learner. As in etcd, it serves only its status,
     /// serializable ranges and snapshots, all of which may be stale.
     fn reject_learner(&self) -> Result<(), RpcError> {
         let published = &self.api.published;
         let state = published.state.load();
         let own = state.membership().member(published.identity.member_id);
-        if own.is_some_and(|member| member.learner) {
+        if own.is_some_and(Member::is_ordinary_learner) {
             return Err(RpcError::NotSupportedForLearner);
         }
         Ok(())

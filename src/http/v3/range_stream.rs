@@ -56,7 +56,7 @@ impl RpcHandlers {
         }
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
-            self.api.read_index().await?;
+            self.api.wait_until_readable(caller).await?;
         }
         let header = self.header(Revision(0));
         let revisions_back = |state: &State, query: &V3Range, (): &()| match query.revision {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use callboard_common::replica::is_replica;
 use serde::{Deserialize, Serialize};
 
 use crate::{command::MemberChange, types::MemberId};
@@ -21,6 +22,24 @@ pub struct Member {
     pub client_urls: Vec<String>,
     /// True for a non-voting member.
     pub learner: bool,
+}
+
+impl Member {
+    /// Returns whether this is a learner that is never promoted, and serves clients.
+    pub fn is_replica(&self) -> bool {
+        is_replica(self.id.0, self.learner)
+    }
+
+    /// Returns whether this is a learner that may become a voter, and serves few requests until then.
+    pub fn is_ordinary_learner(&self) -> bool {
+        self.learner && !self.is_replica()
+    }
+
+    /// Returns the client URLs that the member `lister` reports to clients that discover endpoints.
+    /// Only a replica lists its own, because it is too far away from the clients of other members.
+    pub fn discoverable_urls(&self, lister: MemberId) -> &[String] {
+        if self.is_replica() && self.id != lister { &[] } else { &self.client_urls }
+    }
 }
 
 /// The members of a cluster, and the IDs of removed members, which can never be reused.
@@ -93,6 +112,16 @@ impl Membership {
     /// Returns the IDs of the learners, in order.
     pub fn learners(&self) -> impl Iterator<Item = MemberId> {
         self.members.iter().filter(|member| member.learner).map(|member| member.id)
+    }
+
+    /// Returns the IDs of the replicas, in order. They are among the [learners](Self::learners).
+    pub fn replicas(&self) -> impl Iterator<Item = MemberId> {
+        self.members.iter().filter(|member| member.is_replica()).map(|member| member.id)
+    }
+
+    /// Returns whether a member is a replica, even if it has not received its own addition yet.
+    pub fn is_replica(&self, id: MemberId) -> bool {
+        is_replica(id.0, true) && self.member(id).is_none_or(|member| member.learner)
     }
 
     /// Returns whether a member has published its client URLs, which shows that it has started.

@@ -1,7 +1,8 @@
-//! The membership is the same in RaftNode, in the state and in the `raft` crate, and removed
-//! members stay out.
+//! The membership is the same in RaftNode, in the state and in the `raft` crate, removed members
+//! stay out, and replicas stay learners.
 
 use callboard::storage::mvcc::Membership;
+use callboard_common::replica::is_replica;
 
 use super::{Invariant, Violation};
 use crate::member::Running;
@@ -28,6 +29,9 @@ impl World {
         }
         if let Some(back) = own.removed().iter().find(|&&id| own.member(id).is_some()) {
             return Err(Invariant::Membership.broken(format!("removed member {back} is back")));
+        }
+        if let Some(id) = own.voters().find(|id| is_replica(id.0, true)) {
+            return Err(Invariant::Membership.broken(format!("the replica {id} is a voter")));
         }
         if run.raft.engine().has_snapshot_to_install() {
             // The crate uses the snapshot's members already. RaftNode follows once WalWriter has

@@ -17,6 +17,7 @@ const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
 const ROLE_LEVELS = {
   leader: "good",
   follower: "good",
+  replica: "good",
   learner: "warning",
   unknown: "warning",
   "not started": "warning",
@@ -24,6 +25,8 @@ const ROLE_LEVELS = {
 /** Warning thresholds: the fraction of the quota in use, and a member's lag in changes. */
 const QUOTA_WARNING = 0.8;
 const LAG_WARNING = 1000;
+/** The lag in seconds from which a replica is behind. */
+const REPLICA_LAG_WARNING = 10;
 /** The age in seconds from which a backup is overdue. */
 const BACKUP_AGE_WARNING = 300;
 
@@ -157,12 +160,27 @@ export function showMembers(element, state) {
   );
 }
 
-function memberCells({ id, name, role, behind, size, quota, version, endpoints }, localId) {
+/** Renders a replica's lag in time, and that of another member in changes. */
+function lagCell({ behind, replica }) {
+  if (replica) {
+    const seconds = replica.lag_seconds;
+    if (seconds == null) return h("span", { class: "warning" }, "unknown");
+    const text = seconds < 10 ? `${seconds.toFixed(1)} s` : formatDuration(seconds);
+    return h("span", { class: seconds > REPLICA_LAG_WARNING ? "warning" : "" }, text);
+  }
+  if (!behind) return behind == null ? "–" : "0";
+  return h("span", { class: behind > LAG_WARNING ? "warning" : "" }, formatCount(behind, "change"));
+}
+
+function roleName({ role, replica }) {
+  if (!replica) return role;
+  return role === "learner" ? "replica" : `replica, ${role}`;
+}
+
+function memberCells(member, localId) {
+  const { id, name, size, quota, version, endpoints } = member;
   const error = endpoints.find((endpoint) => endpoint.error)?.error;
-  const lag =
-    behind > 0
-      ? h("span", { class: behind > LAG_WARNING ? "warning" : "" }, formatCount(behind, "change"))
-      : "0";
+  const role = roleName(member);
   return [
     [
       name || id,
@@ -174,7 +192,7 @@ function memberCells({ id, name, role, behind, size, quota, version, endpoints }
       h("span", { class: ROLE_LEVELS[role] ?? "bad" }, role),
       error && h("div", { class: "note" }, error),
     ],
-    behind == null ? "–" : lag,
+    lagCell(member),
     size == null ? "–" : sizeBar(size, quota),
     version ?? "–",
   ];

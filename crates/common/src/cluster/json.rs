@@ -42,6 +42,13 @@ struct MemberJson<'a> {
     snapshot: Option<SnapshotJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unavailable: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replica: Option<ReplicaJson>,
+}
+
+#[derive(Serialize)]
+struct ReplicaJson {
+    lag_seconds: Option<f64>,
 }
 
 #[derive(Serialize)]
@@ -130,6 +137,9 @@ fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a>
         quota: member.quota,
         endpoints: member.endpoints.iter().map(EndpointJson::new).collect(),
         unavailable: member.unavailable.map(super::Unavailable::name),
+        replica: member
+            .is_replica()
+            .then(|| ReplicaJson { lag_seconds: state.replica_lag(member) }),
         snapshot: member.snapshot.map(|transfer| SnapshotJson {
             phase: transfer.phase(),
             size: transfer.size_bytes,

@@ -7,6 +7,7 @@ pub mod certificates;
 mod clocks;
 mod json;
 mod metrics;
+mod replicas;
 mod snapshot_transfer;
 
 use std::{
@@ -20,6 +21,7 @@ pub use certificates::{Certificate, format_time, unix_now};
 pub use clocks::ClockOffset;
 pub use json::ClusterJson;
 pub use metrics::Metrics;
+pub use replicas::{REPLICA_AGE_METRIC, REPLICA_LAG_METRIC, format_lag};
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
 /// The member IDs of the `CORRUPT` alarms with which `callboard migrate` blocks writes: during a
@@ -277,8 +279,8 @@ impl ClusterState {
 
     /// Returns the cluster version that every member supports, if the cluster is not at it yet.
     pub fn available_cluster_version(&self) -> Option<&str> {
-        let mut supported =
-            self.members.iter().map(|it| it.metrics.info(CLUSTER_VERSION_METRIC, "latest"));
+        let members = self.members.iter().filter(|it| it.is_up() || !it.is_replica());
+        let mut supported = members.map(|it| it.metrics.info(CLUSTER_VERSION_METRIC, "latest"));
         let latest = supported.next()??;
         (supported.all(|it| it == Some(latest)) && self.cluster_version()? != latest)
             .then_some(latest)

@@ -2,7 +2,7 @@
 
 use super::{
     Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count, names,
-    service,
+    replicas, service,
 };
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
@@ -81,7 +81,7 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     if !is_quorum_running(state) {
         return Vec::new(); // `quorum` reports them
     }
-    let down = state.members.iter().filter(|member| member.role == Role::Down);
+    let down = state.members.iter().filter(|it| it.role == Role::Down && !it.is_replica());
     let (hidden, down): (Vec<&MemberState>, Vec<&MemberState>) =
         down.partition(|member| state.is_hidden(member));
     let mut problems = Vec::new();
@@ -186,6 +186,7 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
         .members
         .iter()
         .filter(|member| member.snapshot.is_none() && !has_explained(member))
+        .filter(|member| !replicas::is_behind(state, member))
         .filter_map(|member| Some((member, member.read.as_ref()?.as_ref().err()?)))
         .collect();
     let Some((_, cause)) = failed.first() else { return Vec::new() };
@@ -235,7 +236,7 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_none() {
         return Vec::new(); // `quorum` reports the fix
     }
-    let up = || state.members.iter().filter(|member| member.is_up());
+    let up = || state.members.iter().filter(|it| it.is_up() && !replicas::is_behind(state, it));
     let mut problems = Vec::new();
     for member in &state.members {
         let callers: Vec<_> = up().filter(|from| is_reversed(from, member)).collect();
@@ -271,7 +272,7 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
 
 /// Members should apply changes about as fast as the leader.
 pub fn lag(state: &ClusterState) -> Vec<Problem> {
-    let lagging = state.members.iter().filter_map(|member| {
+    let lagging = state.members.iter().filter(|it| !it.is_replica()).filter_map(|member| {
         let lag = state.lag(member).filter(|lag| *lag > LAG_MAX && member.snapshot.is_none())?;
         let name = member.label();
         let is_loading =
@@ -297,6 +298,7 @@ pub fn lag(state: &ClusterState) -> Vec<Problem> {
 pub fn learners(state: &ClusterState) -> Vec<Problem> {
     let learners = state.members.iter().filter(|member| {
         member.role == Role::Learner
+            && !member.is_replica()
             && member.snapshot.is_none()
             && state.lag(member).is_some_and(|lag| lag <= LAG_MAX)
     });
@@ -313,8 +315,8 @@ pub fn learners(state: &ClusterState) -> Vec<Problem> {
 /// An odd number of voters, at least three, gives the best fault tolerance.
 pub fn few_voters(state: &ClusterState) -> Vec<Problem> {
     let all = state.voters().count();
-    let is_growing =
-        state.members.len() > all || state.members.iter().any(|member| !member.is_up());
+    let mut members = state.members.iter().filter(|member| !member.is_replica());
+    let is_growing = members.any(|member| member.is_learner || !member.is_up());
     if all == 0 || all % 2 == 1 && all > 1 || is_growing {
         return Vec::new();
     }

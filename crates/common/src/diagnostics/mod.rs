@@ -16,6 +16,7 @@ mod options;
 pub mod overload;
 #[cfg(test)]
 mod overload_tests;
+mod replicas;
 mod security;
 mod separate_stores;
 mod services;
@@ -92,6 +93,7 @@ const CHECKS: &[Check] = &[
     members::endpoints,
     members::peer_connections,
     members::lag,
+    replicas::lag,
     members::learners,
     members::few_voters,
     members::versions,

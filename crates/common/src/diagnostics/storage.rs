@@ -66,7 +66,7 @@ fn no_space(state: &ClusterState) -> Problem {
     let quota = state.members.iter().filter_map(|member| member.quota).min();
     let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
     let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
-    let voters = state.members.iter().filter(|member| member.role != Role::Learner);
+    let voters = state.members.iter().filter(|it| it.role != Role::Learner && !it.is_replica());
     let running = fullest_memory(voters, MemberState::capacity_used)
         .map(|(member, memory, fraction)| (member.label(), memory, fraction));
     let reported = state.members.iter().filter_map(|member| smallest_voter(state, &member.metrics));

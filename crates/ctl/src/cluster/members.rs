@@ -48,9 +48,16 @@ pub fn find<'a>(members: &'a [Member], argument: &str) -> Result<Option<&'a Memb
     }
 }
 
+/// Returns whether a member is a learner that is never promoted, and serves clients.
+pub fn is_replica(member: &Member) -> bool {
+    callboard_common::replica::is_replica(member.id, member.is_learner)
+}
+
 /// Returns the `initial-cluster` value for a new member, whose name is not yet in the member list.
+/// Other replicas need not be listed, and may be gone or have no name yet.
 pub fn initial_cluster(members: &[Member], new_id: u64, new_name: &str) -> String {
-    let parts = members.iter().flat_map(|member| {
+    let members = members.iter().filter(|member| member.id == new_id || !is_replica(member));
+    let parts = members.flat_map(|member| {
         let name = if member.id == new_id { new_name } else { &member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });

@@ -26,6 +26,7 @@ use callboard_client::{
 };
 use callboard_common::{
     cluster::{ClusterState, MemberState, ProbeError, Role, certificates},
+    replica::is_replica,
     tls::PeerAddress,
 };
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
@@ -253,7 +254,10 @@ impl ClusterProbe<'_> {
     /// Requests a member's status, then the information that requires a leader.
     async fn probe_status(&self, endpoint: String, address: PeerAddress) -> EndpointReport {
         let status = self.call(&endpoint, StatusRequest {}).await;
-        let can_read = status.as_ref().is_ok_and(|status| status.leader != 0 && !status.is_learner);
+        let can_read = status.as_ref().is_ok_and(|status| {
+            let id = status.header.unwrap_or_default().member_id;
+            status.leader != 0 && (!status.is_learner || is_replica(id, true))
+        });
         let mut report = EndpointReport::new(endpoint, address, status);
         if !can_read {
             return report;

@@ -24,6 +24,7 @@ use callboard_client::{
     },
     settings::Format,
 };
+use callboard_common::replica::is_replica;
 use callboard_common::sizes::format_size;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
@@ -321,6 +322,7 @@ impl Report for Statuses {
             let role = match status {
                 StatusResponse { leader: 0, .. } => "no leader",
                 StatusResponse { leader, .. } if *leader == id => "leader",
+                StatusResponse { is_learner, .. } if is_replica(id, *is_learner) => "replica",
                 StatusResponse { is_learner: true, .. } => "learner",
                 _ => "follower",
             };

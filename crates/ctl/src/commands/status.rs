@@ -8,7 +8,9 @@ use callboard_client::{
     output::{Report, Table, Text, TextColor, to_json},
 };
 use callboard_common::{
-    cluster::{ClusterJson, ClusterState, EndpointState, MemberState, Role, format_time},
+    cluster::{
+        ClusterJson, ClusterState, EndpointState, MemberState, Role, format_lag, format_time,
+    },
     diagnostics::{self, Problem, SNAPSHOT_CHECK, Severity},
     sizes::format_size,
 };
@@ -38,6 +40,7 @@ JSON fields (null if the member does not report the value to this user):
     snapshot             only during a snapshot transfer: phase (writing, sending or
                          loading), size and sent in bytes
     unavailable          only if the member cannot serve: its reason, such as no_leader
+    replica              only for a replica, whose role is learner: lag_seconds
   other_endpoints[]      entries of --endpoints that reach no member: url, error
   alarms[]               member, alarm
   certificates[]         place, expires (Unix time)
@@ -110,11 +113,25 @@ impl Overview<'_> {
         };
         let text =
             |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+        let (role, behind) = if member.is_replica() {
+            let works = member.role == Role::Learner || self.state.is_hidden(member);
+            let lag = self.state.replica_lag(member).map_or("unknown".to_owned(), format_lag);
+            (
+                if works {
+                    "replica".to_owned()
+                } else {
+                    format!("replica, {}", member.role.name())
+                },
+                lag,
+            )
+        } else {
+            (member.role.name().to_owned(), text(self.state.lag(member)))
+        };
         vec![
             member.label(),
-            if member.snapshot.is_some() { RECEIVING } else { member.role.name() }.to_owned(),
+            if member.snapshot.is_some() { RECEIVING.to_owned() } else { role },
             read,
-            text(self.state.lag(member)),
+            behind,
             // All members run the same product.
             member
                 .version
@@ -160,7 +177,7 @@ impl Overview<'_> {
 impl Report for Overview<'_> {
     fn simple(&self, text: &mut Text) {
         text.table(&self.members(), |heading, content| match (heading, content) {
-            ("Role", "leader" | "follower") => Some(TextColor::Green),
+            ("Role", "leader" | "follower" | "replica") => Some(TextColor::Green),
             ("Role", "learner" | "unknown" | "not started" | RECEIVING) => Some(TextColor::Yellow),
             ("Role", _) | ("Latency", "failed") => Some(TextColor::Red),
             _ => None,
@@ -216,6 +233,9 @@ impl Report for Overview<'_> {
             text.field("Quota", member.quota.unwrap_or_default());
             text.quoted_field("Endpoint", member.endpoint().as_bytes());
             text.quoted_field("Error", member.error().unwrap_or_default().as_bytes());
+            if member.is_replica() {
+                text.field("ReplicaLag", state.replica_lag(member).unwrap_or(f64::INFINITY));
+            }
             if let Some(transfer) = member.snapshot {
                 text.field("SnapshotSize", transfer.size_bytes);
                 text.field("SnapshotSent", transfer.sent_bytes);

@@ -17,7 +17,11 @@ impl RaftEngine {
     /// no new commit index and gets a response.
     pub(super) fn step_node(&mut self, message: Message) {
         let (commit, queued) = (self.commit(), self.node.queue_len());
+        let is_read = message.get_msg_type() == MessageType::MsgReadIndex;
         self.node.step(message);
+        if is_read {
+            self.spare_replicas_a_read(queued);
+        }
         self.drop_stalled_responses(queued);
         self.report_applied(queued);
         let is_commit_new = self.commit() > commit;

@@ -105,7 +105,7 @@ impl RaftEngine {
     pub(super) fn take_ready(&mut self) -> bool {
         let mut ready = self.node.ready();
         let messages = ready.take_messages();
-        self.node.limit_in_flight(&messages);
+        self.limit_in_flight(&messages);
         let number = ready.number();
         let voted = |hard: &HardState| {
             let before = self.node.store().hard_state();

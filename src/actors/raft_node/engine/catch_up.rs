@@ -221,6 +221,14 @@ impl RaftEngine {
         is_needed.then(|| Index(self.node.first_index()))
     }
 
+    /// Returns whether a peer responds, lacks entries that the log no longer has, and is not held back
+    /// after a failed upload.
+    pub(super) fn awaits_snapshot(&self, peer: MemberId) -> bool {
+        self.silent_ticks(peer).is_some_and(|ticks| ticks < self.config.election_ticks as u64)
+            && self.node.progress(peer.0).is_some_and(|it| it.next_idx < self.node.first_index())
+            && !self.node.store().is_held_back(peer.0)
+    }
+
     /// Returns whether this member is the leader and is bringing `peer` up to date by a snapshot.
     pub fn is_sending_snapshot_to(&self, peer: MemberId) -> bool {
         let Followers { by_id, caught_up_at } = &self.replication.followers;

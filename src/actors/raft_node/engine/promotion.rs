@@ -15,6 +15,7 @@ use raft::{
 use super::{RaftEffect, RaftEngine};
 use crate::{
     identity::replaces_voter,
+    storage::mvcc::Member,
     types::{Index, MemberId},
 };
 
@@ -57,13 +58,21 @@ impl Promotions {
 impl RaftEngine {
     /// Adds a learner's progress to the heartbeat responses that follow the first `queued`
     /// messages. The value is the next index to apply, because 0 means that nothing was reported.
+    /// A replica reports its progress as its commit index instead, so that a leader of release 0.5.0
+    /// does not promote it either.
     pub(super) fn report_applied(&mut self, queued: usize) {
         if self.node.is_voter() {
             return;
         }
         let applied = if self.node.is_installing() { Index(0) } else { self.applied };
+        let is_replica = self.membership.is_replica(self.config.id);
         for message in self.node.queued_from(queued) {
-            if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            if message.get_msg_type() != MessageType::MsgHeartbeatResponse {
+                continue;
+            }
+            if is_replica {
+                (message.index, message.commit) = (1, message.commit.min(applied.0));
+            } else {
                 message.index = applied.next().0;
             }
         }
@@ -75,7 +84,7 @@ impl RaftEngine {
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && self.is_leader()
             && message.term == self.node.term()
-            && self.membership.member(from).is_some_and(|member| member.learner)
+            && self.membership.member(from).is_some_and(Member::is_ordinary_learner)
             && !self.has_slow_disk(from)
         {
             let learner = self.replication.promotions.learners.entry(from).or_default();

@@ -64,23 +64,24 @@ impl RaftEngine {
         self.requests.proposals.put_back(later);
     }
 
-    /// Returns the version that a proposal requires, if another member is not known to run it.
+    /// Returns the version that a proposal requires, if another member is not known to run it. A
+    /// replica holds nothing up: one that is too old exits, and names the release that it needs.
     pub(super) fn missing_version(&self, proposal: &[u8]) -> Option<Version> {
         let required = required_version(proposal)?;
-        let mut peers =
-            self.membership.members().iter().filter(|member| member.id != self.config.id);
+        let members = self.membership.members().iter();
+        let mut peers = members.filter(|it| it.id != self.config.id && !it.is_replica());
         let is_supported = peers.all(|peer| {
             self.peer_versions.get(&peer.id).is_some_and(|&version| version >= required)
         });
         (!is_supported).then_some(required)
     }
 
-    /// Returns whether a proposal promotes a learner that has less than 90% of the log, as in etcd.
-    /// Whether the member is actually a learner is checked when the change is applied.
+    /// Returns whether a proposal promotes a learner that has less than 90% of the log, as in etcd,
+    /// or a replica. Whether the member is actually a learner is checked when the change is applied.
     fn promotes_too_early(&self, proposal: &[u8]) -> bool {
         let Some(MemberChange::Promote { id }) = membership_change(proposal) else { return false };
         let is_learner = self.membership.learners().any(|learner| learner == id);
-        is_learner && !self.has_most_of_log(id)
+        is_learner && (self.membership.is_replica(id) || !self.has_most_of_log(id))
     }
 
     /// Handles proposals that the leader rejected.

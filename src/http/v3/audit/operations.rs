@@ -7,9 +7,9 @@ use crate::{
     audit_log::{AuditedKeys, AuditedOperation},
     http::v3::pb::{
         callboardpb::{
-            ExpiringDirectoriesRequest, GetClusterVersionRequest, ImportUserRequest,
-            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest,
+            AddReplicaRequest, ExpiringDirectoriesRequest, GetClusterVersionRequest,
+            ImportUserRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -67,6 +67,7 @@ operations! {
     LeaseGrantRequest |r| AuditedOperation::of("lease-grant").optional_lease(r.id).details("ttl", r.ttl.to_string());
     LeaseRevokeRequest |r| AuditedOperation::of("lease-revoke").lease(r.id);
     MemberAddRequest |r| AuditedOperation::of("member-add").details("peer_urls", r.peer_ur_ls.join(","));
+    AddReplicaRequest |r| AuditedOperation::of("replica-add").details("peer_urls", r.peer_urls.join(","));
     MemberRemoveRequest |r| AuditedOperation::of("member-remove").member(r.id);
     MemberUpdateRequest
         |r| AuditedOperation::of("member-update").member(r.id).details("peer_urls", r.peer_ur_ls.join(","));

@@ -14,12 +14,14 @@ use callboard_client::{
         to_json,
     },
     rpc::api::etcdserverpb::{
-        Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-        MemberRemoveRequest, MemberUpdateRequest,
+        Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+        MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     },
+    rpc::{RpcError, api::callboardpb::AddReplicaRequest},
     settings::Format,
 };
 use prost::Message as _;
+use tonic::Code;
 
 use crate::cluster::members;
 
@@ -43,7 +45,8 @@ enum MemberCommand {
     },
     /// Add a member to the cluster. Run this before starting the member
     #[command(after_help = "Examples:
-  callboard member add n4 --learner --peer-urls=http://10.0.0.4:2380")]
+  callboard member add n4 --learner --peer-urls=http://10.0.0.4:2380
+  callboard member add r1 --replica --peer-urls=http://10.1.0.1:2380")]
     Add {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
@@ -53,6 +56,9 @@ enum MemberCommand {
         /// Add the member as a non-voting learner
         #[arg(long)]
         learner: bool,
+        /// Add the member as a replica, which serves clients and never votes
+        #[arg(long, conflicts_with = "learner")]
+        replica: bool,
     },
     /// Remove a member. It cannot rejoin with its existing data
     #[command(after_help = "Examples:\n  callboard member remove n4")]
@@ -90,8 +96,8 @@ pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError
             let response = context.call(MemberListRequest { linearizable }).await?;
             context.print(&MemberList { response, is_hex: context.output.is_hex })
         }
-        MemberCommand::Add { args, peer_urls, learner } => {
-            add(context, args, &peer_urls, learner).await
+        MemberCommand::Add { args, peer_urls, learner, replica } => {
+            add(context, args, &peer_urls, learner, replica).await
         }
         MemberCommand::Remove { args } => {
             let id = id(context, args).await?;
@@ -136,6 +142,7 @@ async fn add(
     args: Vec<String>,
     peer_urls: &str,
     is_learner: bool,
+    is_replica: bool,
 ) -> Result<(), CommandError> {
     let name = match &args[..] {
         [] => return Err(CommandError::arguments("member name not provided")),
@@ -149,7 +156,11 @@ async fn add(
     };
     let peer_ur_ls = members::parse_peer_urls(peer_urls)?;
     let urls = peer_ur_ls.join(",");
-    let response = context.call(MemberAddRequest { peer_ur_ls, is_learner }).await?;
+    let response = if is_replica {
+        add_replica(context, peer_ur_ls).await?
+    } else {
+        context.call(MemberAddRequest { peer_ur_ls, is_learner }).await?
+    };
     let id = response.member.as_ref().map_or(0, |member| member.id);
     let cluster = members::initial_cluster(&response.members, id, name);
     confirm(context, id, "added to", response.header, response)?;
@@ -167,6 +178,21 @@ async fn add(
         _ = writeln!(text, "{variable}={}", go_quoted(value.as_bytes()));
     }
     context.output.write(&text.into_bytes())
+}
+
+/// Adds a replica.
+pub(crate) async fn add_replica(
+    context: &Context,
+    peer_urls: Vec<String>,
+) -> Result<MemberAddResponse, CommandError> {
+    let (client, timeout) = (context.client().await?, context.global.command_timeout());
+    client.call(AddReplicaRequest { peer_urls }, timeout).await.map_err(|error| match error {
+        RpcError::Rejected { code: Code::Unimplemented, .. } => {
+            CommandError::failure("replicas need Callboard 0.6.0 or later")
+                .with_hint("upgrade every member first")
+        }
+        error => error.into(),
+    })
 }
 
 fn rows(members: &[Member]) -> impl Iterator<Item = Vec<String>> {

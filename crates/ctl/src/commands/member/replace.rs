@@ -65,6 +65,15 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
     let client = context.client().await?;
     let members = list(context, client).await?;
     let old = match members::find(&members, &args.member)? {
+        // After an interruption, a second run could not tell that the new member must not vote.
+        Some(replica) if members::is_replica(replica) => {
+            let (name, urls) = (shell_quoted(&args.member), replica.peer_ur_ls.join(","));
+            let message = format!("{} is a replica, and this command makes a voter", args.member);
+            return Err(CommandError::failure(message).with_hint(format!(
+                "to replace it: callboard member remove {name}; \
+                 callboard member add {name} --replica --peer-urls={urls}"
+            )));
+        }
         Some(learner) if learner.is_learner => {
             is_learner_lost(context, client, learner, args.yes).await?.then_some(learner)
         }
@@ -95,6 +104,10 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
 async fn list(context: &Context, client: &Client) -> Result<Vec<Member>, RpcError> {
     let request = MemberListRequest { linearizable: true };
     Ok(client.call(request, context.global.command_timeout()).await?.members)
+}
+
+fn is_promotable(member: &Member) -> bool {
+    member.is_learner && !members::is_replica(member)
 }
 
 /// Returns whether a learner is to be replaced. It may instead be the replacement from an
@@ -249,7 +262,8 @@ impl Replacement<'_> {
             urls.map(str::to_owned).collect()
         };
         let named = members::find(members, &args.member)?.filter(|it| !it.name.is_empty());
-        let unstarted = members.iter().find(|member| member.is_learner && member.name.is_empty());
+        let unstarted =
+            members.iter().find(|member| is_promotable(member) && member.name.is_empty());
         let peer_urls = match (old, named.or(unstarted)) {
             _ if !args.peer_urls.is_empty() => members::parse_peer_urls(&args.peer_urls)?,
             (Some(old), _) => old.peer_ur_ls.clone(),
@@ -275,7 +289,7 @@ impl Replacement<'_> {
                 other.and_then(|other| client_url_like(other, &peer_urls[0])).into_iter().collect();
         }
         let others = members.iter().filter(|member| old.is_none_or(|old| old.id != member.id));
-        let others = others.flat_map(|member| &member.client_ur_ls);
+        let others = others.filter(|it| !members::is_replica(it)).flat_map(|it| &it.client_ur_ls);
         let endpoints = client.endpoints().iter().chain(others).cloned().collect();
         Ok(Replacement {
             context,
@@ -298,7 +312,11 @@ impl Replacement<'_> {
     ) -> Result<(), CommandError> {
         let is_related = |member: &Member| {
             old == Some(member)
-                || if member.name.is_empty() { member.is_learner } else { member.name == self.name }
+                || if member.name.is_empty() {
+                    is_promotable(member)
+                } else {
+                    member.name == self.name
+                }
         };
         let Some(owner) = members.iter().find(|it| self.shares_peer_url(it) && !is_related(it))
         else {
@@ -311,7 +329,7 @@ impl Replacement<'_> {
 
     /// Warns that there may be no room for the replacement. Members do not report their limit.
     fn warn_of_learners(&self, members: &[Member]) {
-        for learner in members.iter().filter(|it| it.is_learner && !self.shares_peer_url(it)) {
+        for learner in members.iter().filter(|it| is_promotable(it) && !self.shares_peer_url(it)) {
             eprintln!(
                 "warning: {} is a learner; unless max-learners allows another, the replacement \
                  cannot be added until it is promoted or removed",
