@@ -23,10 +23,16 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
+use super::paced_reader::{PacedReader, narrow_receive_buffer};
 use crate::{
-    http::server::{files_max, fit_connections},
+    http::{
+        server::{files_max, fit_connections, paced_socket::PacedSocket},
+        stall::StallTimer,
+    },
     net::bind,
-    tls::{Destination, Dialer, FileSetting, TlsConfig, TlsError},
+    published::MemoryStatus,
+    service::memory::guard_proxy,
+    tls::{Destination, Dialer, FileSetting, MaybeTlsStream, TlsConfig, TlsError},
 };
 
 /// How long an endpoint may take to accept a connection.
@@ -207,13 +213,17 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
     let connections_max = fit_connections(CONNECTIONS_MAX, files_max() / 2);
     let permits = Arc::new(Semaphore::new(connections_max));
     let accepted = Arc::new(AtomicUsize::new(0));
+    let memory = Arc::<MemoryStatus>::default();
+    actix::spawn(guard_proxy(Arc::clone(&memory)));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((client, _)) => {
                 let (endpoints, accepted) = (Arc::clone(endpoints), Arc::clone(&accepted));
-                tokio::spawn(async move {
-                    forward(client, &endpoints, accepted.fetch_add(1, Ordering::Relaxed)).await;
+                let memory = Arc::clone(&memory);
+                actix::spawn(async move {
+                    let number = accepted.fetch_add(1, Ordering::Relaxed);
+                    forward(client, &endpoints, number, &memory).await;
                     drop(permit);
                 });
             }
@@ -226,12 +236,25 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
 }
 
 /// Forwards a client connection to the first reachable endpoint until the connection closes.
-async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], number: usize) {
+async fn forward(
+    client: TcpStream,
+    endpoints: &[GatewayEndpoint],
+    number: usize,
+    memory: &Arc<MemoryStatus>,
+) {
     set_socket_options(&client);
+    let stall_timer = StallTimer::new(memory, Duration::ZERO, client.peer_addr().ok());
+    let mut client = PacedSocket::new(MaybeTlsStream::Plain(client), stall_timer, true);
+    if !client.admit().await {
+        return;
+    }
     for endpoint in order(endpoints, number) {
         match endpoint.dial().await {
             Ok(mut upstream) => {
                 endpoint.up.store(true, Ordering::Relaxed);
+                _ = narrow_receive_buffer(&upstream, memory); // the stall timer still applies
+                let (reader, writer) = upstream.split();
+                let mut upstream = tokio::io::join(PacedReader::new(reader, memory), writer);
                 // Each direction can close independently. An error closes both.
                 _ = tokio::io::copy_bidirectional(&mut client, &mut upstream).await;
                 return;

@@ -26,15 +26,17 @@ use hyper::{
 use tokio::{net::TcpStream, time::Sleep};
 
 use super::{
-    Proxy, director::Endpoint, paced_reader::PacedReader, pool::UpstreamConnection, waiting,
+    Proxy,
+    director::Endpoint,
+    paced_reader::{PacedReader, narrow_receive_buffer},
+    pool::UpstreamConnection,
+    waiting,
 };
 use crate::{config, published::memory::MemoryStatus, tls::Dialer};
 
 /// Idle time before the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The value of `SO_RCVBUF` that corresponds to the kernel's initial buffer.
-const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
 /// How long the TLS handshake with an endpoint may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -149,12 +151,7 @@ async fn dial(
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
     let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
-    // A fixed size ends the kernel's tuning, so it is set only if a woken herd would not fit otherwise.
-    let portion = memory.sends.portion_bytes();
-    let is_narrow = is_watch && portion < RECEIVE_BUFFER_BYTES;
-    if is_narrow {
-        rustix::net::sockopt::set_socket_recv_buffer_size(&tcp, portion)?;
-    }
+    let is_narrow = is_watch && narrow_receive_buffer(&tcp, memory)?;
     let destination = endpoint.destination();
     let handshake = dialer.handshake(&destination, tcp);
     let io =

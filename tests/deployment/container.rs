@@ -88,11 +88,22 @@ impl Container {
     }
 
     pub fn start(&mut self, binary: &Path) {
+        let command = ["serve", "--data-dir=data"].map(str::to_owned);
+        self.spawn(binary, &[&command, &self.flags[..]].concat());
+    }
+
+    /// Starts `callboard gateway` instead of a member.
+    pub fn start_gateway(&mut self, endpoint: SocketAddr) {
+        let listen = format!("--listen-addr={}", self.client);
+        self.spawn(&binary(), &["gateway".to_owned(), listen, format!("--endpoints={endpoint}")]);
+    }
+
+    fn spawn(&mut self, binary: &Path, args: &[String]) {
         // Cached pages count toward the group that reads them first, and a debug build's code would
         // not fit in the smallest groups.
         fs::read(binary).unwrap();
         let mut command = self.command(binary);
-        command.args(["serve", "--data-dir=data"]).args(&self.flags).process_group(0);
+        command.args(args).process_group(0);
         self.process = Some(Process::spawn_logged(&mut command, self.directory.path().join("log")));
     }
 

@@ -21,8 +21,9 @@ use crate::{
 };
 
 const KEY: &str = "/services/web/1";
-/// `shared` and `proxied` are v2 and `/kv` polls through a proxy.
-const KINDS: [&str; 13] = [
+/// `shared` and `proxied` are v2 and `/kv` polls through a proxy, and `forwarded` is a v2 poll
+/// through `callboard gateway`.
+const KINDS: [&str; 14] = [
     "kv",
     "batch",
     "folder",
@@ -36,6 +37,7 @@ const KINDS: [&str; 13] = [
     "services",
     "shared",
     "proxied",
+    "forwarded",
 ];
 
 #[derive(Clone, Copy)]
@@ -89,6 +91,12 @@ impl Herd {
             proxy.wait_ready();
             proxy
         });
+        if self.kind == "forwarded" {
+            let mut gateway = Container::cluster(&[self.mib]).remove(0);
+            gateway.start_gateway(member.client);
+            gateway.wait_ready();
+            proxy = Some(gateway);
+        }
         let server = proxy.as_ref().unwrap_or(member);
         // A full member would not accept this connection later.
         let mut writer = Watcher::open(member.client, b"").unwrap();
@@ -157,7 +165,7 @@ impl Herd {
             "folder" => changed("/kv/services/?prefix&"),
             "batch" => head(&format!("GET /kv{KEY}?wait&limit=10"), ""),
             "services" => changed("/services/web?"),
-            "v2" | "shared" => head(&format!("GET /v2/keys{KEY}?wait=true"), ""),
+            "v2" | "shared" | "forwarded" => head(&format!("GET /v2/keys{KEY}?wait=true"), ""),
             "stream" => head(&format!("GET /v2/keys{KEY}?wait=true&stream=true"), ""),
             "events" => head(&format!("GET /kv{KEY}"), "Accept: text/event-stream\r\n"),
             "gateway" => {
