@@ -20,6 +20,8 @@ const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
 const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 /// How long exhausted memory may take to recover without an alarm, once writes have stopped.
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often a process that stays too large is defragmented.
+const DEFRAGMENT_INTERVAL: Duration = Duration::from_mins(2);
 /// The clients that a full member accepts, so that an operator can delete keys.
 const CLIENTS_MIN: usize = 256;
 
@@ -31,7 +33,7 @@ pub(super) struct Measurement {
     pub elapsed: Duration,
     /// The memory at which the kernel kills the process.
     pub limit: u64,
-    /// The memory at which the process becomes slow.
+    /// The memory at which the process becomes slow. The queues stay below it.
     pub soft_limit: u64,
     /// Everything that counts toward the limit.
     pub used: u64,
@@ -40,9 +42,7 @@ pub(super) struct Measurement {
     pub data: u64,
     /// The size of the store, as the quota counts it.
     pub size: u64,
-    /// The versions that the record of the compacted revision keeps.
-    pub kept: u64,
-    /// The other compacted versions, which snapshots and readers hold.
+    /// The compacted versions that snapshots and readers hold.
     pub pinned: u64,
     /// The smallest reservation that has failed since the last measurement.
     pub refused: Option<u64>,
@@ -58,25 +58,23 @@ impl Measurement {
         self.limit - capacity(self.limit)
     }
 
-    /// Returns the amount of compacted versions or of growth that is harmless in any case.
+    /// Returns the amount of compacted versions that is harmless in any case.
     fn tolerance(&self) -> u64 {
         self.reserve() / 16
     }
 
     /// Returns whether compacted versions exceed the free capacity and their part of the reserve.
-    fn has_too_much_pinned(&self, limit: u64) -> bool {
-        let capacity = capacity(limit);
+    fn has_too_much_pinned(&self) -> bool {
+        let capacity = capacity(self.limit);
         self.used > capacity
-            && self.pinned > capacity.saturating_sub(self.data) + (limit - capacity) / 8
+            && self.pinned > capacity.saturating_sub(self.data) + self.reserve() / 8
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemoryEffect {
-    /// Divides the memory that `used` bytes leave among the queues.
-    ResizeQueues {
-        used: u64,
-    },
+    /// Divides the memory that the versions leave among the queues.
+    ResizeQueues,
     ReturnFreedMemory {
         is_urgent: bool,
     },
@@ -113,8 +111,7 @@ pub(super) struct MemoryEngine {
     /// The last size of the store, and the sum of its decreases.
     size: u64,
     freed: u64,
-    /// When the last defragmentation started, and the used memory then.
-    defragmented: Option<(Duration, u64)>,
+    defragmented_at: Option<Duration>,
 }
 
 impl MemoryEngine {
@@ -123,8 +120,7 @@ impl MemoryEngine {
         let growth = SHORT_BYTES_PER_MILLI * input.elapsed.as_millis().min(100) as u64;
         self.update_pressure(input, growth);
         let is_exhausted = self.pressure == Pressure::Exhausted;
-        let is_pinned = input.has_too_much_pinned(input.limit)
-            || (input.pinned > input.data / 8 && input.has_too_much_pinned(input.soft_limit));
+        let is_pinned = input.has_too_much_pinned();
         let is_short = is_pinned || self.pressure >= Pressure::Growing;
         self.pinned_since = (is_pinned || input.has_too_many_versions)
             .then(|| self.pinned_since.unwrap_or(self.now));
@@ -139,17 +135,13 @@ impl MemoryEngine {
         };
         let left = input.limit.saturating_sub(input.used);
         let peer_bytes = match () {
-            () if is_held && (input.pinned > input.tolerance() || left <= input.reserve() / 8) => {
-                Some(0)
-            }
-            () if is_exhausted => Some(growth / 4),
+            () if is_held && input.pinned > input.tolerance() => Some(0),
             () if is_short => Some(growth),
             // A leader sends megabytes at a time, and a follower copies each entry several times.
             () => (left < input.reserve()).then_some(left / 32),
         };
         // A follower without room for an entry could not accept any later one, such as a deletion.
         let is_full = is_exhausted || free < COVERED_WRITE_BYTES * COPIES_PER_ENTRY;
-        let free_capacity = capacity(input.limit).saturating_sub(input.used);
         let policy = MemoryPolicy {
             writes,
             is_near_limit: self.pressure > Pressure::Low,
@@ -157,17 +149,15 @@ impl MemoryEngine {
             peer_bytes,
             clients_max: is_full.then_some(CLIENTS_MIN),
             stall_max: self.stall_seconds_max(input).map(Duration::from_secs),
-            relocated_bytes_max: Some(input.kept + free_capacity + input.tolerance()),
         };
-        (policy, self.effects(input, &policy))
+        (policy, self.effects(input, policy.is_near_limit))
     }
 
     fn update_pressure(&mut self, input: &Measurement, growth: u64) {
         let near = input.limit - input.reserve() / 5 * 2;
-        let divisor = if self.pressure == Pressure::Exhausted { 4 } else { 5 }; // hysteresis
         self.accepted = input.used.min(self.accepted + growth).max(near);
         self.pressure = match input.used {
-            used if used > input.limit - input.reserve() / divisor => Pressure::Exhausted,
+            used if used > input.limit - input.reserve() / 5 => Pressure::Exhausted,
             used if used > self.accepted => Pressure::Growing,
             used if used > near => Pressure::Steady,
             _ => Pressure::Low,
@@ -179,7 +169,7 @@ impl MemoryEngine {
     fn awaits_release(&mut self, input: &Measurement) -> bool {
         let is_pinned = match self.pressure {
             Pressure::Low => false,
-            Pressure::Steady | Pressure::Growing => input.has_too_much_pinned(input.limit),
+            Pressure::Steady | Pressure::Growing => input.has_too_much_pinned(),
             Pressure::Exhausted => input.pinned > input.tolerance(),
         };
         let (first, last) = self.stopped.unwrap_or((self.now, self.now));
@@ -208,25 +198,21 @@ impl MemoryEngine {
             // The versions are then held by clients that do read, but slowly.
             (Some(since), _) if self.now >= since + Duration::from_secs(3) => Some(0),
             (Some(_), _) | (_, Pressure::Growing | Pressure::Exhausted) => Some(1),
-            (_, Pressure::Steady) if input.sockets > input.reserve() / 4 => Some(1),
             _ => input.has_waiting_responses.then_some(5),
         }
     }
 
-    fn effects(&mut self, input: &Measurement, policy: &MemoryPolicy) -> Vec<MemoryEffect> {
-        let is_near = policy.is_near_limit;
-        let used = if is_near { input.used } else { input.data + input.pinned };
-        let mut effects = vec![MemoryEffect::ResizeQueues { used }];
-        let is_urgent = is_near || input.refused.is_some();
-        if self.now >= self.returned_at + Duration::from_millis(if is_urgent { 100 } else { 500 }) {
+    fn effects(&mut self, input: &Measurement, is_near: bool) -> Vec<MemoryEffect> {
+        let mut effects = vec![MemoryEffect::ResizeQueues];
+        if self.now >= self.returned_at + Duration::from_millis(if is_near { 100 } else { 500 }) {
             self.returned_at = self.now;
-            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent });
+            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent: is_near });
         }
         if self.pinned_since == Some(self.now) {
             effects.push(MemoryEffect::WarnOfPinnedVersions);
         }
-        if self.is_defragmentation_due(input, policy.writes) {
-            self.defragmented = Some((self.now, input.used));
+        if self.is_defragmentation_due(input) {
+            self.defragmented_at = Some(self.now);
             effects.push(MemoryEffect::Defragment);
         }
         if input.is_learner && is_near && input.data > capacity(input.limit) {
@@ -237,14 +223,10 @@ impl MemoryEngine {
 
     /// Returns whether the process has entered the reserve with more than its versions, queues and
     /// sockets explain, or has stayed large after a deletion.
-    fn is_defragmentation_due(&mut self, input: &Measurement, writes: WritePolicy) -> bool {
+    fn is_defragmentation_due(&mut self, input: &Measurement) -> bool {
         let explained = input.data + input.pinned + input.sockets + input.reserve() / 2;
-        let is_urgent = self.pressure == Pressure::Exhausted && writes == WritePolicy::Hold;
-        let interval = Duration::from_secs(if is_urgent { 5 } else { 120 });
         let mut is_due = input.used > explained.max(capacity(input.limit))
-            && self.defragmented.is_none_or(|(at, used)| {
-                self.now > at + interval || input.used > used + input.tolerance()
-            });
+            && self.defragmented_at.is_none_or(|at| self.now > at + DEFRAGMENT_INTERVAL);
         self.freed += mem::replace(&mut self.size, input.size).saturating_sub(input.size);
         if self.freed > (input.size / 4).max(64 << 20) && !input.has_revisions_to_free {
             self.freed = 0;
