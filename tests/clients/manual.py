@@ -22,6 +22,8 @@ def interruptions(client):
     """Describes the activities that may stop although the client has access afterward."""
     events = defaultdict(list)
     for event in EVENTS:
+        if event.expects_like:
+            continue  # nothing is known beyond that other event
         if client in event.clients(is_etcd=False) and client.login not in event.revokes:
             if stopped := [it for it in client.activities if (client, it) not in required(event)]:
                 events[" and ".join(stopped).capitalize()].append(event.name)

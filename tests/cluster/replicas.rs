@@ -85,7 +85,6 @@ fn a_replica_serves_every_api_and_is_never_promoted() {
         ("put /app/a 1 --ttl 1h", "OK"),
         ("lease list", "found 1 leases"),
         ("lock /locks/a /bin/echo held", "held"),
-        ("put /app/a 2 --wait-for-watchers", "OK"),
         ("endpoint health", "is healthy"),
         ("status", "replica"),
     ] {
@@ -95,6 +94,9 @@ fn a_replica_serves_every_api_and_is_never_promoted() {
     {
         assert_eq!(status_of(&cluster[r], target), 200, "{target}");
     }
+    let grpc = Grpc::connect(cluster[r].client_addr());
+    let _watcher = watch(&grpc, &[]);
+    run(&cluster, 0, "put /app/a 2 --wait-for-watchers");
     let advice = try_run(&cluster, 0, "doctor").1;
     assert!(advice.contains("has one member") && !advice.contains("promote"), "{advice}");
 
@@ -140,15 +142,15 @@ fn a_replica_keeps_serving_when_it_is_cut_off_and_restarted() {
     let r = cluster.start_replica(0, &[]);
     let record = cluster[r].data_dir().join("member/peers/freshness");
     poll(SETTLE, || record.exists().then_some(())).unwrap();
-    let mut needs_leader =
-        watch(&Grpc::connect(cluster[r].client_addr()), &[("hasleader", "true")]);
+    let grpc = Grpc::connect(cluster[r].client_addr());
+    let mut needs_leader = watch(&grpc, &[("hasleader", "true")]);
     cluster.isolate(r);
     assert_eq!(needs_leader.end().message, "etcdserver: no leader");
     assert!(metric(&cluster[0], "callboard_replica_lag_seconds").unwrap() > 2.0);
     wait_for_output(&cluster, 0, "doctor", "the replica n1 is cut off; its lag is");
 
     cluster[r].terminate();
-    let (_, report) = try_run(&cluster, 0, "put /other 1 --wait-for-watchers=1s");
+    let (_, report) = try_run(&cluster, 0, "put /other 1 --wait-for-watchers --timeout=3s");
     assert!(report.contains("n1"), "{report}");
     let socket = cluster[r].dir().join("notify");
     let (supervisor, mut message) = (UnixDatagram::bind(&socket).unwrap(), [0; 100]);

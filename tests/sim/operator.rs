@@ -27,7 +27,6 @@ pub struct Operator {
 
 impl Operator {
     pub fn new(seed: u64) -> Operator {
-        REPLICAS.set(0);
         let random = Random::of(seed, "operator", 0);
         Operator { random, queue: VecDeque::new(), current: None, waiting: false }
     }

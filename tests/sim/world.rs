@@ -182,6 +182,7 @@ pub struct World {
 
 impl World {
     pub fn new(options: Options) -> World {
+        super::replicas::REPLICAS.set(0);
         let healing = Healing::new(options.seed);
         let settings = Settings::draw(&options);
         let plan = options.plan.clone().unwrap_or_else(|| Plan::draw(options.seed, &settings));

@@ -2,8 +2,6 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use callboard_common::cluster::{REPLICA_AGE_METRIC, REPLICA_LAG_METRIC};
-
 use super::load;
 use crate::{
     metrics::{
@@ -75,13 +73,14 @@ pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duratio
     if published.is_replica() {
         let age = published.freshness.confirmed().map(|moment| moment.age().as_secs_f64());
         let help = "On a replica, the time since it last confirmed that its data was current; infinite if unknown.";
-        page.family(Gauge, REPLICA_AGE_METRIC, help).float(&[], age.unwrap_or(f64::INFINITY));
+        page.family(Gauge, "callboard_replica_data_age_seconds", help)
+            .float(&[], age.unwrap_or(f64::INFINITY));
     }
     if !published.is_leader() || state.membership().replicas().next().is_none() {
         return;
     }
     let help = "On the leader, the time since a replica had every committed write; infinite if it has not had them since the election.";
-    let mut family = page.family(Gauge, REPLICA_LAG_METRIC, help);
+    let mut family = page.family(Gauge, "callboard_replica_lag_seconds", help);
     for replica in state.members().iter().filter(|member| member.is_replica()) {
         let ticks = peers.get(&replica.id).and_then(|peer| peer.lag_ticks());
         let seconds = ticks.map(|ticks| tick.saturating_mul(ticks as u32).as_secs_f64());

@@ -21,7 +21,7 @@ pub use certificates::{Certificate, format_time, unix_now};
 pub use clocks::ClockOffset;
 pub use json::ClusterJson;
 pub use metrics::Metrics;
-pub use replicas::{REPLICA_AGE_METRIC, REPLICA_LAG_METRIC, format_lag};
+pub use replicas::format_lag;
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
 /// The member IDs of the `CORRUPT` alarms with which `callboard migrate` blocks writes: during a

@@ -4,9 +4,9 @@ use super::{ClusterState, MemberState, Role};
 use crate::replica::is_replica;
 
 /// The metric in which the leader reports the lag of each replica.
-pub const REPLICA_LAG_METRIC: &str = "callboard_replica_lag_seconds";
+const REPLICA_LAG_METRIC: &str = "callboard_replica_lag_seconds";
 /// The metric in which a replica reports the age of its data.
-pub const REPLICA_AGE_METRIC: &str = "callboard_replica_data_age_seconds";
+const REPLICA_AGE_METRIC: &str = "callboard_replica_data_age_seconds";
 
 impl MemberState {
     /// Whether the member is a learner that is never promoted, and serves clients.
