@@ -184,6 +184,15 @@ impl PeerRuntime {
             unreachable: Arc::new(unreachable),
             link_changed: Arc::new(link_changed),
             rejected_as_removed: Arc::new(move |peer| {
+                // A replica that was forced to found a new cluster must not stop the old one.
+                if published.state.load().membership().replicas().any(|id| id == peer) {
+                    tracing::warn!(
+                        peer = format!("{peer:x}"),
+                        "a replica no longer lists this member. If it has founded a new cluster, \
+                         both accept writes: stop one of them"
+                    );
+                    return;
+                }
                 // Bitnami's entrypoint script looks for etcd's wording.
                 tracing::error!(
                     peer = format!("{peer:x}"),

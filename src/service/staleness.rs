@@ -15,7 +15,7 @@ use crate::published::Moment;
 pub struct MaxStale {
     bound: Duration,
     /// Whether the bound is `replica-max-stale`, so that the client does not know about it.
-    pub(super) is_implied: bool,
+    pub is_implied: bool,
     /// When the served data was current. `None` if it is not stale.
     served: Mutex<Option<Moment>>,
 }

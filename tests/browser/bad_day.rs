@@ -139,3 +139,16 @@ fn services_show_what_is_missing_or_mistyped() {
     page.click(link("Services"));
     page.wait(link("web, 0 instances"));
 }
+
+#[test]
+fn a_replica_is_shown_with_its_lag_in_time() {
+    let browser = Browser::shared();
+    let mut cluster = Cluster::start(1, &[]);
+    let replica = cluster.start_replica(0, &[]);
+    let page = browser.open(&format!("http://{}/ui/#/cluster", cluster.client(0).addr()));
+    page.wait_until("/replica\\s+\\d\\.\\d s/.test(document.body.innerText)");
+    cluster.isolate(replica);
+    page.wait_text("replica, no leader");
+    page.wait_text("the replica n1 is cut off; its lag is");
+    page.screenshot("cluster-replica");
+}

@@ -211,10 +211,17 @@ fn an_option_lets_etcds_clients_start_against_a_replica_that_is_cut_off() {
         "etcdserver: no leader"
     );
 
+    // Serializable reads need a login too, which no bound applies to.
+    run(&cluster, strict, "--user=web:pw get /app/a --consistency=s");
+
     let token = log_in(r).as_str().unwrap().to_owned();
     let metadata = [("token", &token[..]), ("hasleader", "true")];
     assert_eq!(get(&grpc, &metadata, false).unwrap(), 1);
     assert!(get(&grpc, &[], false).is_err(), "permissions still apply");
+    let probe = pb::RangeRequest { key: "health".into(), ..<_>::default() };
+    let probed =
+        grpc.unary_with::<_, pb::RangeResponse>(&metadata, "/etcdserverpb.KV/Range", &probe);
+    assert_eq!(probed.unwrap_err().code, Some(14), "etcdctl takes a denial for health");
     let gateway = |path, body: &str| {
         let request = Request::new("POST", path).header("Authorization", &token);
         let request = request.header("Grpc-Metadata-hasleader", "true").body(body);
@@ -250,6 +257,7 @@ fn replicas_that_are_frozen_full_or_absent_do_not_hold_up_the_voters() {
     assert_eq!(put(full, 0), 507);
     assert!((0..20).all(|key| put(key % 3, key) < 300));
     assert_eq!(run(&cluster, 0, "alarm list"), "");
+    assert!(!try_run(&cluster, 0, "doctor").1.contains("quota-backend-bytes"));
 
     // The voter's configuration lists no replica.
     let lost = (cluster.leader_among(&[0, 1, 2]) + 1) % 3;
@@ -261,7 +269,7 @@ fn replicas_that_are_frozen_full_or_absent_do_not_hold_up_the_voters() {
 }
 
 #[test]
-fn a_replica_becomes_a_new_cluster_that_the_old_voter_cannot_join() {
+fn a_replica_becomes_a_new_cluster_without_mixing_with_the_old_one() {
     let mut cluster = Cluster::start(1, &[]);
     let r = cluster.start_replica(0, &[]);
     run(&cluster, r, "put /app/a kept");
@@ -274,8 +282,9 @@ fn a_replica_becomes_a_new_cluster_that_the_old_voter_cannot_join() {
     assert!(!run(&cluster, r, "status").contains("replica"));
 
     cluster[0].spawn();
-    cluster[0].wait_exit();
-    assert!(cluster[0].log().contains("permanently removed"));
+    cluster[0].wait_for_log("a replica no longer lists this member");
+    assert_eq!(cluster.get(0, "/app/a").as_deref(), Some("kept"));
+    cluster[0].kill();
     let joined = cluster.join(r, "");
     assert_eq!(cluster.get(joined, "/app/a").as_deref(), Some("new"));
 }

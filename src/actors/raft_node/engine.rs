@@ -194,7 +194,8 @@ impl RaftEngine {
             RaftInput::Propose { id, data, members } => {
                 // The leader checks again, but one that cannot decode the command would not
                 // respond.
-                if let Some(version) = self.missing_version(&data) {
+                let for_replica = || members.then(|| self.missing_version_for_replica(&data))?;
+                if let Some(version) = self.missing_version(&data).or_else(for_replica) {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unsupported(version)));
                 } else if self.unwritable().is_some() {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unwritable));

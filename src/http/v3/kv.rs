@@ -43,7 +43,13 @@ impl RpcHandlers {
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
             self.reject_learner()?;
-            self.api.wait_until_readable(caller).await?;
+            // `etcdctl endpoint health` reads this key, and takes any response for a quorum.
+            let is_implied = caller.max_stale.as_ref().is_some_and(|it| it.is_implied);
+            if is_implied && query.keys.key == "health" {
+                self.api.read_index().await?;
+            } else {
+                self.api.wait_until_readable(caller).await?;
+            }
         }
         let (pages, header) = (&self.api.page_cache, self.header(Revision(0)));
         let cost = |state: &State, query: &V3Range, (): &()| pages.range_cost(state, query);

@@ -76,6 +76,8 @@ pub async fn issue_token(
     };
     let is_replicated = tokio::select! {
         biased;
+        // Its clients could otherwise not even make serializable reads.
+        () = api.cut_off(), if api.published.is_replica() => false,
         accepted = api.fall_back(caller) => accepted.map(|()| false)?,
         replicated = replicate => replicated?,
     };

@@ -63,10 +63,11 @@ fn no_space(state: &ClusterState) -> Problem {
     let problem = |cause: String| {
         Problem::new(Severity::Error, "alarm-nospace", format!("writes are rejected: {cause}"))
     };
-    let quota = state.members.iter().filter_map(|member| member.quota).min();
+    let members = || state.members.iter().filter(|member| !member.is_replica());
+    let quota = members().filter_map(|member| member.quota).min();
     let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
-    let used = state.members.iter().filter_map(MemberState::quota_used).reduce(f64::max);
-    let voters = state.members.iter().filter(|it| it.role != Role::Learner && !it.is_replica());
+    let used = members().filter_map(MemberState::quota_used).reduce(f64::max);
+    let voters = members().filter(|member| member.role != Role::Learner);
     let running = fullest_memory(voters, MemberState::capacity_used)
         .map(|(member, memory, fraction)| (member.label(), memory, fraction));
     let reported = state.members.iter().filter_map(|member| smallest_voter(state, &member.metrics));
@@ -115,7 +116,9 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     if state.alarms.iter().any(|alarm| alarm.kind == "NOSPACE") {
         return Vec::new();
     }
-    let used = state.members.iter().filter_map(|member| Some((member, member.quota_used()?)));
+    // A replica's quota limits only the writes that are sent to it.
+    let members = state.members.iter().filter(|member| !member.is_replica());
+    let used = members.filter_map(|member| Some((member, member.quota_used()?)));
     let Some((member, used)) = used.max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
         return Vec::new();
     };

@@ -10,11 +10,18 @@ use raft::{
     eraftpb::{Message, MessageType},
 };
 
-use super::RaftEngine;
-use crate::types::{Index, MemberId};
+use super::{super::conf_change::membership_change, RaftEngine};
+use crate::{
+    command::MemberChange,
+    types::{Index, MemberId, Version},
+};
 
 /// The number of replicas that receive a snapshot concurrently. With two, a slow one delays no other.
 const SNAPSHOTS_MAX: usize = 2;
+/// The election timeouts of silence after which a receiver no longer counts toward that number.
+const STALLED_TIMEOUTS: u64 = 5;
+/// The first release that knows replicas.
+const FIRST_RELEASE: Version = Version(0, 6, 0);
 /// The unacknowledged entries of all replicas, in bytes.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 /// The ticks for which commit indexes are kept. A lag beyond that is overestimated.
@@ -38,6 +45,17 @@ impl RaftEngine {
     /// the leader, and has seen that.
     pub fn replica_lag(&self, replica: MemberId) -> Option<u64> {
         self.replication.replicas.current_at.get(&replica).map(|at| self.now - at)
+    }
+
+    /// Returns the release that a membership change requires if it adds a replica, and a voter or
+    /// learner is known to run an older one, which would promote it on request.
+    pub(super) fn missing_version_for_replica(&self, proposal: &[u8]) -> Option<Version> {
+        let MemberChange::Add { id, learner: true, .. } = membership_change(proposal)? else {
+            return None;
+        };
+        let members = self.membership.members().iter().filter(|member| !member.is_replica());
+        let oldest = members.filter_map(|member| self.peer_versions.get(&member.id)).min()?;
+        (self.membership.is_replica(id) && *oldest < FIRST_RELEASE).then_some(FIRST_RELEASE)
     }
 
     /// Called on every tick.
@@ -69,10 +87,13 @@ impl RaftEngine {
         let (receiving, mut waiting): (Vec<_>, Vec<_>) =
             self.membership.replicas().partition(is_receiving);
         waiting.retain(|&id| self.awaits_snapshot(id));
+        let patience = STALLED_TIMEOUTS * self.config.election_ticks as u64;
+        let is_active = |id: &&MemberId| self.silent_ticks(**id).is_some_and(|it| it < patience);
+        let active = receiving.iter().filter(is_active).count();
         let admitted_at = &mut self.replication.replicas.admitted_at;
         admitted_at.extend(receiving.iter().map(|&id| (id, self.now)));
         waiting.sort_by_key(|id| admitted_at.get(id).copied());
-        waiting.truncate(SNAPSHOTS_MAX.saturating_sub(receiving.len()));
+        waiting.truncate(SNAPSHOTS_MAX.saturating_sub(active));
         self.node.mut_store().admit_replicas(waiting.iter().map(|id| id.0).collect());
     }
 

@@ -96,8 +96,8 @@ fn the_lag_is_the_age_of_the_oldest_entry_that_a_replica_lacks() {
     assert_eq!(leader.replica_lag(MemberId(id)), Some(7));
 }
 
-#[test]
-fn ten_replicas_take_turns_at_two_snapshots() {
+/// Returns a leader with ten replicas that need a snapshot.
+fn leader_with_empty_replicas() -> RaftEngine {
     let mut leader = member(7, &[7], 10);
     let mut snapshot = SnapshotMetadata { index: APPLIED, term: 1, ..SnapshotMetadata::default() };
     snapshot.set_conf_state(conf_state(leader.membership()));
@@ -106,6 +106,43 @@ fn ten_replicas_take_turns_at_two_snapshots() {
         let fields = Message { index: APPLIED, reject: true, ..Message::default() };
         receive(&mut leader, MessageType::MsgAppendResponse, id, fields);
     }
+    leader
+}
+
+#[test]
+fn replicas_that_stall_during_their_snapshots_make_room() {
+    let (mut leader, mut sent_at) = (leader_with_empty_replicas(), Vec::new());
+    for ticks in 0..70 {
+        tick(&mut leader);
+        // Each falls silent once it is sent its snapshot.
+        for id in (sent_at.len() as u64 + 1..=10).map(replica) {
+            let kind = MessageType::MsgHeartbeatResponse;
+            let messages = receive(&mut leader, kind, id, Message::default());
+            let is_snapshot = |it: &Message| it.get_msg_type() == MessageType::MsgSnapshot;
+            sent_at.extend(messages.iter().any(is_snapshot).then_some(ticks));
+        }
+    }
+    assert_eq!(sent_at, [0, 0, 50, 50]);
+}
+
+#[test]
+fn no_replica_is_added_beside_an_older_release() {
+    let id = MemberId(replica(1));
+    let change = MemberChange::Add { id, peer_urls: Vec::new(), learner: true, learners_max: None };
+    let (id, command) = (ProposalId(1), Command::Members(change));
+    let proposal = Proposal { id, member: MemberId(7), time: UnixNanos(0), command };
+    for (version, is_rejected) in [(Version(0, 5, 0), true), (Version(0, 6, 0), false)] {
+        let (mut voter, data) = (member(7, &[7, 8], 0), rmp_serde::to_vec(&proposal).unwrap());
+        voter.handle(RaftInput::PeerVersion(MemberId(8), version));
+        voter.handle(RaftInput::Propose { id, data: data.into(), members: true });
+        let rejection = RaftEffect::Reject(id, ProposeError::Unsupported(Version(0, 6, 0)));
+        assert_eq!(settle(&mut voter).contains(&rejection), is_rejected);
+    }
+}
+
+#[test]
+fn ten_replicas_take_turns_at_two_snapshots() {
+    let mut leader = leader_with_empty_replicas();
     let mut served = Vec::new();
     for _ in 0..5 {
         let mut messages = Vec::new();
