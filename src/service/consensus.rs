@@ -17,7 +17,7 @@ use crate::{
         raft_node::{Propose, ReadIndex},
     },
     clock::wall_clock,
-    command::Command,
+    command::{AuthChange, AuthInfo, Command, V3Command, V3Op},
     published::{PublishedState, Unavailable},
     storage::apply::Applied,
     types::{MemberId, UnixNanos},
@@ -55,6 +55,18 @@ impl ApiContext {
                 Err(_) => Err(self.timed_out(started)),
             }
         }
+    }
+
+    /// Proposes a change to users or roles on this member's own initiative. Returns whether it had
+    /// an effect.
+    pub(crate) async fn propose_auth_change(
+        &self,
+        caller: Option<AuthInfo>,
+        change: AuthChange,
+    ) -> Result<bool, RequestError> {
+        let command = Command::V3(V3Command { caller, op: V3Op::Auth(change) });
+        let applied = self.propose(command).await?;
+        Ok(matches!(applied, Applied::V3(applied) if applied.result.is_ok()))
     }
 
     fn send_proposal(

@@ -57,14 +57,42 @@ fn a_leftover_guest_role_prevents_enabling_authentication() {
     rpc(addr, "auth/user/add", &json!({"name": "root", "password": "pw"}));
     assert_eq!(put(addr, "/v2/auth/enable", "").status(), 200);
     let root = token(addr, "root");
-    for path in ["auth/enable", "auth/disable"] {
-        assert_eq!(send(addr, &call(&root, path, &json!({}))).status(), 200, "{path}");
-    }
+    assert_eq!(send(addr, &call(&root, "auth/enable", &json!({}))).status(), 200);
+    let disable = as_user(Request::new("DELETE", "/v2/auth/enable"), "root");
+    assert_eq!(send(addr, &disable).status(), 200);
     let rejected = send(addr, &call("", "auth/enable", &json!({}))).text();
     assert!(rejected.contains("role delete guest"), "{rejected}");
     rpc(addr, "auth/role/delete", &json!({"role": "guest"}));
     rpc(addr, "auth/enable", &json!({}));
     assert_eq!(get(addr, "/v2/keys/").status(), 401);
+}
+
+#[test]
+fn anonymous_v2_access_returns_after_maintenance() {
+    let mut server = Server::start(&["--bcrypt-cost=4"]);
+    let addr = server.client_addr();
+    let as_root = |path: &str| send(addr, &call(&token(addr, "root"), path, &json!({})));
+    let enable = || send(addr, &call("", "auth/enable", &json!({}))).status();
+    rpc(addr, "auth/user/add", &json!({"name": "root", "password": "pw"}));
+    assert_eq!(put(addr, "/v2/auth/enable", "").status(), 200);
+
+    assert_eq!(as_root("auth/disable").status(), 200);
+    rpc(addr, "auth/user/add", &json!({"name": "ann", "password": "pw"}));
+    server.restart();
+    assert_eq!(enable(), 200);
+    assert_eq!(get(addr, "/v2/keys/").status(), 200);
+    assert_ne!(send(addr, &call("", "auth/user/list", &json!({}))).status(), 200);
+    let roles = as_root("auth/role/list").text();
+    assert!(roles.ends_with(r#""roles":["guest"]}"#), "{roles}");
+
+    // Access that was not in effect before the maintenance does not appear with its end.
+    let delete = call(&token(addr, "root"), "auth/role/delete", &json!({"role": "guest"}));
+    assert_eq!(send(addr, &delete).status(), 200);
+    assert_eq!(as_root("auth/disable").status(), 200);
+    rpc(addr, "auth/role/add", &json!({"name": "guest"}));
+    let all = json!({"permType": "READWRITE", "key": "Lw==", "range_end": "MA=="});
+    rpc(addr, "auth/role/grant", &json!({"name": "guest", "perm": all}));
+    assert_eq!(enable(), 400);
 }
 
 #[test]

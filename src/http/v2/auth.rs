@@ -38,7 +38,12 @@ use crate::{
         response::{self, ApiResponse},
         routing::{Api, path_tail},
     },
-    service::{ApiContext, access::Confirm, auth::HashError, v2_access::Credentials},
+    service::{
+        ApiContext,
+        access::Confirm,
+        auth::{HashError, guest},
+        v2_access::Credentials,
+    },
     storage::{
         apply::Applied,
         mvcc::auth::{AuthError, AuthState, ROOT, V2AuthOutcome, keys_of_pattern, patterns},
@@ -415,6 +420,7 @@ async fn apply(
                 tracing::warn!(
                     "authentication enabled: v2 clients without credentials have the permissions of the guest role"
                 );
+                guest::delete_records(api).await;
             }
             Ok(answer)
         }

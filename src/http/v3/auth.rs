@@ -28,7 +28,7 @@ use crate::{
     service::{
         access::Confirm,
         auth::{
-            self, SimpleToken, Tokens,
+            self, SimpleToken, Tokens, guest,
             login::{self, LoginError},
         },
         caller::RequestContext,
@@ -62,19 +62,27 @@ impl RpcHandlers {
         _request: AuthEnableRequest,
     ) -> Result<AuthEnableResponse, RpcError> {
         self.api.admin_read_index(caller).await?;
-        let is_open = |auth: &AuthState| !auth.enabled() && auth.has_unrestricted_guest();
-        if self.api.settings.enable_v2 && is_open(self.api.published.state.load().auth()) {
+        if guest::is_leftover(&self.api) {
             return Err(UNRESTRICTED_GUEST);
         }
-        Ok(AuthEnableResponse { header: self.change_auth(caller, AuthChange::Enable).await? })
+        let header = self.change_auth(caller, AuthChange::Enable).await?;
+        guest::delete_records(&self.api).await;
+        Ok(AuthEnableResponse { header })
     }
 
+    /// Disables authentication, so that enabling it again returns to the current state.
     pub async fn auth_disable(
         &self,
         caller: &RequestContext,
         _request: AuthDisableRequest,
     ) -> Result<AuthDisableResponse, RpcError> {
-        Ok(AuthDisableResponse { header: self.change_auth(caller, AuthChange::Disable).await? })
+        self.api.admin_read_index(caller).await?;
+        let suspends_guest = guest::is_in_use(&self.api);
+        let header = self.change_auth(caller, AuthChange::Disable).await?;
+        if suspends_guest {
+            guest::record_suspension(&self.api).await?;
+        }
+        Ok(AuthDisableResponse { header })
     }
 
     /// Returns whether authentication is enabled. Requires no permission, because any client can

@@ -32,6 +32,7 @@ use crate::{
 
 pub mod certificate;
 mod es512;
+pub(crate) mod guest;
 pub mod jwt;
 pub(crate) mod login;
 mod password_cache;

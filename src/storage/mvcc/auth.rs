@@ -154,6 +154,11 @@ impl AuthState {
         self.revision
     }
 
+    /// Returns the auth revision at which authentication was last disabled, or 0.
+    pub fn disabled_at(&self) -> u64 {
+        self.disabled_at
+    }
+
     /// Returns a number that changes whenever users or roles change, or authentication is enabled
     /// or disabled.
     pub fn stamp(&self) -> u64 {
