@@ -3,7 +3,7 @@
 use std::fs;
 
 use sha2::{Digest as _, Sha256};
-use test_support::server::Server;
+use test_support::{http::Request, server::Server};
 
 use crate::harness::{check_session, restore_from, run, run_as_etcdctl, run_with_input};
 
@@ -72,4 +72,37 @@ fn doctor_prints_the_repair_of_a_permission_with_an_empty_key() {
         assert_eq!(as_root(&server, &repair).status, 0, "{repair}");
     }
     assert!(!as_root(&server, "doctor").stdout.contains("empty key"));
+}
+
+#[test]
+fn the_same_password_keeps_the_tokens_unless_they_are_revoked() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    for line in ["user add root:pw", "user add ann:old", "auth enable"] {
+        assert_eq!(run(&server, &line.split(' ').collect::<Vec<_>>()).status, 0, "{line}");
+    }
+    let post = |path: &str, token: &str, body: String| {
+        let request = Request::new("POST", &format!("/v3/auth/{path}")).body(body);
+        server.client().send(&request.header("Authorization", token)).unwrap()
+    };
+    let passwd = |name: &str, flags: &[&str], password: &str| {
+        let args = ["user", "passwd", name, "--interactive=false", "--user=root:pw"];
+        run_with_input(&server, &[&args, flags].concat(), password)
+    };
+    for (flags, current, new, is_kept) in [
+        (&[][..], "old", "old", true),
+        (&["--revoke-tokens"], "old", "old", false),
+        (&[], "old", "new", false),
+        (&["--revoke-tokens"], "new", "newer", false),
+        (&[], "newer", "newer", true),
+    ] {
+        let login = post("authenticate", "", format!(r#"{{"name":"ann","password":"{current}"}}"#));
+        let login: serde_json::Value = serde_json::from_str(&login.text()).unwrap();
+        let output = passwd("ann", flags, new);
+        assert!(output.stdout.starts_with("Password updated"), "{output:?}");
+        assert_eq!(output.stderr.contains("tokens stay valid"), is_kept, "{output:?}");
+        let used = post("user/get", login["token"].as_str().unwrap(), r#"{"name":"ann"}"#.into());
+        assert_eq!(used.status() == 200, is_kept, "{flags:?} {new}");
+    }
+    assert_eq!(passwd("nobody", &["--revoke-tokens"], "pw").status, 1);
+    assert_eq!(run(&server, &["user", "list", "--user=root:pw"]).stdout, "ann\nroot\n");
 }

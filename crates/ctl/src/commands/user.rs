@@ -5,22 +5,30 @@ use std::fmt::Write as _;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    input::{arguments::exactly, password},
+    input::{arguments::exactly, password, quoting::shell_quoted},
     output::{Report, Text, responses::Confirmation, to_json},
+    rpc::RpcError,
     rpc::api::{
         authpb::UserAddOptions,
+        callboardpb::ImportUserRequest,
         etcdserverpb::{
-            AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-            AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
-            AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse,
-            AuthUserRevokeRoleRequest,
+            AuthRoleGetRequest, AuthStatusRequest, AuthUserAddRequest,
+            AuthUserChangePasswordRequest, AuthUserChangePasswordResponse, AuthUserDeleteRequest,
+            AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListRequest,
+            AuthUserListResponse, AuthUserRevokeRoleRequest,
         },
     },
     settings::Program,
 };
 use prost::Message as _;
+use tonic::Code;
 
 use crate::commands::role::Role;
+
+/// The members' default `bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
+/// bcrypt ignores any further bytes.
+const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Manage users
 #[derive(clap::Args, Debug)]
@@ -59,13 +67,21 @@ enum UserCommand {
         args: Vec<String>,
     },
     /// Change a user's password
-    #[command(after_help = "Examples:\n  callboard user passwd alice")]
+    ///
+    /// A different password revokes the user's tokens. The same password does not, unless you pass
+    /// --revoke-tokens.
+    #[command(after_help = "Examples:
+  callboard user passwd alice
+  callboard user passwd alice --revoke-tokens")]
     Passwd {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
         /// Prompt for the password. With --interactive=false, read it from standard input
         #[arg(long, default_value = "true")]
         interactive: bool,
+        /// Revoke the user's tokens and end its streams, even if the password stays the same
+        #[arg(long)]
+        revoke_tokens: bool,
     },
     /// Grant a role to a user
     #[command(after_help = "Examples:\n  callboard user grant-role alice reader")]
@@ -111,7 +127,7 @@ pub async fn run(context: &Context, args: UserArgs) -> Result<(), CommandError> 
             let [] = exactly(args, "user list command requires no arguments")?;
             context.print(&UserList(context.call(AuthUserListRequest {}).await?))
         }
-        UserCommand::Passwd { args, interactive } => {
+        UserCommand::Passwd { args, interactive, revoke_tokens } => {
             let [name] = exactly(args, "user passwd command requires user name as its argument")?;
             let password = new_password(context.program, &name, interactive)?;
             if password.is_empty() {
@@ -119,9 +135,11 @@ pub async fn run(context: &Context, args: UserArgs) -> Result<(), CommandError> 
                 return Err(CommandError::arguments("empty password"));
             }
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
-            let response = context.call(request).await?;
-            let message = "Password updated".to_owned();
-            context.print(&Confirmation { message, header: response.header, response })
+            if revoke_tokens {
+                change_password_and_revoke(context, request).await
+            } else {
+                change_password(context, request).await
+            }
         }
         UserCommand::GrantRole { args } => {
             let error = "user grant command requires user name and role name as its argument";
@@ -162,6 +180,65 @@ async fn add(context: &Context, args: AddArgs) -> Result<(), CommandError> {
     let options = Some(UserAddOptions { no_password: args.no_password });
     let request = AuthUserAddRequest { name, password, options, ..Default::default() };
     let response = context.call(request).await?;
+    context.print(&Confirmation { message, header: response.header, response })
+}
+
+/// Sets a password, and reports if that has changed nothing.
+async fn change_password(
+    context: &Context,
+    request: AuthUserChangePasswordRequest,
+) -> Result<(), CommandError> {
+    // Every change to a user raises the auth revision. etcd 3.4 does not report it.
+    let auth_revision = async || {
+        let status = context.call(AuthStatusRequest {}).await;
+        status.ok().map(|status| status.auth_revision)
+    };
+    let before = if context.program == Program::Callboard { auth_revision().await } else { None };
+    let name = shell_quoted(&request.name);
+    let response = context.call(request).await?;
+    let is_unchanged = before.is_some() && auth_revision().await == before;
+    let message = if is_unchanged && context.output.is_human_readable {
+        "Password unchanged"
+    } else {
+        "Password updated" // scripts expect etcdctl's output
+    };
+    let message = message.to_owned();
+    context.print(&Confirmation { message, header: response.header, response })?;
+    if is_unchanged {
+        context.note(format_args!(
+            "the password is the same as before, so the user's tokens stay valid; to revoke them, \
+             run `callboard user passwd {name} --revoke-tokens`"
+        ));
+    }
+    Ok(())
+}
+
+/// Sets a password under a new hash. Tokens and streams are bound to the old one.
+async fn change_password_and_revoke(
+    context: &Context,
+    request: AuthUserChangePasswordRequest,
+) -> Result<(), CommandError> {
+    if request.password.len() > PASSWORD_BYTES_MAX {
+        let message = format!("password length exceeds {PASSWORD_BYTES_MAX} bytes");
+        return Err(CommandError::input(message));
+    }
+    let password_hash = bcrypt::hash(&request.password, BCRYPT_COST)
+        .map_err(|error| CommandError::failure(format!("cannot hash the password: {error}")))?;
+    let name = request.name.clone();
+    context.call(AuthUserGetRequest { name: name.clone() }).await?; // an import would create it
+    let (client, timeout) = (context.client().await?, context.global.command_timeout());
+    let response = match client.call(ImportUserRequest { name, password_hash }, timeout).await {
+        // etcd revokes the tokens whenever a password is set.
+        Err(RpcError::Rejected { code: Code::Unimplemented, .. }) => context.call(request).await?,
+        imported => {
+            let header = imported?.header;
+            // A member with a higher bcrypt-cost hashes the password again. This fails if the
+            // command has just replaced its own password.
+            _ = context.call(request).await;
+            AuthUserChangePasswordResponse { header }
+        }
+    };
+    let message = "Password updated, and tokens revoked".to_owned();
     context.print(&Confirmation { message, header: response.header, response })
 }
 
