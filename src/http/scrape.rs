@@ -270,6 +270,10 @@ fn limits(page: &mut Page, api: &ApiContext) {
     let mut family = page.family(Counter, "callboard_connections_refused_total", help);
     family.sample(&[("beyond", "listener")], load(&connections.rejected_by_listener));
     family.sample(&[("beyond", "address")], load(&connections.rejected_by_address));
+    let help = "Client connections rejected because the member lacks a resource.";
+    let mut family = page.family(Counter, "callboard_connections_starved_total", help);
+    family.sample(&[("resource", "open-files")], load(&connections.rejected_for_files));
+    family.sample(&[("resource", "memory")], load(&connections.rejected_for_memory));
     let classes = RequestClass::ALL.map(|class| (class.name(), limits.class(class)));
     let help = "Requests in flight, by class.";
     let mut family = page.family(Gauge, "callboard_requests_under_way", help);

@@ -9,7 +9,7 @@ use std::{
 
 use callboard_common::{
     activity::ClientOrder,
-    diagnostics::overload::{DiskLoad, LARGE_WRITES, remedy},
+    diagnostics::overload::{CONNECTION_MEMORY, DiskLoad, LARGE_WRITES, OPEN_FILES, remedy},
 };
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -35,7 +35,7 @@ impl RejectionLog {
         let mut reports = Vec::new();
         for (option, total) in totals {
             let last = self.reported.get(&option);
-            let rejected = total - last.map_or(0, |(total, _)| *total);
+            let rejected = total.saturating_sub(last.map_or(0, |(total, _)| *total));
             if rejected > 0 && last.is_none_or(|(_, at)| self.checks >= at + CHECKS_PER_LINE) {
                 self.reported.insert(option.clone(), (total, self.checks));
                 reports.push((option, rejected));
@@ -100,8 +100,13 @@ pub fn record_change(api: &ApiContext, option: &str) {
 fn totals(api: &ApiContext) -> BTreeMap<String, u64> {
     let (limits, connections) = (&api.limits, &api.limits.connections);
     let classes = RequestClass::ALL.map(|class| (class.option(), limits.class(class).rejected()));
+    let by_listener = connections.rejected_by_listener.load(Ordering::Relaxed);
+    let for_files = connections.rejected_for_files.load(Ordering::Relaxed);
+    let for_memory = connections.rejected_for_memory.load(Ordering::Relaxed);
     let others = [
-        ("max-connections", connections.rejected_by_listener.load(Ordering::Relaxed)),
+        ("max-connections", by_listener.saturating_sub(for_files + for_memory)),
+        (OPEN_FILES, for_files),
+        (CONNECTION_MEMORY, for_memory),
         ("max-connections-per-address", connections.rejected_by_address.load(Ordering::Relaxed)),
         (LARGE_WRITES, limits.large_writes_rejected.load(Ordering::Relaxed)),
     ];

@@ -127,7 +127,9 @@ impl ClientOrder {
     /// Returns the order that puts first the client that uses most of what `option` limits.
     pub fn of_option(option: &str) -> ClientOrder {
         match option {
-            "max-connections" | "max-connections-per-address" => ClientOrder::Connections,
+            "max-connections" | "max-connections-per-address" | "open-files" | "memory" => {
+                ClientOrder::Connections
+            }
             "max-requests-held" => ClientOrder::Watches,
             "mailbox-large-reads" => ClientOrder::Queued,
             _ => ClientOrder::Load,

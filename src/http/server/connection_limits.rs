@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::SetConnectionLimits;
 use crate::service::limits::connections::{
@@ -39,6 +39,9 @@ impl ListenerLimiters {
         metrics: Arc<ConnectionMetrics>,
     ) -> Arc<ConnectionLimiter> {
         let limiter = ConnectionLimiter::new(0, None, metrics);
+        if !is_probes {
+            limiter.set_ceiling(self.ceiling);
+        }
         self.listeners.push(Listener { limiter: Arc::clone(&limiter), is_probes, is_tcp });
         limiter
     }
@@ -49,8 +52,21 @@ impl ListenerLimiters {
             if *is_probes {
                 limiter.set_limits(PROBES_MAX, per_address.map(|_| PROBES_PER_ADDRESS));
             } else {
-                limiter.set_limits(limits.max.min(self.ceiling), per_address);
+                limiter.set_limits(limits.max, per_address);
             }
+        }
+    }
+
+    /// Applies the limits at startup, and reports if `open_files`, the open file limit, is too low.
+    pub(super) fn start(&self, limits: SetConnectionLimits, open_files: u64) {
+        const MESSAGE: &str = "max-connections is capped by the open file limit; to accept more \
+            connections, raise LimitNOFILE under systemd, or `ulimit -Hn`";
+        self.apply(limits);
+        let listeners = self.listeners.iter().filter(|listener| !listener.is_probes).count();
+        if limits.max > self.ceiling.saturating_mul(listeners) {
+            warn!(limit = self.ceiling, open_files, "{MESSAGE}");
+        } else if limits.max > self.ceiling {
+            info!(limit = self.ceiling, open_files, "{MESSAGE}"); // several listeners share the files
         }
     }
 

@@ -175,7 +175,8 @@ impl Handler<Start> for HttpServer {
         let probes_count = start.probes.len() + count_unix(ListenerKind::Probes);
         let http_count = start.http.len() + count_unix(ListenerKind::Http);
         let clients_count = start.clients.len() + count_unix(ListenerKind::Clients) + http_count;
-        let files = fit_connections(usize::MAX, files_max());
+        let open_files = files_max();
+        let files = fit_connections(usize::MAX, open_files);
         // A reload may raise the limits, so the workers are sized for the highest possible ones.
         let ceiling = connections_per_listener(CONNECTIONS_MAX, files, clients_count, probes_count);
         self.limiters = ListenerLimiters::new(ceiling);
@@ -217,7 +218,7 @@ impl Handler<Start> for HttpServer {
         }
         let (max, per_address) =
             (self.api.settings.max_connections, self.api.settings.max_connections_per_address);
-        self.limiters.apply(SetConnectionLimits { max, per_address });
+        self.limiters.start(SetConnectionLimits { max, per_address }, open_files);
         let mut server = Server::build()
             .workers(workers)
             .max_concurrent_connections(total.div_ceil(workers))

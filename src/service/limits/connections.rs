@@ -18,6 +18,10 @@ pub struct ConnectionMetrics {
     pub open: AtomicUsize,
     /// Connections closed because of the per-listener limit.
     pub rejected_by_listener: AtomicU64,
+    /// Those of them for which the open file limit had lowered that limit.
+    pub rejected_for_files: AtomicU64,
+    /// Those of them for which a lack of memory had lowered that limit.
+    pub rejected_for_memory: AtomicU64,
     /// Connections closed because of the per-address limit.
     pub rejected_by_address: AtomicU64,
 }
@@ -33,6 +37,8 @@ pub struct ConnectionLimiter {
 #[derive(Debug, Default)]
 struct Open {
     max: usize,
+    /// The most connections that the open file limit allows.
+    ceiling: Option<usize>,
     /// The per-address limit. If `None`, only the listener's limit applies.
     per_address: Option<usize>,
     all: usize,
@@ -63,12 +69,17 @@ impl ConnectionLimiter {
         (open.max, open.per_address) = (max, per_address);
     }
 
+    /// Sets the most connections that the open file limit allows, whatever the other limits are.
+    pub fn set_ceiling(&self, ceiling: usize) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).ceiling = Some(ceiling);
+    }
+
     /// Registers a connection. Returns `None` if a limit is reached.
     pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
         self.acquire_up_to(address, usize::MAX)
     }
 
-    /// Like [`Self::acquire`], with a further limit on the listener's connections.
+    /// Like [`Self::acquire`], with the limit that memory sets on the listener's connections.
     pub fn acquire_up_to(
         self: &Arc<Self>,
         address: IpAddr,
@@ -76,7 +87,14 @@ impl ConnectionLimiter {
     ) -> Option<ConnectionPermit> {
         let address = limit_key(address);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.all >= open.max.min(max) {
+        let lacks_files = open.ceiling.is_some_and(|ceiling| open.all >= ceiling);
+        if lacks_files || open.all >= open.max.min(max) {
+            // Raising the option helps only if nothing else is exhausted.
+            if lacks_files {
+                self.metrics.rejected_for_files.fetch_add(1, Ordering::Relaxed);
+            } else if open.all >= max {
+                self.metrics.rejected_for_memory.fetch_add(1, Ordering::Relaxed);
+            }
             self.metrics.rejected_by_listener.fetch_add(1, Ordering::Relaxed);
             return None;
         }
@@ -168,6 +186,25 @@ mod tests {
         free.set_limits(10, Some(3));
         assert!(free.acquire("::1".parse().unwrap()).is_none(), "earlier connections count");
         assert!(free.acquire("192.0.2.1".parse().unwrap()).is_some());
+    }
+
+    #[test]
+    fn a_rejection_is_attributed_to_the_limit_that_is_reached() {
+        for (max, ceiling, memory, expected) in
+            [(1, 9, 9, [1, 0, 0]), (9, 1, 9, [1, 1, 0]), (1, 1, 9, [1, 1, 0]), (9, 9, 1, [1, 0, 1])]
+        {
+            let metrics = Arc::<ConnectionMetrics>::default();
+            let limiter = ConnectionLimiter::new(max, None, Arc::clone(&metrics));
+            limiter.set_ceiling(ceiling);
+            let permits = [(); 2].map(|()| limiter.acquire_up_to([127, 0, 0, 1].into(), memory));
+            assert_eq!(permits.iter().flatten().count(), 1);
+            let counters = [
+                &metrics.rejected_by_listener,
+                &metrics.rejected_for_files,
+                &metrics.rejected_for_memory,
+            ];
+            assert_eq!(counters.map(|counter| counter.load(Ordering::Relaxed)), expected);
+        }
     }
 
     #[test]

@@ -83,18 +83,25 @@ pub fn open_files(state: &ClusterState) -> Vec<Problem> {
             let members: Vec<&MemberState> = limits.iter().map(|(member, ..)| *member).collect();
             let (_, open, limit) = limits[0];
             let message = format!("{} {what}: {open} of {limit} are open", names(&members));
-            let service = service(&members);
-            let folder = format!("/etc/systemd/system/{service}.service.d");
-            let command = format!(
-                "mkdir -p {folder} && printf '[Service]\\nLimitNOFILE={OPEN_FILES}\\n' > \
-                 {folder}/files.conf && systemctl daemon-reload && systemctl restart {service}"
-            );
+            let command = raise_open_file_limit(&members);
             Problem::new(severity, "open-files", message)
                 .because("Each connection needs a file descriptor")
                 .on(members, command)
         },
     );
     problems.collect()
+}
+
+/// Returns the command that raises the members' open file limit to at least twice its value.
+pub(super) fn raise_open_file_limit(members: &[&MemberState]) -> String {
+    let limits = members.iter().filter_map(|member| member.metrics.value("process_max_fds"));
+    let limit = limits.map(|limit| 2.0 * limit).fold(OPEN_FILES, f64::max);
+    let service = service(members);
+    let folder = format!("/etc/systemd/system/{service}.service.d");
+    format!(
+        "mkdir -p {folder} && printf '[Service]\\nLimitNOFILE={limit}\\n' > \
+         {folder}/files.conf && systemctl daemon-reload && systemctl restart {service}"
+    )
 }
 
 /// The audit log should not drop requests.

@@ -3,6 +3,7 @@
 use super::{
     Problem, Severity,
     events::{Events, affected_members, describe, events, explained},
+    load::raise_open_file_limit,
     names,
     options::{Activation, has_sources},
 };
@@ -14,10 +15,16 @@ use crate::{
 const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
 const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
 const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
+/// The part of those rejections that a lack of a resource has caused.
+const STARVED_CONNECTIONS: &str = "callboard_connections_starved_total";
 const REJECTIONS_BEFORE_CHANGE: &str = "callboard_config_rejections_before_change";
 
 /// Stands in for an option when large writes time out waiting for a permit, which none controls.
 pub const LARGE_WRITES: &str = "large-writes";
+/// Stands in for an option when connections are rejected because of the open file limit.
+pub const OPEN_FILES: &str = "open-files";
+/// Stands in for an option when connections are rejected for lack of memory.
+pub const CONNECTION_MEMORY: &str = "memory";
 
 /// The fraction of a mailbox at which action is needed.
 const USED_MAX: f64 = 0.8;
@@ -61,6 +68,11 @@ impl DiskLoad {
 pub fn remedy(option: &str, disk: DiskLoad) -> String {
     if option == LARGE_WRITES {
         "large values arrive faster than the disks or the network take them".to_owned()
+    } else if option == OPEN_FILES {
+        "the limit on open files is reached; raise LimitNOFILE under systemd, or `ulimit -Hn`"
+            .to_owned()
+    } else if option == CONNECTION_MEMORY {
+        "there is no memory for more connections; add memory or reduce the load".to_owned()
     } else if disk.limits(option) {
         format!("the disk is the bottleneck, so raising {option} will not help")
     } else {
@@ -138,8 +150,16 @@ fn rejections<'a>(
     counter: &str,
     only: Option<(&str, &str)>,
 ) -> Vec<Events<'a>> {
+    let starved = [OPEN_FILES, CONNECTION_MEMORY]
+        .map(|resource| events(state, STARVED_CONNECTIONS, Some(("resource", resource))));
     let mut events = events(state, counter, only);
     events.retain_mut(|events| {
+        for part in starved.iter().flatten().filter(|_| option == "max-connections") {
+            if std::ptr::eq(part.member, events.member) {
+                events.total -= part.total;
+                events.new -= part.new;
+            }
+        }
         let before = events.member.metrics.labelled(REJECTIONS_BEFORE_CHANGE, "option", option);
         events.total -= before.unwrap_or_default();
         events.total > 0.0 || events.new > 0.0
@@ -162,6 +182,8 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
     let class = |class, what, option| (REQUEST_REJECTIONS, Some(("class", class)), what, option);
     let beyond =
         |limit, what, option| (CONNECTION_REJECTIONS, Some(("beyond", limit)), what, option);
+    let starved =
+        |resource| (STARVED_CONNECTIONS, Some(("resource", resource)), "connections", resource);
     let limits = [
         class("leases", "lease requests", "max-requests-leases"),
         class("writes", "writes", "max-requests-writes"),
@@ -172,6 +194,8 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
         class("keep-alives", "keep-alive streams", "max-requests-held"),
         (RESPONSE_REJECTIONS, None, "large responses", "max-response-bytes"),
         beyond("listener", "connections", "max-connections"),
+        starved(OPEN_FILES),
+        starved(CONNECTION_MEMORY),
         beyond("address", "connections from one address", "max-connections-per-address"),
     ];
     let problems = limits.into_iter().filter_map(|(metric, only, what, option)| {
@@ -201,6 +225,13 @@ fn with_remedy(
     problem.message += &remedy(option, slow_disk.unwrap_or_default());
     if slow_disk.is_some() || option == LARGE_WRITES {
         return problem.on(members, "iostat -x 1 3");
+    }
+    if option == OPEN_FILES {
+        let command = raise_open_file_limit(&members);
+        return problem.on(members, command);
+    }
+    if option == CONNECTION_MEMORY {
+        return problem.client("clients");
     }
     if !members.iter().all(|member| has_sources(member)) {
         let reload = "If the member uses a configuration file, change the option there and run \

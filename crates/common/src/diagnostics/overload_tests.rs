@@ -105,3 +105,19 @@ fn rejections_before_an_option_was_changed_do_not_count() {
         assert!(found(12).concat().contains("has rejected 3 "), "{:?}", found(12));
     }
 }
+
+#[test]
+fn rejected_connections_are_blamed_on_the_limit_that_was_reached() {
+    let refused = "callboard_connections_refused_total{beyond=\"listener\"} 9";
+    for (resource, count, advice, blames_option) in [
+        ("open-files", 9, "LimitNOFILE=131072", false),
+        ("open-files", 4, "LimitNOFILE=131072", true),
+        ("memory", 9, "add memory", false),
+    ] {
+        let starved =
+            format!("callboard_connections_starved_total{{resource=\"{resource}\"}} {count}");
+        let found = described(&cluster(&[refused, &starved, "process_max_fds 65536"])).concat();
+        assert!(found.contains(advice), "{found}");
+        assert_eq!(found.contains("raise max-connections"), blames_option, "{found}");
+    }
+}
