@@ -43,7 +43,7 @@ pub struct AuditWriter {
 impl AuditWriter {
     /// Opens the file, or creates it with owner-only permissions.
     pub fn open(config: AuditLogConfig, metrics: Arc<AuditMetrics>) -> io::Result<AuditWriter> {
-        let file = options().open(&config.path)?;
+        let file = open(&options(), &config.path)?;
         let (len, is_torn) = end_of(&file)?;
         Ok(AuditWriter {
             config,
@@ -180,7 +180,7 @@ impl AuditWriter {
     fn shift(&mut self) -> io::Result<()> {
         if !self.is_at_path()? {
             // The file was moved or removed, so there is nothing to rename.
-            self.file = options().open(&self.config.path)?;
+            self.file = open(&options(), &self.config.path)?;
             (self.len, self.is_torn) = end_of(&self.file)?;
             return Ok(());
         }
@@ -190,7 +190,7 @@ impl AuditWriter {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {} // left over from an interrupted rotation
         }
-        let file = options().create_new(true).open(&new)?;
+        let file = open(options().create_new(true), &new)?;
         if let Err(error) = self.rename_old().and_then(|()| fs::rename(&new, &self.config.path)) {
             _ = fs::remove_file(&new);
             return Err(error);
@@ -240,6 +240,10 @@ fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).create(true).append(true).mode(0o600);
     options
+}
+
+fn open(options: &OpenOptions, path: &std::path::Path) -> io::Result<File> {
+    options.open(path).inspect(|_| callboard_common::file_owner::hand_over(path))
 }
 
 /// Returns the length of a file, and whether its last line is incomplete because a process died

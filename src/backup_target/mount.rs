@@ -85,6 +85,7 @@ impl MountGuard {
         {
             tracing::warn!(%error, "cannot record the mount point of the backup directory");
         }
+        callboard_common::file_owner::hand_over(&self.record);
         Some(found)
     }
 }

@@ -7,6 +7,8 @@ use std::{
     sync::Arc,
 };
 
+use callboard_common::file_owner::hand_over;
+
 use super::mount::MountGuard;
 use crate::storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, Operation, RealDisk};
 
@@ -29,7 +31,9 @@ fn failed(operation: Operation, path: &Path, source: io::Error) -> DiskError {
 impl Disk for SharedDisk {
     fn create_dir(&self, path: &Path) -> Result<(), DiskError> {
         self.mounted()?;
+        let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
         let created = fs::DirBuilder::new().recursive(true).mode(0o770).create(path);
+        missing.into_iter().rev().for_each(hand_over);
         created.map_err(|error| failed(Operation::CreateDir, path, error))
     }
 
@@ -38,6 +42,7 @@ impl Disk for SharedDisk {
         let disk = self.mounted()?;
         let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o660).open(path);
         created.map_err(|error| failed(Operation::Create, path, error))?;
+        hand_over(path);
         disk.open(path)
     }
 

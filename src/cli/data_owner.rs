@@ -1,6 +1,18 @@
-//! Tells whether a data directory belongs to a member or a proxy, and whether it holds a store.
+//! Tells whether a data directory belongs to a member or a proxy, whether it holds a store, and
+//! whether another user has left files in it.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use callboard_client::input::quoting::shell_quoted;
+use rustix::{
+    fs::{Access, access},
+    io::Errno,
+    process::{getegid, geteuid},
+};
 
 /// The kind of process that a data directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +42,32 @@ pub(super) fn holds_store(dir: &Path) -> bool {
     let mut files = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     dir.join("member/snap/db").exists()
         || files.any(|file| file.path().extension().is_some_and(|it| it == "snap" || it == "wal"))
+}
+
+/// Returns the end of an error message if the member cannot use some of its files because they
+/// belong to another user.
+pub(super) fn ownership_hint(data_dir: &Path) -> Option<String> {
+    let path = ["lock", "format", "member", "fixtures"]
+        .into_iter()
+        .find_map(|name| find_foreign_file(&data_dir.join(name)))?;
+    Some(format!(
+        "; {} belongs to another user, as after a run as root; to repair that, run as root: \
+         chown -R {}:{} {}",
+        path.display(),
+        geteuid().as_raw(),
+        getegid().as_raw(),
+        shell_quoted(&data_dir.to_string_lossy()),
+    ))
+}
+
+fn find_foreign_file(path: &Path) -> Option<PathBuf> {
+    let metadata = fs::symlink_metadata(path).ok()?;
+    let is_denied = access(path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS);
+    if is_denied && metadata.uid() != geteuid().as_raw() && !path.ends_with("lost+found") {
+        return Some(path.to_owned());
+    }
+    let entries = fs::read_dir(path).ok().filter(|_| metadata.is_dir())?;
+    entries.flatten().find_map(|entry| find_foreign_file(&entry.path()))
 }
 
 #[cfg(test)]

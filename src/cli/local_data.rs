@@ -60,6 +60,7 @@ impl LocalData for StoredData {
             }
         }
         super::memory_check::warn_if_full(&loaded.state);
+        callboard_common::file_owner::follow(&request.data_dir);
         let (notices, cluster) = (loaded.notice_lines(), new_cluster(request)?);
         let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
         let RestoredMember { cluster, member, state } =

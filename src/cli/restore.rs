@@ -144,6 +144,7 @@ impl MemberArgs {
         dir: &Path,
     ) -> Result<RestoredMember, MemberInitError> {
         memory_check::warn_if_full(&state);
+        callboard_common::file_owner::follow(dir);
         let token = &self.initial_cluster_token;
         let bump_revision = self.bump_revision;
         let cluster = NewCluster { members, own, token, seed, bump_revision };

@@ -22,6 +22,7 @@ pub(super) struct RevertAdoptionArgs {
 }
 
 pub(super) fn run(args: &RevertAdoptionArgs, streams: &mut StdStreams<'_>) -> ToolResult {
+    callboard_common::file_owner::follow(&args.dir);
     let reverted = adoption::revert(Arc::new(RealDisk), &args.dir, args.wal_dir.as_deref())?;
     streams.print(&format!(
         "{} belongs to etcd again. Revert all other adopted members before you start it.\n\

@@ -5,7 +5,9 @@ use std::{
     env, ffi::OsString, fs, io, os::unix::process::CommandExt as _, path::Path, process::Command,
 };
 
-use super::data_owner::DataOwner;
+use callboard_common::file_owner;
+
+use super::data_owner::{DataOwner, ownership_hint};
 use super::proxy::{self, ProxyError};
 use super::startup::{load_config, verify_new_member_with_retries, with_logging};
 use super::{StdStreams, help};
@@ -22,8 +24,8 @@ const NAME_FILE: &str = "/proc/self/comm";
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
 enum ServeError {
-    #[error(transparent)]
-    Member(Box<node::RunError>),
+    #[error("{error}{hint}")]
+    Member { error: Box<node::RunError>, hint: String },
     #[error(transparent)]
     Proxy(#[from] ProxyError),
     #[error("cannot restart the process: {0}")]
@@ -70,6 +72,7 @@ pub(super) fn run(
         streams.print_error_with_notices(&loaded.notices, &error);
         return error.exit_status().code();
     }
+    file_owner::follow(&loaded.config.data_dir);
     let (file, sources) = (loaded.file.take(), loaded.sources.clone());
     with_logging(loaded, streams, |config, telemetry| serve(config, file, &sources, telemetry))
 }
@@ -83,9 +86,11 @@ fn serve(
     if config.proxy != ProxyMode::Off {
         return Ok(proxy::run_for_members(config, telemetry)?);
     }
-    match node::run(config, file, sources, telemetry)
-        .map_err(|error| ServeError::Member(Box::new(error)))?
-    {
+    let failed = |error| {
+        let hint = ownership_hint(&config.data_dir).unwrap_or_default();
+        ServeError::Member { error: Box::new(error), hint }
+    };
+    match node::run(config, file, sources, telemetry).map_err(failed)? {
         RunOutcome::Stopped => Ok(()),
         RunOutcome::Restart => Err(ServeError::Restart(restart())),
         RunOutcome::Proxy(urls) => Ok(proxy::run_for_full_cluster(config, &urls)?),

@@ -82,6 +82,7 @@ impl Output {
             LogOutput::File(path) => {
                 // Append mode lets logrotate truncate the file.
                 let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
+                callboard_common::file_owner::hand_over(path);
                 let path = path.display().to_string();
                 Box::new(file.map_err(|error| TelemetryError::Open { path, error })?)
             }

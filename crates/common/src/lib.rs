@@ -7,6 +7,7 @@ pub mod client_options;
 pub mod cluster;
 pub mod diagnostics;
 pub mod dns;
+pub mod file_owner;
 pub mod go_values;
 pub mod http1;
 pub mod key_lease;

@@ -157,9 +157,8 @@ pub(super) fn read(
         access
             .map_err(|errno| AdoptionError::Access { path: path.clone(), error: errno.into() })?;
     }
-    if let Some(owner) =
-        stat(&database).ok().map(|it| it.st_uid).filter(|&it| it != geteuid().as_raw())
-    {
+    let creator = callboard_common::file_owner::owner().unwrap_or_else(|| geteuid().as_raw());
+    if let Some(owner) = stat(&database).ok().map(|it| it.st_uid).filter(|&it| it != creator) {
         member.notices.push(format!(
             "etcd's files belong to user {owner}, but this process runs as another; files that it \
              creates will not be accessible to that user"

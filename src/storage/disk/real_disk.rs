@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use callboard_common::file_owner::hand_over_at;
 use rustix::fs::{
     Advice, AtFlags, CWD, Dir, FallocateFlags, FileType, FlockOperation, Mode, OFlags, Stat,
     fadvise, fallocate, flock, fstat, linkat, mkdirat, openat, renameat, statat, unlinkat,
@@ -49,7 +50,11 @@ impl Location {
 
     fn open(&self, flags: OFlags) -> io::Result<File> {
         let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(FILE_MODE));
-        Ok(retry_on_intr(|| openat(self.base(), &self.path, flags, mode))?.into())
+        let file = retry_on_intr(|| openat(self.base(), &self.path, flags, mode))?;
+        if flags.contains(OFlags::CREATE) {
+            hand_over_at(self.base(), &self.path);
+        }
+        Ok(file.into())
     }
 
     fn stat(&self) -> io::Result<Stat> {
@@ -66,6 +71,9 @@ impl Location {
             }
             (created, _) => created,
         };
+        if created.is_ok() {
+            hand_over_at(self.base(), &self.path);
+        }
         let is_dir = || self.stat().is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_dir());
         created.or_else(|errno| if is_dir() { Ok(()) } else { Err(errno.into()) })
     }

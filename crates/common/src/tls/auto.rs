@@ -59,6 +59,7 @@ pub fn self_signed(
     let params = params(hosts, years, now).map_err(setting_error)?;
     let certificate = params.self_signed(&key).map_err(setting_error)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(dir_error)?;
+    dir.parent().into_iter().chain([dir]).for_each(crate::file_owner::hand_over);
     let (certificate, key) = (certificate.pem(), key.serialize_pem());
     KeyPairFiles { cert: (&files.cert_file, &certificate), key: (&files.key_file, &key) }
         .replace()

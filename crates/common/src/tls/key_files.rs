@@ -69,6 +69,7 @@ fn temporary(path: &Path) -> PathBuf {
 
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    crate::file_owner::hand_over(path);
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
