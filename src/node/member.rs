@@ -19,9 +19,10 @@ use super::{
     system,
 };
 use crate::{
-    config::{Config, ConfigFile},
+    config::{Config, ConfigFile, Url},
     http::{
         self,
+        cors::Cors,
         server::{HttpServer, unix::SocketFile},
     },
     metrics::Metrics,
@@ -146,6 +147,7 @@ impl<'a> RunningMember<'a> {
         if has_data || api.published.state.load().revision > Revision(1) {
             api.monitoring.activity.watchers.record_restart();
         }
+        warn_of_open_access(self.config, api);
         let raft_node = runtime.actors.raft_node.clone();
         client_arbiter.spawn(freshness::track(Arc::clone(api), raft_node, &runtime.locked));
         let (start, socket_files) = ports.into_client_ports().await;
@@ -226,6 +228,24 @@ fn connect_peer_port(config: &Config, runtime: &MemberRuntime, api: &Arc<ApiCont
         runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
     }
     runtime.peering.connect_api(api);
+}
+
+/// Warns if authentication is disabled, and the options do not protect the keys as they may seem to.
+fn warn_of_open_access(config: &Config, api: &ApiContext) {
+    if api.require_members().is_err() || api.published.state.load().auth().enabled() {
+        return;
+    }
+    // A page of another origin cannot present a certificate, or reach a Unix socket.
+    let needs_certificate = config.client_tls.serving.client_cert_auth;
+    let is_reachable =
+        |url: &Url| !(url.scheme().is_unix() || (url.scheme().is_tls() && needs_certificate));
+    let mut urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+    if Cors::new(&config.cors).allows_any() && urls.any(is_reachable) {
+        tracing::warn!(
+            "any web page can read and change all keys through a browser that can reach this \
+             member; set --cors=none, or enable authentication"
+        );
+    }
 }
 
 /// Starts the periodic tasks of the APIs on the current thread.

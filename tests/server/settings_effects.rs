@@ -102,3 +102,25 @@ fn a_stalled_log_output_blocks_no_request() {
     thread::spawn(move || io::copy(&mut &pipe, &mut io::sink()));
     server.wait_for_log("dropped log lines");
 }
+
+#[test]
+fn a_member_that_is_open_to_web_pages_warns_at_startup() {
+    for (flags, has_warning) in [(&[][..], true), (&["--cors=none"], false)] {
+        let server = Server::start(flags);
+        server.wait_for_log("ready to serve");
+        assert_eq!(server.log().contains("any web page can"), has_warning, "{flags:?}");
+    }
+}
+
+#[test]
+fn the_open_file_limit_is_named_at_startup_and_when_it_is_reached() {
+    let mut server = Server::prepare(&[]);
+    let binary = env!("CARGO_BIN_EXE_callboard");
+    server.set_command("sh", &["-c", r#"ulimit -n 200 && exec "$0" "$@""#, binary, "serve"]);
+    let server = server.started();
+    server.wait_for_log(r#""limit":100,"open_files":200"#);
+    let connect = |_| std::net::TcpStream::connect(server.client_addr()).unwrap();
+    let _connections: Vec<_> = (0..110).map(connect).collect();
+    server.wait_for_log("rejecting load; the limit on open files is reached");
+    assert!(!server.log().contains("raise max-connections"));
+}
