@@ -25,6 +25,9 @@ pub const ROOT: &str = "root";
 /// ordinary role.
 const GUEST: &str = "guest";
 
+/// The role in which a migration records the users that it has copied. It is never copied itself.
+pub const ORIGINS_ROLE: &str = "callboard/migration";
+
 /// A role's permissions, keyed by range start and end.
 type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Permission>;
 
@@ -94,7 +97,8 @@ impl Accounts {
 
     async fn read_all(cluster: &V3Cluster<'_>) -> Result<Accounts, RpcError> {
         let mut accounts = Accounts::default();
-        for role in cluster.call(AuthRoleListRequest {}).await?.roles {
+        let roles = cluster.call(AuthRoleListRequest {}).await?.roles;
+        for role in roles.into_iter().filter(|role| role != ORIGINS_ROLE) {
             let response = cluster.call(AuthRoleGetRequest { role: role.clone() }).await?;
             let is_empty = |it: &Permission| role != ROOT && is_empty_range(it, cluster);
             if response.perm.iter().any(is_empty) {

@@ -25,7 +25,7 @@ use crate::{
         position::Phase,
     },
     host::SystemHost,
-    passwords,
+    origins, passwords,
     remote::Remote,
     users::{UserOptions, UserPlan},
     v2_store::V2Store,
@@ -144,6 +144,7 @@ async fn execute<'a>(
             given: args.passwords.as_deref().map(passwords::read).transpose()?.unwrap_or_default(),
             generated_file: args.new_passwords.clone(),
             is_switch: args.switch,
+            is_reverse: args.reverse,
             enables_auth: args.enable_auth,
         },
         verification,
@@ -167,6 +168,9 @@ async fn execute<'a>(
     tokio::select! {
         result = Box::pin(engine.run()) => result?,
         result = status.report(context, source, when_current) => match result? {},
+    }
+    if args.switch && !args.reverse && target.is_callboard {
+        origins::delete_record(target).await;
     }
     if args.switch && !args.reverse && users.verification.v2_store.is_used().await? {
         context.note(

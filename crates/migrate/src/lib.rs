@@ -13,6 +13,7 @@ mod command;
 mod connection;
 mod engine;
 mod host;
+mod origins;
 mod passwords;
 mod remote;
 mod status;

@@ -28,6 +28,7 @@ use tonic::Code;
 use crate::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
     cluster::V3Cluster,
+    origins,
     passwords::{self, Passwords, is_from_etcd},
     v2_cluster,
 };
@@ -40,6 +41,8 @@ pub struct UserOptions {
     pub generated_file: Option<PathBuf>,
     /// Whether clients are about to switch to the target.
     pub is_switch: bool,
+    /// Whether the target is the old cluster.
+    pub is_reverse: bool,
     /// Whether authentication will be enabled at the target.
     pub enables_auth: bool,
 }
@@ -72,6 +75,8 @@ pub struct UserPlan {
     deleted: Vec<String>,
     /// The users that prevent a cutover: they have roles, and may have been deleted at the source.
     unexplained: Vec<String>,
+    /// The users whose origin must be recorded, or `None` if the target keeps no such record.
+    copies: Option<BTreeSet<String>>,
     /// The new credentials of this process, if the plan changes its own password at the target.
     next_login: Option<Credentials>,
     /// The credentials with which root can log in, if authentication is to be enabled.
@@ -104,6 +109,9 @@ impl UserPlan {
         } else {
             BTreeMap::new()
         };
+        let has_accounts = plan.accounts.as_ref().is_some_and(|it| *it != Accounts::default());
+        plan.copies = (has_accounts && target.is_callboard && !options.is_reverse)
+            .then(|| wanted.keys().cloned().collect());
         if wanted.is_empty() && extra.is_empty() && !options.enables_auth {
             return Ok(plan);
         }
@@ -122,6 +130,10 @@ impl UserPlan {
             let generated =
                 passwords::generate_missing(path, wanted.keys().filter(needs_password))?;
             known = generated.into_iter().chain(known).collect();
+        }
+        if let Some(copies) = &mut plan.copies {
+            let earlier = origins::possible_copies(source, target, &at_target.set_at).await?;
+            copies.extend(earlier.into_iter().filter(|name| present.contains_key(name)));
         }
         plan.classify(extra, &at_target, &known);
         plan.unexplained
@@ -167,7 +179,8 @@ impl UserPlan {
     }
 
     /// Decides what happens to the users of [`extra_users`]. Only a hash from etcd proves that one
-    /// is a copy. A user without a password, or with one from the `known` files, may be a copy too.
+    /// is a copy. A user without a password, or with one from the `known` files, may be a copy too,
+    /// unless it is known to have been added at the target.
     fn classify(
         &mut self,
         extra: BTreeMap<String, bool>,
@@ -178,9 +191,12 @@ impl UserPlan {
         for (name, may_delete) in extra {
             let hash = at_target.by_user.get(&name).and_then(Option::as_deref);
             let is_copy = hash.is_some_and(is_from_etcd);
+            let may_be_copy = has_accounts
+                && (hash.is_none() || known.contains_key(&name))
+                && self.copies.as_ref().is_none_or(|copies| copies.contains(&name));
             if is_copy && may_delete {
                 self.deleted.push(name);
-            } else if is_copy || (has_accounts && (hash.is_none() || known.contains_key(&name))) {
+            } else if is_copy || may_be_copy {
                 self.unexplained.push(name);
             }
         }
@@ -297,6 +313,9 @@ impl UserPlan {
         context: &Context,
         target: &V3Cluster<'_>,
     ) -> Result<(), CommandError> {
+        if let Some(copies) = &self.copies {
+            origins::record(target, copies).await?;
+        }
         if !self.unexplained.is_empty() {
             return Err(CommandError::failure(format!(
                 "cannot switch: these users may have been deleted in the source, but would keep \

@@ -101,9 +101,22 @@ pub(super) fn load_state(
     Ok(replay.finish())
 }
 
-/// Loads only the users and roles of a database, without reading its keys.
+/// Loads only the users and roles of a database, without reading its keys. Unless Callboard has
+/// exported it, all users count as created at the current auth revision.
 pub fn load_auth(disk: &dyn Disk, path: &Path) -> Result<AuthState, EtcdDbError> {
-    auth(&Database::open(disk, path)?)
+    let database = Database::open(disk, path)?;
+    let (mut extras, mut items) = (ExtrasLoader::default(), 0);
+    if database.transaction() <= 1 {
+        each(&database, bucket::CALLBOARD, |_, value| {
+            items += 1;
+            // The head follows the metadata. That of a later release may be unreadable.
+            if items == 2 {
+                _ = extras.push(value);
+            }
+            Ok(())
+        })?;
+    }
+    extras.auth().map_or_else(|| auth(&database), |auth| Ok(Arc::unwrap_or_clone(auth)))
 }
 
 /// Loads a database exported by Callboard. Returns `None` if the `callboard` bucket is missing.

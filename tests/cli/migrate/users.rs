@@ -193,3 +193,32 @@ fn cutover_fails_while_a_deleted_user_would_keep_its_roles() {
     new.ok("user grant-role later root");
     clusters.migrate("--switch").exits(0, &["already complete"]);
 }
+
+#[test]
+fn cutover_keeps_certificate_users_that_were_added_only_in_callboard() {
+    let add = |side: &Side<'_>, name: &str| {
+        side.ok(&format!("user add {name} --no-password"));
+        side.ok(&format!("user grant-role {name} root"));
+    };
+    for is_restored in [false, true] {
+        let mut clusters = Clusters::start();
+        add_users(&clusters.old());
+        add(&clusters.old(), "leaver");
+        if is_restored {
+            clusters.restore_snapshot("");
+            clusters.old().ok("user delete leaver"); // no migration has seen this user
+        }
+        let (old, new) = (clusters.old(), clusters.new_side());
+        add(&new, "before");
+        drop(clusters.migrate("").in_sync());
+        add(&new, "during");
+        if !is_restored {
+            old.ok("user delete leaver");
+        }
+        clusters.migrate("--switch").exits(1, &[": leaver\n"]);
+        new.ok("user delete leaver");
+        clusters.migrate("--switch").exits(0, &[]);
+        assert_eq!(new.ok("user list"), "ann\nbefore\nduring\nroot\n");
+        assert_eq!(new.ok("role list"), "root\n");
+    }
+}

@@ -2,7 +2,7 @@
 //! snapshot, but without keys. A revision is included only if its changes do not fully describe it,
 //! and the changes themselves are omitted.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     CodecError, DIR, HEAD, KEY, KeyWire, LEASE, Loader, REVISION, RevisionWire, TAIL, Tail,
@@ -12,6 +12,7 @@ use crate::{
     storage::{
         mvcc::{
             State,
+            auth::AuthState,
             record::{Action, DirBefore, DirChange, RevisionRecord},
         },
         tree::Tree,
@@ -113,6 +114,11 @@ impl ExtrasLoader {
         }
         front.number += 1;
         Ok(())
+    }
+
+    /// Returns the users and roles, which are known after the first record.
+    pub fn auth(&self) -> Option<Arc<AuthState>> {
+        self.front.head.as_ref().map(|head| state_of(head).auth)
     }
 
     /// Returns the state without keys or history, and the extras of each revision.
