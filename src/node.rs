@@ -26,6 +26,7 @@ mod peering;
 mod ports;
 mod publish;
 mod reload;
+mod root_password;
 mod runtime;
 mod signals;
 mod stop;
@@ -40,7 +41,7 @@ use futures_util::FutureExt as _;
 use self::{member::RunningMember, stop::StopReason};
 use crate::{
     actors::proposal::ProposeError,
-    config::{Config, ConfigFile, ConfigSources, ProxyMode},
+    config::{ClusterState, Config, ConfigFile, ConfigSources, ProxyMode},
     metrics::Metrics,
     startup::{Refusal, network::BootstrapError},
     storage::{
@@ -149,6 +150,10 @@ pub fn check_files(config: &Config) -> Result<Vec<String>, RunError> {
     listening::check_certificates(config)?;
     http_setup::authenticator(config)?;
     backup::check_settings(config).map_err(system("checking the backup's settings"))?;
+    let is_new = config.initial_cluster_state == ClusterState::New && !config.adopt_etcd_data;
+    if is_new && is_before_first_start(config) {
+        root_password::read(config).map_err(BootError::from)?;
+    }
     let defects = match adoption::verify_certificates(config) {
         Ok(defects) => defects,
         Err(error) if is_before_first_start(config) => return Err(error.into()),
@@ -221,12 +226,12 @@ async fn serve(
             return Ok(RunOutcome::Stopped);
         }
     };
-    let founders = opened.founders.clone();
+    let (founders, root_password) = (opened.founders.clone(), opened.root_password.clone());
     let member =
         RunningMember::start(config, opened, &mut ports, dialer, &metrics, arbiter, telemetry)
             .await?;
 
-    let mut publishing = pin!(member.publish(founders));
+    let mut publishing = pin!(member.publish(founders, root_password));
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
         () = member.stuck() => false,

@@ -227,6 +227,11 @@ pub fn read(
     })
 }
 
+/// Decodes a file that an option names, in the encodings that a configuration file may have.
+pub fn decode_text(bytes: &[u8]) -> Option<String> {
+    decode::decode(bytes).ok()
+}
+
 /// Builds the configuration from `text`, the contents of the file `path`. For tests and fuzzing.
 #[doc(hidden)]
 pub fn load_text(path: &std::path::Path, text: &str) -> Result<LoadedConfig, ConfigError> {

@@ -10,7 +10,10 @@ use callboard_common::{capacity::capacity, sizes::format_size};
 use raft::eraftpb;
 use slog::Drain;
 
-use super::force_new_cluster;
+use super::{
+    force_new_cluster,
+    root_password::{self, RootPasswordError},
+};
 
 use crate::{
     actors::{
@@ -31,7 +34,7 @@ use crate::{
         wal_writer::WalStatus,
     },
     clock::wall_clock,
-    command::ProposalId,
+    command::{PasswordHash, ProposalId},
     config::{AutoCompaction, Config, MemoryTable},
     metrics::{LoadGuard, Metrics, fatal_limit, memory_limit},
     published::{MemberIdentity, PublishedState},
@@ -69,6 +72,9 @@ pub enum BootError {
     /// The first files of a new member cannot be created.
     #[error(transparent)]
     Founding(#[from] MemberInitError),
+    /// A founder cannot read root's password.
+    #[error(transparent)]
+    RootPassword(#[from] RootPasswordError),
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -165,6 +171,8 @@ pub struct OpenedStorage {
     pub identity: MemberIdentity,
     /// The initial members, if this process has just founded the cluster. Otherwise empty.
     pub founders: Vec<MemberId>,
+    /// The hash of root's first password, if this member is a founder and may still have to set it.
+    pub root_password: Option<PasswordHash>,
 }
 
 /// Opens the data directory and reads the member's data. If there is none, creates it from
@@ -179,10 +187,14 @@ pub fn open(
         tracing::warn!("{warning}");
     }
     let options = wal_options(config);
+    let mut root_password = None;
     let founders = if Wal::exists(&**disk, data_dir.wal())? {
         Vec::new()
     } else {
         let initial = initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
+        if !initial.founders.is_empty() {
+            root_password = root_password::read(config)?;
+        }
         write_initial_files(config, &locked, initial)?
     };
     write_markers(&locked);
@@ -200,7 +212,18 @@ pub fn open(
         force_single_member(&mut recovered, &mut wal, &mut known_peers)?;
     }
     let identity = MemberIdentity { cluster_id, member_id, name: config.name.clone() };
-    Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity, founders })
+    let root_password =
+        root_password.or_else(|| root_password::resume(config, member_id, &recovered.state));
+    Ok(OpenedStorage {
+        locked,
+        snapshots,
+        recovered,
+        wal,
+        known_peers,
+        identity,
+        founders,
+        root_password,
+    })
 }
 
 /// Writes the first snapshot and the WAL of a new member. Returns the IDs of the founders.
@@ -223,10 +246,7 @@ fn write_initial_files(
         founders = founders.len(),
         "initializing an empty data directory"
     );
-    let state = match founders.len() {
-        0 => State::new(founders),
-        _ => State::bootstrap(founders),
-    };
+    let state = member_init::initial_state(founders);
     member_init::init_member(
         &locked.shared_disk(),
         &locked.dir,
@@ -314,10 +334,7 @@ pub(super) fn wal_options(config: &Config) -> WalOptions {
 /// has the IDs of the initial members, but not their names or URLs.
 fn initial_state(meta: &WalMeta) -> State {
     let member = |&id: &MemberId| Member { id, ..Member::default() };
-    match meta.voters.len() {
-        0 => State::new(Vec::new()),
-        _ => State::bootstrap(meta.voters.iter().map(member).collect()),
-    }
+    member_init::initial_state(meta.voters.iter().map(member).collect())
 }
 
 /// Rejects a state that is based on [`initial_state`] if there are peers, because theirs differs.

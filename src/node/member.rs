@@ -12,13 +12,14 @@ use super::{
     dns::{BoundDns, DnsHandle},
     founding, freshness, greeting, http_setup, machine,
     ports::Ports,
-    publish, reload,
+    publish, reload, root_password,
     runtime::{MemberRuntime, PeerTransport},
     signals::Signals,
     stop::StopReason,
     system,
 };
 use crate::{
+    command::PasswordHash,
     config::{Config, ConfigFile, Url},
     http::{
         self,
@@ -96,10 +97,12 @@ impl<'a> RunningMember<'a> {
     }
 
     /// Returns a future that publishes the member's name and URLs through the log, and then sets
-    /// the version of a new cluster. Also starts to log changes in the member's availability.
+    /// root's password and the version of a new cluster. Also starts to log changes in the member's
+    /// availability.
     pub(super) fn publish(
         &self,
         founders: Vec<MemberId>,
+        root_password: Option<PasswordHash>,
     ) -> impl Future<Output = Result<(), RunError>> + use<> {
         let (config, api) = (self.config, Arc::clone(&self.api));
         let MemberRuntime { actors, published, .. } = &self.runtime;
@@ -108,6 +111,9 @@ impl<'a> RunningMember<'a> {
         actix::spawn(publish::log_availability(Arc::clone(published), config.election_timeout));
         async move {
             publishing.await?;
+            if let Some(hash) = root_password {
+                root_password::set(&api, hash).await;
+            }
             founding::set_cluster_version(&api, founders).await;
             Ok(())
         }
@@ -234,6 +240,11 @@ fn connect_peer_port(config: &Config, runtime: &MemberRuntime, api: &Arc<ApiCont
 fn warn_of_open_access(config: &Config, api: &ApiContext) {
     if api.require_members().is_err() || api.published.state.load().auth().enabled() {
         return;
+    }
+    if config.initial_root_password_file.is_some() {
+        tracing::warn!(
+            "authentication is disabled; initial-root-password-file applies only to a new cluster"
+        );
     }
     // A page of another origin cannot present a certificate, or reach a Unix socket.
     let needs_certificate = config.client_tls.serving.client_cert_auth;

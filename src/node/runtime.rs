@@ -78,6 +78,7 @@ impl MemberRuntime {
             known_peers,
             identity,
             founders,
+            root_password: _,
         } = opened;
         let published = PublishedState::new(identity, recovered.state.clone());
         published.history.load(published.identity.member_id, known_peers.history());

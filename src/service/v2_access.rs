@@ -250,6 +250,7 @@ impl Credentials {
         api: &ApiContext,
         accepted: Accepted,
     ) -> Result<Option<AuthInfo>, V2AccessError> {
+        api.require_members()?; // a member that has just joined does not know the users yet
         if !api.published.state.load().auth().enabled() {
             return Ok(None);
         }

@@ -87,7 +87,10 @@ pub enum Decision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Awaited {
     /// Too few founders are running.
-    #[error("to found a new cluster; start them with the same initial-cluster and token")]
+    #[error(
+        "to found a new cluster; start them with the same initial-cluster and token, and with \
+         initial-root-password-file on all or on none"
+    )]
     Quorum,
     /// All founders are required.
     #[error(
@@ -147,7 +150,8 @@ pub enum EligibilityError {
     #[error(
         "{url} belongs to the running cluster {cluster:x}, which was founded with a different \
          initial-cluster-token or initial-cluster. Correct them, or set \
-         initial-cluster-state=existing to join it"
+         initial-cluster-state=existing to join it. initial-root-password-file must be set on all \
+         founders or on none"
     )]
     OtherToken {
         /// The peer URL that responded.

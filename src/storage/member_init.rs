@@ -18,7 +18,7 @@ use super::{
     etcd_db::{self, EtcdDbError, ImportedDatabase},
     etcd_dir::{self, EtcdDirError},
     known_peers::init_roster,
-    mvcc::{Member, Membership, RaiseRevisionError, State, codec},
+    mvcc::{Member, Membership, RaiseRevisionError, State, auth::AuthState, codec},
     rejoin_record::RejoinRecord,
     roster::Roster,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
@@ -26,7 +26,7 @@ use super::{
     wal::{Wal, WalError, WalMeta, WalOptions},
 };
 use crate::{
-    identity::{cluster_id, member_id},
+    identity::{cluster_id, is_secured_founder, member_id},
     types::{ClusterId, Index, UnixNanos},
 };
 
@@ -95,6 +95,17 @@ pub fn check_never_had_log(
         });
     }
     Ok(())
+}
+
+/// Returns the state before the first log entry, which follows from the founders alone. A member
+/// that joins a running cluster has none.
+pub fn initial_state(founders: Vec<Member>) -> State {
+    if founders.is_empty() {
+        return State::new(founders);
+    }
+    let is_secured = founders.iter().all(|founder| is_secured_founder(founder.id));
+    let auth = if is_secured { AuthState::secured() } else { AuthState::default() };
+    State { auth: Arc::new(auth), ..State::bootstrap(founders) }
 }
 
 /// Writes a new member's initial files to an open data directory that has no log.

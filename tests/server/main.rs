@@ -18,6 +18,8 @@ mod proxy_recipes;
 mod released_data_dirs;
 mod reload;
 mod restore_runbooks;
+mod root_password;
+mod run_as_root;
 mod scrubbing;
 mod server_lifecycle;
 mod service_manager;

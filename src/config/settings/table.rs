@@ -361,6 +361,8 @@ options! {
             "Lifetime of a token after its last use, in seconds.").cluster_wide().zero_is_default();
         pub bcrypt_cost: u32 = setting("bcrypt-cost", NUMBER, "10",
             "bcrypt cost for password hashes, from 4 to 31. Any other value selects 10.");
+        pub initial_root_password_file: Option<PathBuf> = setting("initial-root-password-file", Kind::Path, "",
+            "File with the password of the user root, or its bcrypt hash. A new cluster then requires authentication from its first request. Set it on all founders. It never changes an existing cluster.").not_in_etcd();
     }
 
     Tls {

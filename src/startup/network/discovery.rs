@@ -10,10 +10,11 @@ use super::{
     v2_discovery, v3_discovery,
 };
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
-use crate::identity::member_id;
+use crate::identity::{member_id, secured_founder_id};
 use crate::startup::eligibility::{Applicant, EligibilityPolicy};
 use crate::storage::mvcc::Member;
 use crate::tls::{Dialer, TlsConfig};
+use crate::types::MemberId;
 
 /// How this process takes part in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +43,9 @@ pub async fn resolve_with(
     let own_urls: Vec<String> =
         config.initial_advertise_peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
     let members = match &config.discovery {
-        Discovery::Off => assign_member_ids(&config.initial_cluster, &config.initial_cluster_token),
+        Discovery::Off => {
+            assign_member_ids(config, &config.initial_cluster, &config.initial_cluster_token)
+        }
         Discovery::Srv { domain, service_name } => {
             let members = from_dns(
                 &resolver()?,
@@ -52,20 +55,21 @@ pub async fn resolve_with(
                 &config.initial_advertise_peer_urls,
             )
             .await?;
-            assign_member_ids(&members, &config.initial_cluster_token)
+            assign_member_ids(config, &members, &config.initial_cluster_token)
         }
         Discovery::Url { url, proxy, fallback } => {
             let own = member_id(&own_urls, url);
             let token = v2_discovery::Token::new(url, proxy.clone());
             match token.join(own, &entry(&config.name, &own_urls), config.auto_rejoin).await {
-                Ok(entries) => assign_member_ids(&entries_to_members(&entries, url)?, url),
+                Ok(entries) => assign_member_ids(config, &entries_to_members(&entries, url)?, url),
                 Err(BootstrapError::Full { entries, .. })
                     if *fallback == DiscoveryFallback::Proxy =>
                 {
                     tracing::info!(
                         "the discovery token's cluster is already full; running as a proxy"
                     );
-                    let members = assign_member_ids(&entries_to_members(&entries, url)?, url);
+                    let members =
+                        assign_member_ids(config, &entries_to_members(&entries, url)?, url);
                     return Ok(Bootstrap::Proxy { members });
                 }
                 Err(error) => return Err(error),
@@ -78,7 +82,7 @@ pub async fn resolve_with(
             let entries = v3_discovery::Token::new(client, *request_timeout, endpoints, token)
                 .join(own, &entry(&config.name, &own_urls))
                 .await?;
-            assign_member_ids(&entries_to_members(&entries, token)?, token)
+            assign_member_ids(config, &entries_to_members(&entries, token)?, token)
         }
     };
     let Some(own) = members.iter().find(|member| member.name == config.name) else {
@@ -103,7 +107,7 @@ pub fn configured_member(config: &Config) -> Member {
     let urls = config.initial_advertise_peer_urls.iter();
     let mut peer_urls: Vec<String> = urls.map(|url| url.as_str().to_owned()).collect();
     peer_urls.sort();
-    let id = member_id(&peer_urls, &config.initial_cluster_token);
+    let id = founder_id(config, &peer_urls, &config.initial_cluster_token);
     Member { id, name: config.name.clone(), peer_urls, ..Member::default() }
 }
 
@@ -114,7 +118,8 @@ pub async fn former_member(
     known: Vec<Member>,
 ) -> Result<Applicant, BootstrapError> {
     let own = configured_member(config);
-    let mut initial = assign_member_ids(&config.initial_cluster, &config.initial_cluster_token);
+    let mut initial =
+        assign_member_ids(config, &config.initial_cluster, &config.initial_cluster_token);
     if known.is_empty()
         && !matches!(config.discovery, Discovery::Off)
         && let Bootstrap::Member(discovered) = resolve(config).await?
@@ -124,13 +129,18 @@ pub async fn former_member(
     Ok(Applicant::former(own, initial, known))
 }
 
+fn founder_id(config: &Config, peer_urls: &[String], token: &str) -> MemberId {
+    let id = member_id(peer_urls, token);
+    if config.initial_root_password_file.is_some() { secured_founder_id(id) } else { id }
+}
+
 /// Returns the members with IDs derived from their peer URLs and the cluster token.
-fn assign_member_ids(initial: &[InitialMember], token: &str) -> Vec<Member> {
+pub fn assign_member_ids(config: &Config, initial: &[InitialMember], token: &str) -> Vec<Member> {
     let member = |initial: &InitialMember| {
         let peer_urls: Vec<String> =
             initial.peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
         Member {
-            id: member_id(&peer_urls, token),
+            id: founder_id(config, &peer_urls, token),
             name: initial.name.clone(),
             peer_urls,
             client_urls: Vec::new(),

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use self::key_set::KeySet;
 use crate::command::{KeyRange, PasswordHash, Permission};
 
+mod initial;
 mod key_set;
 mod v2;
 
