@@ -93,12 +93,13 @@ pub(super) fn client_port(
     notices: &mut Vec<String>,
 ) -> Result<PortTls, ConfigError> {
     let ca_file = file(raw, "trusted-ca-file").or_else(|| file(raw, "ca-file"));
+    let is_optional: bool = raw.value("client-cert-optional");
     let serving = TlsConfig {
         cert_file: file(raw, "cert-file"),
         key_file: file(raw, "key-file"),
         crl_file: file(raw, "client-crl-file"),
         // As in etcd, a CA for client certificates makes them mandatory.
-        client_cert_auth: raw.value("client-cert-auth") || ca_file.is_some(),
+        client_cert_auth: !is_optional && (raw.value("client-cert-auth") || ca_file.is_some()),
         ca_file,
         allowed_cn: raw.words("client-cert-allowed-cn"),
         allowed_hostname: raw.words("client-cert-allowed-hostname"),
@@ -106,6 +107,14 @@ pub(super) fn client_port(
         insecure_skip_verify: false,
     };
     pair(raw, "cert-file", "key-file")?;
+    if is_optional && serving.ca_file.is_none() {
+        return Err(raw.invalid("client-cert-optional", "requires --trusted-ca-file"));
+    }
+    if is_optional && !(serving.allowed_cn.is_empty() && serving.allowed_hostname.is_empty()) {
+        let reason = "conflicts with --client-cert-allowed-cn and --client-cert-allowed-hostname, \
+                      which require a certificate";
+        return Err(raw.invalid("client-cert-optional", reason));
+    }
     if let Ok(names) = serving.suites.unsupported_names()
         && !names.is_empty()
     {

@@ -27,7 +27,9 @@ pub(super) fn text(config: &Config) -> String {
         (true, false) => " --cacert CA_FILE",
         (true, true) => " --cacert CA_FILE --cert CERT_FILE --key KEY_FILE",
     };
-    lines.push(format!("Try:         callboard{endpoints}{credentials} put /greeting hello"));
+    let needs_login = config.initial_root_password_file.is_some() && !tls.client_cert_auth;
+    let user = if needs_login { " --user root" } else { "" };
+    lines.push(format!("Try:         callboard{endpoints}{credentials}{user} put /greeting hello"));
     format!("\nCallboard is ready.\n  {}\n\n", lines.join("\n  "))
 }
 

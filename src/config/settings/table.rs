@@ -372,6 +372,8 @@ options! {
         setting("trusted-ca-file", Kind::Path, "", "CA certificates for verifying client certificates. If set, clients must present a certificate.");
         pub client_cert_auth: bool = setting("client-cert-auth", Kind::Bool, "false",
             "Require client certificates.");
+        pub client_cert_optional: bool = setting("client-cert-optional", Kind::Bool, "false",
+            "Also accept clients without a certificate, so that they can log in with a password. Certificates are still verified. Only authentication then keeps other clients out.").not_in_etcd();
         setting("client-cert-file", Kind::Path, "", "Client certificate that this member presents to its own client port.").ignored(NO_LOOPBACK);
         setting("client-key-file", Kind::Path, "", "Private key for client-cert-file.").ignored(NO_LOOPBACK);
         setting("client-crl-file", Kind::Path, "", "Certificate revocation lists for client certificates.");
