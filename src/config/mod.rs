@@ -202,6 +202,8 @@ pub struct LoadedConfig {
     pub sources: ConfigSources,
     /// Where the member's data may be if a flag or variable is ignored by mistake.
     pub ignored_directories: Vec<IgnoredDirectory>,
+    /// The flags and variables whose values the configuration file replaces.
+    pub overridden: Vec<String>,
 }
 
 /// Builds the configuration from flags, variables and the configuration file that one of them
@@ -217,12 +219,13 @@ pub fn read(
     notices: &mut Vec<String>,
 ) -> Result<LoadedConfig, ConfigError> {
     let inputs = source::Inputs { flags: flags.clone(), variables: variables.clone() };
-    let source::Combined { values, is_advertise_required } = inputs.combine(notices)?;
+    let source::Combined { values, is_advertise_required, overridden } = inputs.combine(notices)?;
     Ok(LoadedConfig {
         config: build::build(&values, is_advertise_required, notices)?,
         notices: std::mem::take(notices),
         sources: inputs.sources(&values),
         ignored_directories: inputs.ignored_directories(&values),
+        overridden,
         file: inputs.config_file().map(|_| ConfigFile::new(inputs, values)),
     })
 }

@@ -85,6 +85,19 @@ impl RawSettings {
         }
     }
 
+    /// Makes the relative paths from a configuration file start at the directory of that file.
+    pub(super) fn resolve_paths(&mut self) {
+        for (name, value) in &mut self.0 {
+            if by_name(name).is_some_and(|setting| setting.kind == Kind::Path)
+                && !value.text.is_empty()
+                && let ValueSource::Key(_, file) = &value.source
+            {
+                let path = file.parent().unwrap_or(Path::new("")).join(&value.text);
+                value.text = path.to_string_lossy().into_owned();
+            }
+        }
+    }
+
     /// Fails if a value has the wrong type for its option.
     pub(super) fn check_syntax(&self) -> Result<(), ConfigError> {
         for (name, value) in &self.0 {

@@ -54,7 +54,7 @@ impl ConfigFile {
     /// still compares the file with the last valid one.
     pub fn reload(&mut self) -> Result<Reloaded, ConfigError> {
         let mut notices = Vec::new();
-        let Combined { values, is_advertise_required } = self.inputs.combine(&mut notices)?;
+        let Combined { values, is_advertise_required, .. } = self.inputs.combine(&mut notices)?;
         let config = build::build(&values, is_advertise_required, &mut notices)?;
         let (mut changes, mut needs_restart) = (Vec::new(), Vec::new());
         for setting in SETTINGS {

@@ -17,6 +17,7 @@ use super::{
 };
 
 const MERGE: &str = "merge-with-flags";
+const RELATIVE_PATHS: &str = "config-relative-paths";
 
 /// The sources of the options, each as its kind and its name: the `file` and its path, and each
 /// `flag` and `variable` that counts. A member without any has the single source `default`.
@@ -58,6 +59,8 @@ pub(super) struct Combined {
     pub(super) values: RawSettings,
     /// Whether `listen-client-urls` requires `advertise-client-urls`.
     pub(super) is_advertise_required: bool,
+    /// The flags and variables whose values the file replaces.
+    pub(super) overridden: Vec<String>,
 }
 
 impl Inputs {
@@ -70,7 +73,13 @@ impl Inputs {
     /// Reads the configuration file, if there is one, and combines it with the flags and variables.
     pub(super) fn combine(&self, notices: &mut Vec<String>) -> Result<Combined, ConfigError> {
         let mut combined = match self.config_file() {
-            None => Combined { values: self.settings(notices)?, is_advertise_required: true },
+            None => {
+                let values = self.settings(notices)?;
+                if let Some(RawSetting { source, .. }) = values.get(RELATIVE_PATHS) {
+                    notices.push(format!("option {source} has no effect: config-file is not set"));
+                }
+                Combined { values, is_advertise_required: true, overridden: Vec::new() }
+            }
             Some(path) => self.combine_with(&path, notices)?,
         };
         if let Some(mode) = self.flags.proxy {
@@ -92,6 +101,9 @@ impl Inputs {
         if is_merged {
             values.fill_from(self.settings(notices)?);
         }
+        if parse_bool(&values.text(RELATIVE_PATHS)) == Some(true) {
+            values.resolve_paths();
+        }
         let overridden = self.ignored(&values).filter(|(setting, _)| {
             // Variables that override each other have their own notice.
             !is_merged || matches!(values.effective(setting.name).source, ValueSource::Key(..))
@@ -108,7 +120,7 @@ impl Inputs {
                 )
             });
         }
-        Ok(Combined { values, is_advertise_required: is_toml })
+        Ok(Combined { values, is_advertise_required: is_toml, overridden: names })
     }
 
     /// Returns the options that the flags and variables set together.

@@ -103,6 +103,8 @@ options! {
     Member {
         setting("merge-with-flags", Kind::Bool, "false",
             "Keep the flags and environment variables for the options that the configuration file does not set. Otherwise, as in etcd, a file replaces all of them.").not_in_etcd();
+        setting("config-relative-paths", Kind::Bool, "false",
+            "Resolve the configuration file's relative paths, such as cert-file and data-dir, from the directory of that file. Otherwise, as in etcd, they start at the working directory.").not_in_etcd().for_proxy();
         pub name: String = setting("name", Kind::Text, "default",
             "Name of this member. Must be unique in the cluster.").for_proxy();
         pub data_dir: PathBuf = setting("data-dir", Kind::Path, "",

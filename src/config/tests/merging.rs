@@ -63,3 +63,14 @@ fn ignored_flags_and_variables_select_directories() {
     assert_eq!(paths(overridden), ["/etcd"]);
     assert_eq!(paths(loaded(&[], &[data_dir[0], ("CALLBOARD_DATA_DIR", "/new")])), ["/old"]);
 }
+
+#[test]
+fn only_the_paths_in_the_file_can_start_at_its_directory() {
+    let text = "merge-with-flags = true\ndata-dir = 'data'\naudit-log = '/audit'\n";
+    let unchanged = with_file("c.toml", text, &["--wal-dir=wal"], &[]).config;
+    assert_eq!(unchanged.data_dir, Path::new("data"));
+    let text = format!("{text}config-relative-paths = true");
+    let LoadedConfig { config, sources, .. } = with_file("c.toml", &text, &["--wal-dir=wal"], &[]);
+    assert_eq!(config.data_dir, Path::new(&sources.0[0].1).with_file_name("data"));
+    assert_eq!((config.wal_dir, config.audit_log), (unchanged.wal_dir, unchanged.audit_log));
+}
