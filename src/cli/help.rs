@@ -14,6 +14,7 @@ const TASKS: [(&str, &str, &[&str]); 9] = [
         "Run a cluster",
         "callboard serve --data-dir /var/lib/callboard",
         &[
+            "setup",
             "serve",
             "proxy",
             "gateway",

@@ -1,8 +1,9 @@
 //! The `callboard` commands that run or repair a member, one module each. All other commands are in
 //! the `callboard-ctl` package.
 //!
-//! Results, help and the version go to standard output. Errors go to standard error, one line each.
-//! Exit statuses match etcd's: 0, 1, and 2 for an invalid command line.
+//! Results, help and the version go to standard output. Errors go to standard error, one line each,
+//! which `setup` follows with the next step. Exit statuses match etcd's: 0, 1, and 2 for an invalid
+//! command line.
 
 mod backup;
 mod cert;
@@ -20,6 +21,7 @@ mod proxy;
 mod restore;
 mod revert_adoption;
 mod serve;
+mod setup;
 mod snapshot_input;
 mod startup;
 
@@ -43,6 +45,7 @@ const ETCDCTL_VERSION: &str = "3.5.1";
 #[derive(clap::Parser)]
 #[command(name = "callboard")]
 enum Tool {
+    Setup(setup::SetupArgs),
     Cert(cert::CertArgs),
     CheckDataDir(check_data_dir::CheckDataDirArgs),
     Restore(restore::RestoreArgs),
@@ -189,6 +192,7 @@ fn run_tool(
     };
     panics::report_failed_entry();
     let result = match tool {
+        Tool::Setup(args) => setup::run(args, &environment.iter().cloned().collect(), streams),
         Tool::Cert(args) => cert::run(args, streams),
         Tool::CheckDataDir(args) => check_data_dir::run(&args, streams),
         Tool::Restore(args) => restore::run(&args, streams),

@@ -46,7 +46,7 @@ pub use self::settings::Config;
 use self::settings::value::Choice;
 pub use self::source::{ConfigSources, IgnoredDirectory};
 pub use self::tls::{PeerTls, PortTls};
-pub use self::unused_file::UnusedFile;
+pub use self::unused_file::{PACKAGED_FILE, UnusedFile, is_packaged};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
 
@@ -228,6 +228,11 @@ pub fn read(
         overridden,
         file: inputs.config_file().map(|_| ConfigFile::new(inputs, values)),
     })
+}
+
+/// Returns the configuration file that the flags or variables name, if any.
+pub fn file_of(flags: &flags::Flags, variables: &env::Variables) -> Option<PathBuf> {
+    source::Inputs { flags: flags.clone(), variables: variables.clone() }.config_file()
 }
 
 /// Decodes a file that an option names, in the encodings that a configuration file may have.

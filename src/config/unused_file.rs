@@ -19,13 +19,20 @@ use super::{
 };
 
 /// The file that the packages install.
-const PACKAGED_FILE: &str = "/etc/callboard/callboard.toml";
+pub const PACKAGED_FILE: &str = "/etc/callboard/callboard.toml";
 
 const MERGE: (&str, &str) = ("merge-with-flags", "true");
 
 /// The options that any release has installed in [`PACKAGED_FILE`].
 const PACKAGED_OPTIONS: [(&str, &str); 3] =
     [MERGE, ("cors", "none"), ("data-dir", "/var/lib/callboard")];
+
+/// Returns whether `text` sets only options that a package has installed in [`PACKAGED_FILE`].
+pub fn is_packaged(text: &str) -> bool {
+    file::parse(Path::new(PACKAGED_FILE), text, &mut Vec::new()).is_ok_and(|(values, _)| {
+        values.by_name().all(|(name, value)| PACKAGED_OPTIONS.contains(&(name, &value.text)))
+    })
+}
 
 /// A configuration file that the running member does not read. Its text includes the next step.
 #[derive(Debug)]

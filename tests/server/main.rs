@@ -25,6 +25,7 @@ mod server_lifecycle;
 mod service_manager;
 mod services;
 mod settings_effects;
+mod setup;
 mod terminal_log;
 mod tls_client_port;
 mod unix_socket;

@@ -42,7 +42,8 @@ pub fn certificates(state: &ClusterState) -> Vec<Problem> {
         let problem = problem.because(match member {
             Some(_) => {
                 "DIR is the CA directory. Copy the new files to the member, which reloads them \
-                 immediately. If that is the CA's date, see \"Renewing certificates\" in security.md"
+                 immediately. If that is the CA's date, see \"Renewing certificates\" in security.md. \
+                 For a cluster from `callboard setup`, run `callboard setup renew` instead"
             }
             None => "DIR is the CA directory",
         });

@@ -1,0 +1,203 @@
+//! `callboard setup client`: creates an application's user, role and credentials.
+
+use std::collections::BTreeMap;
+
+use callboard_client::{
+    error::CommandError,
+    input::quoting::shell_quoted,
+    rpc::{
+        RpcError,
+        api::{
+            authpb::{Permission, permission::Type},
+            etcdserverpb::{
+                AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
+                AuthStatusRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+                AuthUserListRequest, AuthenticateRequest, RangeRequest,
+            },
+        },
+        server_error::ServerErrorKind,
+    },
+    settings::Environment,
+};
+use callboard_common::percent::encode_path;
+
+use super::{
+    connection::Connection,
+    directory::{ClusterDir, DirectoryArgs},
+    files::{self, PUBLIC, quoted},
+    names::parse_name,
+};
+use crate::{
+    command::prefix_range_end,
+    storage::mvcc::auth::{GUEST, ROOT},
+};
+
+/// Create an application's user, with a role, a certificate and a password
+///
+/// The application can log in with either. Repeating the command keeps the credentials, and adds
+/// the permissions.
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("access").required(true).multiple(true))]
+#[command(after_help = "Examples:
+  callboard setup client web --read /app/
+  callboard setup client deploy --write /app/ --read /shared/")]
+pub(super) struct ClientArgs {
+    /// The name of the user and of its role
+    name: String,
+    /// Allow reading and watching the keys that start with PREFIX. May be repeated
+    #[arg(long, value_name = "PREFIX", group = "access")]
+    read: Vec<String>,
+    /// Allow writing them too. May be repeated
+    #[arg(long, value_name = "PREFIX", group = "access")]
+    write: Vec<String>,
+    #[command(flatten)]
+    directory: DirectoryArgs,
+}
+
+pub(super) fn run(
+    args: &ClientArgs,
+    environment: &Environment,
+) -> Result<Vec<String>, CommandError> {
+    let name = parse_name(&args.name)?;
+    if [ROOT, GUEST].contains(&name.as_str()) {
+        let message = format!("the role {name} has a special meaning; choose another name");
+        return Err(CommandError::input(message));
+    }
+    let grants = grants(args)?;
+    let dir = ClusterDir::find(&args.directory, environment)?;
+    let (endpoints, user_dir) = (dir.endpoints(environment)?, dir.user_dir(&name));
+    let root = Connection::new(&dir, ROOT, &endpoints)?;
+    let is_auth_enabled = root.first_call(AuthStatusRequest {})?.enabled;
+
+    // The files come first, so that an interrupted run can be repeated.
+    let is_repeated = dir.users()?.contains(&name);
+    let password = if is_repeated {
+        files::read(&user_dir.join("password"))?.trim_end_matches('\n').to_owned()
+    } else {
+        require_unused(&root, &name)?;
+        dir.write_user(&name)?
+    };
+    create_user(&root, &name, &password, &grants)?;
+    files::write(&user_dir.join("etag"), "\"0\"\n", PUBLIC)?;
+
+    let prefix = args.read.iter().chain(&args.write).next().map_or("", |prefix| prefix.trim());
+    let user = Connection::new(&dir, &name, &endpoints)?;
+    let (key, range_end) = (prefix.to_owned().into(), prefix_range_end(prefix.as_bytes()).into());
+    user.call(RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() })?;
+
+    let verb = if is_repeated { "Updated" } else { "Created" };
+    let mut report = vec![format!("{verb} the user and the role {name}:")];
+    for (prefix, access) in &grants {
+        let access = if *access == Type::Read { "read" } else { "read and write" };
+        let note = if prefix.ends_with('/') { "" } else { &format!(", such as {prefix}2") };
+        report.push(format!("  may {access} the keys that start with {prefix}{note}"));
+    }
+    let verb = if is_repeated { "Kept" } else { "Wrote" };
+    report.push(format!("{verb} its certificate and password in {}.", user_dir.display()));
+    if !is_auth_enabled {
+        report.push("Warning: authentication is disabled; run `callboard auth enable`.".to_owned());
+    } else if is_repeated && root.call(AuthenticateRequest { name, password }).is_err() {
+        report.push("Warning: the cluster no longer accepts that password.".to_owned());
+    }
+    let file = |name: &str| quoted(&user_dir.join(name));
+    report.extend([
+        "\nThis poll returns the keys. Each time you repeat it, it waits until they change:".to_owned(),
+        format!(
+            "  curl -sS --cacert {} --cert {} --key {} \\\n    --etag-compare {tag} --etag-save {tag} \\\n    {}",
+            file("ca.crt"),
+            file("client.crt"),
+            file("client.key"),
+            shell_quoted(&poll_url(user.endpoint(), prefix)),
+            tag = file("etag"),
+        ),
+    ]);
+    Ok(report)
+}
+
+/// Returns the access to each prefix.
+fn grants(args: &ClientArgs) -> Result<BTreeMap<&str, Type>, CommandError> {
+    let read = args.read.iter().map(|prefix| (prefix.trim(), Type::Read));
+    let write = args.write.iter().map(|prefix| (prefix.trim(), Type::Readwrite));
+    let grants: BTreeMap<&str, Type> = read.chain(write).collect();
+    for prefix in grants.keys() {
+        let reason = match *prefix {
+            "" => "the prefix is empty; / selects all keys that start with a slash",
+            prefix if prefix.ends_with('*') => "* is not a wildcard; omit it",
+            prefix if prefix.contains(",/") => "repeat the flag for each prefix",
+            _ => continue,
+        };
+        return Err(CommandError::input(format!("invalid prefix {prefix:?}: {reason}")));
+    }
+    Ok(grants)
+}
+
+/// Fails if the name is taken, because the new credentials would get the permissions that go with it.
+fn require_unused(root: &Connection, name: &str) -> Result<(), CommandError> {
+    let users = root.call(AuthUserListRequest {})?.users;
+    let roles = root.call(AuthRoleListRequest {})?.roles;
+    for (kind, names) in [("user", users), ("role", roles)] {
+        if names.iter().any(|taken| taken == name) {
+            return Err(CommandError::failure(format!("the {kind} {name} already exists"))
+                .with_hint(format!(
+                    "choose another name, or run `callboard {kind} delete {name}`"
+                )));
+        }
+    }
+    Ok(())
+}
+
+fn create_user(
+    root: &Connection,
+    name: &str,
+    password: &str,
+    grants: &BTreeMap<&str, Type>,
+) -> Result<(), RpcError> {
+    let name = || name.to_owned();
+    unless_exists(root.call(AuthRoleAddRequest { name: name() }))?;
+    for (prefix, access) in grants {
+        let key = (*prefix).to_owned().into();
+        let range_end = prefix_range_end(prefix.as_bytes()).into();
+        let perm = Some(Permission { perm_type: (*access).into(), key, range_end });
+        root.call(AuthRoleGrantPermissionRequest { name: name(), perm })?;
+    }
+    let password = password.to_owned();
+    unless_exists(root.call(AuthUserAddRequest { name: name(), password, ..Default::default() }))?;
+    root.call(AuthUserGrantRoleRequest { user: name(), role: name() }).map(drop)
+}
+
+fn unless_exists<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
+    match response {
+        Err(error) if !error.is(ServerErrorKind::Exists) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the URL that polls the keys with `prefix`.
+fn poll_url(endpoint: &str, prefix: &str) -> String {
+    let scheme = if endpoint.contains("://") { "" } else { "https://" };
+    // curl would resolve `.` and `..` in a path.
+    let key = if prefix.starts_with('/') && !prefix.contains("/.") {
+        format!("{}?", encode_path(prefix.as_bytes()))
+    } else {
+        format!("?key={}&", form_urlencoded::byte_serialize(prefix.as_bytes()).collect::<String>())
+    };
+    format!("{scheme}{}/kv{key}prefix&wait&values=text", endpoint.trim_end_matches('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_prefix_can_be_polled() {
+        for (prefix, expected) in [
+            ("/app/", "/kv/app/?"),
+            ("/a b?/", "/kv/a%20b%3F/?"),
+            ("app+/", "/kv?key=app%2B%2F&"),
+            ("/../", "/kv?key=%2F..%2F&"),
+        ] {
+            let expected = format!("https://a:1{expected}prefix&wait&values=text");
+            assert_eq!(poll_url("https://a:1", prefix), expected);
+        }
+    }
+}

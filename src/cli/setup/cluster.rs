@@ -1,0 +1,146 @@
+//! `callboard setup cluster`: writes the directory of a new cluster, and saves a context for it.
+
+use std::path::{Path, PathBuf};
+
+use callboard_client::{
+    error::CommandError,
+    input::quoting::shell_quoted,
+    saved_contexts::{ContextFiles, SavedContexts},
+    settings::Environment,
+};
+
+use super::{
+    directory::{ClusterDir, directory_of, random_word, resolved},
+    files::{self, PRIVATE, quoted},
+    member_files::{self, CONFIG, Entry, ROOT_HASH},
+    names::MemberAddress,
+};
+use crate::{
+    config::Config,
+    identity::{cluster_id, member_id, secured_founder_id},
+    storage::mvcc::auth::ROOT,
+};
+
+/// Write the CAs, certificates and configuration files of a new cluster
+///
+/// The cluster has TLS and authentication from its first request. The command contacts no host. It
+/// saves an administrator's context under the name of the directory.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod
+  callboard setup cluster n1=db.example.com --dir staging")]
+pub(super) struct ClusterArgs {
+    /// Each member's name, and the IP address or host name of its host
+    #[arg(value_name = "NAME=HOST", required = true)]
+    members: Vec<String>,
+    /// The directory to create. It holds the CAs' keys, so keep it private
+    #[arg(long)]
+    dir: PathBuf,
+}
+
+pub(super) fn run(
+    args: &ClusterArgs,
+    environment: &Environment,
+) -> Result<Vec<String>, CommandError> {
+    let founders = MemberAddress::parse_founders(&args.members)?;
+    let contexts = ContextFiles::find(environment);
+    let saved = contexts.as_ref().map(ContextFiles::load).transpose()?.unwrap_or_default();
+    let name = context_name(&args.dir, &saved)?;
+
+    let dir = ClusterDir::create(&args.dir)?;
+    write_founders(&dir, &founders)
+        .map_err(|error| error.with_hint("the directory is incomplete; delete it"))?;
+
+    let names: Vec<String> = founders.iter().map(|it| format!("{}/", it.name)).collect();
+    let mut report = vec![
+        format!(
+            "Wrote {}, with certificates that are valid for {} days:",
+            dir.path.display(),
+            dir.validity.days
+        ),
+        "  client-ca/ peer-ca/: the two CAs, which stay on this machine".to_owned(),
+        "  admin/: the certificate and password of the user root".to_owned(),
+        format!("  {}: each member's {CONFIG} and certificates", names.join(" ")),
+    ];
+    let saved = match contexts {
+        Some(files) => save_context(&dir, &founders, &name, &files, saved),
+        None => Err(CommandError::failure("HOME is not set")),
+    };
+    let (line, is_current) =
+        saved.unwrap_or_else(|error| (format!("Could not save a context: {error}"), false));
+    report.push(line);
+    if founders.len().is_multiple_of(2) {
+        let fewer = founders.len() - 1;
+        report.push(format!(
+            "Note: {} members tolerate no more failures than {fewer} would.",
+            fewer + 1
+        ));
+    }
+    report.push("\nInstall Callboard on each host, and start the members:".to_owned());
+    report.extend(founders.iter().flat_map(|it| dir.host_commands(&it.name, &it.host)));
+    let flag = if is_current { String::new() } else { format!(" --dir {}", quoted(&dir.path)) };
+    report.extend([
+        "Then create a user for an application:".to_owned(),
+        format!("  callboard setup client web --read /app/{flag}"),
+        format!(
+            "The dashboard will be at {}/ui/. Sign in as root, with the password in {}.",
+            founders[0].client_url(),
+            dir.user_dir(ROOT).join("password").display()
+        ),
+    ]);
+    Ok(report)
+}
+
+/// Returns the name of the cluster's context. Fails if another cluster has it.
+fn context_name(dir: &Path, saved: &SavedContexts) -> Result<String, CommandError> {
+    let dir = resolved(dir)?;
+    let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    match saved.contexts.get(&name) {
+        Some(context) if directory_of(context) != Some(&dir) => {
+            Err(CommandError::failure(format!("the context {name} belongs to another cluster"))
+                .with_hint(format!(
+                    "choose a directory with another name, or run `callboard context delete {}`",
+                    shell_quoted(&name)
+                )))
+        }
+        _ => Ok(name),
+    }
+}
+
+fn write_founders(dir: &ClusterDir, founders: &[MemberAddress]) -> Result<(), CommandError> {
+    // The hosts get only the hash, so that their files do not reveal the password.
+    let hash = bcrypt::hash(dir.write_user(ROOT)?, Config::default().bcrypt_cost)
+        .map_err(|error| CommandError::failure(format!("cannot hash the password: {error}")))?;
+    let token = random_word();
+    let members: Vec<_> = founders.iter().map(|it| (it.name.clone(), it.peer_url())).collect();
+    let ids = founders.iter().map(|it| secured_founder_id(member_id(&[it.peer_url()], &token)));
+    let cluster = cluster_id(&ids.collect::<Vec<_>>());
+    for founder in founders {
+        let config = member_files::config(founder, &members, &Entry::Founder { token: &token });
+        dir.write_member(founder, cluster, &config)?;
+        files::write(&dir.path.join(&founder.name).join(ROOT_HASH), &format!("{hash}\n"), PRIVATE)?;
+    }
+    Ok(())
+}
+
+/// Saves the administrator's context. Returns a line for the report, and whether the context is the
+/// current one. It does not displace another, to which the user's next command may be meant to go.
+fn save_context(
+    dir: &ClusterDir,
+    founders: &[MemberAddress],
+    name: &str,
+    files: &ContextFiles,
+    mut saved: SavedContexts,
+) -> Result<(String, bool), CommandError> {
+    let endpoints = founders.iter().map(MemberAddress::client_url).collect();
+    saved.contexts.insert(name.to_owned(), dir.context(ROOT, endpoints)?);
+    let is_current = saved.current.get_or_insert_with(|| name.to_owned()) == name;
+    files.store(&saved)?;
+    let next = if is_current {
+        "Commands now use it.".to_owned()
+    } else {
+        format!("`callboard context use {}` switches to it.", shell_quoted(name))
+    };
+    let path = files.contexts_path();
+    Ok((format!("Saved the context {name} in {}. {next}", path.display()), is_current))
+}

@@ -1,0 +1,74 @@
+//! Requests to a running cluster, with a certificate from its directory. Connection variables do
+//! not apply, so a change never goes to another cluster.
+
+use std::time::Duration;
+
+use callboard_client::{
+    error::CommandError,
+    rpc::{RpcError, api::Rpc, client::Client},
+    settings::GlobalArgs,
+};
+use clap::Parser;
+use tokio::{
+    runtime::{Builder, Runtime},
+    time::{Instant, sleep},
+};
+
+use super::directory::ClusterDir;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request is repeated. Members that have just started need an election, and accept a
+/// new member only after five seconds.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+#[derive(Parser)]
+struct DefaultOptions {
+    #[command(flatten)]
+    global: GlobalArgs,
+}
+
+/// A blocking client.
+pub(super) struct Connection {
+    client: Client,
+    runtime: Runtime,
+}
+
+impl Connection {
+    /// Creates a client that presents the certificate of `user`.
+    pub fn new(dir: &ClusterDir, user: &str, endpoints: &[String]) -> Result<Self, CommandError> {
+        let mut options = DefaultOptions::parse_from(["callboard"]).global;
+        dir.context(user, endpoints.to_vec())?.complete(&mut options)?;
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| CommandError::io("cannot start", &error))?;
+        let client = runtime.block_on(async { Client::new(&options, endpoints.to_vec(), None) })?;
+        Ok(Connection { client, runtime })
+    }
+
+    /// Sends a request, and repeats it while the cluster is unavailable.
+    pub fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
+        self.runtime.block_on(async {
+            let deadline = Instant::now() + RETRY_TIMEOUT;
+            loop {
+                match self.client.call(request.clone(), CALL_TIMEOUT).await {
+                    Err(error) if error.is_temporary() && Instant::now() < deadline => {}
+                    response => return response,
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        })
+    }
+
+    /// Sends a command's first request. An error says what the command needs.
+    pub fn first_call<R: Rpc>(&self, request: R) -> Result<R::Response, CommandError> {
+        self.call(request).map_err(|error| {
+            let hint = "nothing was changed; this command needs a quorum of running members";
+            CommandError::from(error).with_hint(hint)
+        })
+    }
+
+    /// Returns the endpoint that has responded last.
+    pub fn endpoint(&self) -> &str {
+        self.client.current_endpoint()
+    }
+}

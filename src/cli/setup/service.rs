@@ -1,0 +1,195 @@
+//! Inspects and controls the systemd unit `callboard.service`.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    net::{TcpStream, ToSocketAddrs as _},
+    os::unix::ffi::OsStringExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use callboard_client::{error::CommandError, input::quoting::split_words};
+
+use super::files;
+use crate::config::{
+    ConfigError, Url,
+    env::Variables,
+    flags::{self, Flags, ParsedArgs},
+    unquoted,
+};
+
+const UNIT: &str = "callboard.service";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a member must have listened for peers before it counts as waiting for them.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The properties of the unit at one time. A name can occur several times.
+pub(super) struct Service(Vec<(String, String)>);
+
+/// How far a member has come after its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Serving,
+    WaitingForPeers,
+}
+
+impl Service {
+    /// Fails unless systemd is running and has the unit.
+    pub fn inspect() -> Result<Service, CommandError> {
+        let properties = "--property=LoadState,ActiveState,SubState,Job,User,Group,\
+                          WorkingDirectory,Environment,EnvironmentFiles";
+        let shown = systemctl(&["show", properties])?;
+        let lines = shown.lines().filter_map(|line| line.split_once('='));
+        let service = Service(lines.map(|(name, value)| (name.into(), value.into())).collect());
+        match service.value("LoadState") {
+            "loaded" => Ok(service),
+            "" => Err(CommandError::failure("systemd is not running")),
+            state => Err(CommandError::failure(format!("the state of {UNIT} is {state}"))
+                .with_hint("install Callboard's package, or its unit, first")),
+        }
+    }
+
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    fn value(&self, name: &str) -> &str {
+        self.values(name).next().unwrap_or_default()
+    }
+
+    /// Whether the member serves clients.
+    pub fn is_active(&self) -> bool {
+        ["active", "reloading"].contains(&self.value("ActiveState"))
+    }
+
+    /// Whether the member's process runs, but does not serve clients yet.
+    pub fn is_starting(&self) -> bool {
+        self.value("SubState") == "start"
+    }
+
+    /// Returns the directory at which the member's relative paths start.
+    pub fn working_directory(&self) -> PathBuf {
+        Path::new("/").join(self.value("WorkingDirectory").trim_start_matches('!'))
+    }
+
+    /// Returns the ID of the group under which the member runs.
+    pub fn group_id(&self) -> Result<u32, CommandError> {
+        let id = match (self.value("Group"), self.value("User")) {
+            ("", "") => return Ok(0),
+            ("", user) => output_of("id", &["--group", user])?,
+            (group, _) => {
+                let entry = output_of("getent", &["group", group]).map_err(|error| {
+                    error.with_hint(format!("the service needs the user and the group {group}"))
+                })?;
+                entry.split(':').nth(2).unwrap_or_default().to_owned()
+            }
+        };
+        let invalid = |_| CommandError::failure(format!("the group of {UNIT} has no ID"));
+        id.trim().parse().map_err(invalid)
+    }
+
+    /// Returns the flags and variables of the member's next start, with `extra` after the flags.
+    pub fn inputs(&self, extra: &[OsString]) -> Result<(Flags, Variables), CommandError> {
+        let mut variables = BTreeMap::new();
+        for word in words(self.value("Environment"))? {
+            variables.extend(assignments(&word.to_string_lossy()));
+        }
+        for file in self.values("EnvironmentFiles").filter(|file| !file.is_empty()) {
+            let path = file.split(" (ignore_errors=").next().unwrap_or(file);
+            let text = files::read_if_exists(Path::new(path))?.unwrap_or_default();
+            variables.extend(assignments(&text));
+        }
+        let mut args = words(variables.get("DAEMON_ARGS").map_or("", String::as_str))?;
+        args.extend_from_slice(extra);
+        let invalid = |error: ConfigError| CommandError::input(format!("{UNIT}: {error}"));
+        let ParsedArgs::Run(flags) = flags::parse(args).map_err(invalid)? else {
+            return Err(CommandError::input("DAEMON_ARGS does not start a member"));
+        };
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        Ok((flags, Variables::new(variables).map_err(invalid)?))
+    }
+}
+
+/// Waits until a member that is being started serves clients, or waits for its peers at `peer_url`.
+#[allow(clippy::disallowed_methods, reason = "systemctl reports no events")]
+pub(super) fn wait_for_start(peer_url: Option<&Url>) -> Result<Progress, CommandError> {
+    let (started, mut listening_since) = (Instant::now(), None);
+    let is_listening = || {
+        let addresses = peer_url.and_then(|url| url.address().to_socket_addrs().ok());
+        let mut addresses = addresses.into_iter().flatten();
+        addresses.any(|address| TcpStream::connect_timeout(&address, POLL_INTERVAL).is_ok())
+    };
+    loop {
+        let service = Service::inspect()?;
+        let has_ended = match service.value("ActiveState") {
+            "active" => return Ok(Progress::Serving),
+            "failed" => true,
+            "inactive" => ["", "0"].contains(&service.value("Job")),
+            _ => service.value("SubState").starts_with("auto-restart"),
+        };
+        if has_ended || started.elapsed() > START_TIMEOUT {
+            return Err(with_log(CommandError::failure("the member has not started")));
+        }
+        if listening_since.is_none() && service.is_starting() && is_listening() {
+            listening_since = Some(Instant::now());
+        }
+        if listening_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME) {
+            return Ok(Progress::WaitingForPeers);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Adds the end of the member's log to an error.
+pub(super) fn with_log(error: CommandError) -> CommandError {
+    let log = output_of("journalctl", &["--unit", UNIT, "--lines=6", "--output=cat", "--quiet"]);
+    let log = log.unwrap_or_default();
+    error.with_hint(format!("{log}`journalctl -u callboard` shows the whole log"))
+}
+
+/// Runs `systemctl` on the unit, and returns its output.
+pub(super) fn systemctl(args: &[&str]) -> Result<String, CommandError> {
+    output_of("systemctl", &[args, &[UNIT]].concat())
+}
+
+fn output_of(program: &str, args: &[&str]) -> Result<String, CommandError> {
+    let output = Command::new(program).args(args).output();
+    let output =
+        output.map_err(|error| CommandError::io(format!("cannot run {program}"), &error))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let error = String::from_utf8_lossy(&output.stderr);
+    Err(CommandError::failure(format!("{program} {} failed: {}", args[0], error.trim())))
+}
+
+fn words(text: &str) -> Result<Vec<OsString>, CommandError> {
+    let words = split_words(text.as_bytes())
+        .map_err(|_| CommandError::input(format!("a variable of {UNIT} has invalid quotes")))?;
+    Ok(words.into_iter().map(OsString::from_vec).collect())
+}
+
+/// Returns the variables in the text of an environment file.
+fn assignments(text: &str) -> Vec<(String, String)> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    pairs.map(|(name, value)| (name.trim().to_owned(), unquoted(value).to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn environment_files_are_read_as_systemd_reads_them() {
+        let text = "# A=0\r\n; A=0\n A = 1\r\n\nB=\"--x=2 \\\n  --y\"\nC=\n";
+        let found = assignments(text);
+        let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        assert_eq!(found, ["A=1", "B=--x=2  --y", "C="]);
+    }
+}
