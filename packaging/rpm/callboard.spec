@@ -65,7 +65,8 @@ fi
 if [ "$1" -eq 1 ]; then
     echo "Callboard is not running yet. Configure it in /etc/default/callboard, then run:"
     echo "  systemctl enable --now callboard"
-    echo "To replace an etcd on this host, follow /usr/share/callboard/docs/migrate-systemd.md instead."
+    echo "For a cluster with TLS and users, follow /usr/share/callboard/docs/clustering.md instead."
+    echo "To replace an etcd on this host, follow /usr/share/callboard/docs/migrate-systemd.md."
     echo "The manual begins at /usr/share/callboard/docs/introduction.md."
 fi
 
