@@ -172,11 +172,6 @@ fn server(page: &mut Page, api: &ApiContext) {
         "1 if the cors option allows all origins, 0 otherwise.",
         u64::from(Cors::new(&api.settings.cors).allows_any()),
     );
-    page.gauge(
-        "callboard_client_cert_optional",
-        "1 if the option client-cert-optional is set, 0 otherwise.",
-        u64::from(api.settings.client_cert_optional),
-    );
     apply_durations(page, api);
     let help =
         "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.";

@@ -251,7 +251,10 @@ fn warn_of_open_access(config: &Config, api: &ApiContext) {
     let is_reachable =
         |url: &Url| !(url.scheme().is_unix() || (url.scheme().is_tls() && needs_certificate));
     let mut urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
-    if Cors::new(&config.cors).allows_any() && urls.any(is_reachable) {
+    if !config.client_cert_optional
+        && Cors::new(&config.cors).allows_any()
+        && urls.any(is_reachable)
+    {
         tracing::warn!(
             "any web page can read and change all keys through a browser that can reach this \
              member; set --cors=none, or enable authentication"

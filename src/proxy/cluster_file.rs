@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use callboard_common::file_owner::hand_over;
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -27,6 +28,7 @@ impl ClusterFile {
     pub fn in_data_dir(data_dir: &Path) -> io::Result<ClusterFile> {
         let folder = data_dir.join("proxy");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        hand_over(&folder);
         Ok(ClusterFile(folder.join("cluster")))
     }
 
@@ -52,6 +54,7 @@ impl ClusterFile {
             options
         };
         let mut file = options().open(&temporary)?;
+        hand_over(&temporary);
         file.write_all(&content)?;
         file.sync_all()?;
         fs::rename(&temporary, &self.0)

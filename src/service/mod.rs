@@ -149,6 +149,21 @@ impl ApiContext {
         if is_empty { Err(RequestError::NoData) } else { Ok(()) }
     }
 
+    /// Fails for a client without a certificate while only certificates protect the keys. A backup
+    /// without users must not open a member that has `client-cert-optional`.
+    pub fn require_certificate_or_auth(
+        &self,
+        has_certificate: impl FnOnce() -> bool,
+    ) -> Result<(), &'static str> {
+        let is_open = self.settings.client_cert_optional
+            && self.require_data().is_ok()
+            && !self.published.state.load().auth().enabled();
+        if is_open && !has_certificate() {
+            return Err("a client certificate is required while authentication is disabled");
+        }
+        Ok(())
+    }
+
     /// Whether this member's data has diverged from the other members'. If so, it serves no data.
     pub fn is_corrupt(&self, state: &State) -> bool {
         let alarms = state.alarms();

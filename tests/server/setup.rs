@@ -113,15 +113,20 @@ fn a_cluster_is_founded_used_extended_and_renewed() {
 
     let earlier = station.read("prod/users/web/password");
     station.ok("callboard setup client web --write /app/");
+    station.ok("callboard setup client web --read /app/");
     assert_eq!(station.read("prod/users/web/password"), earlier);
     station.ok(&status_is(201, 1, "/kv/app/a", &format!("{certificate} -X PUT")));
     station.ok("callboard user add taken:pw");
     station.fails("callboard setup client taken --read /", "the user taken already exists");
 
+    // A mistyped address does not stay in the context.
+    let added = station.ok("callboard setup member n3=$NET.8");
+    station.ok(&format!("callboard member remove {}", added.split(['(', ')']).nth(1).unwrap()));
     for _ in 0..2 {
         station.ok("callboard setup member n3=$NET.3");
         station.ok("callboard setup member r1=$NET.4 --replica");
     }
+    station.ok("! callboard context show | grep -F $NET.8:");
     station.fails("callboard setup member n3=$NET.9", "has this name and another address");
     station.fails("callboard setup member n9=$NET.1", "has this address and another name");
     members.extend(["n3", "r1"].map(|name| station.serve(name)));
@@ -140,6 +145,20 @@ fn a_cluster_is_founded_used_extended_and_renewed() {
     members[0].terminate();
     members[0] = station.serve("n1");
     station.eventually(&status_is(200, 1, "/kv/it%27s/color", certificate));
+
+    // As after the restore of a backup without users.
+    station.ok("callboard auth disable");
+    station.eventually(&status_is(403, 1, "/kv/it%27s/color", ""));
+    for (status, path, flags) in [
+        (403, "/v2/keys/", "--http1.1"),
+        (200, "/livez", ""),
+        (200, "/kv/it%27s/color", certificate),
+    ] {
+        station.ok(&status_is(status, 1, path, flags));
+    }
+    let anonymous =
+        "HOME=/ callboard --endpoints https://$NET.1:2379 --cacert prod/client-ca/ca.crt get a";
+    station.fails(anonymous, "a client certificate is required");
 }
 
 #[test]

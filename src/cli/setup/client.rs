@@ -10,9 +10,9 @@ use callboard_client::{
         api::{
             authpb::{Permission, permission::Type},
             etcdserverpb::{
-                AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
-                AuthStatusRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-                AuthUserListRequest, AuthenticateRequest, RangeRequest,
+                AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+                AuthRoleListRequest, AuthStatusRequest, AuthUserAddRequest,
+                AuthUserGrantRoleRequest, AuthUserListRequest, AuthenticateRequest, RangeRequest,
             },
         },
         server_error::ServerErrorKind,
@@ -63,7 +63,7 @@ pub(super) fn run(
         let message = format!("the role {name} has a special meaning; choose another name");
         return Err(CommandError::input(message));
     }
-    let grants = grants(args)?;
+    let mut grants = grants(args)?;
     let dir = ClusterDir::find(&args.directory, environment)?;
     let (endpoints, user_dir) = (dir.endpoints(environment)?, dir.user_dir(&name));
     let root = Connection::new(&dir, ROOT, &endpoints)?;
@@ -77,6 +77,7 @@ pub(super) fn run(
         require_unused(&root, &name)?;
         dir.write_user(&name)?
     };
+    keep_write_access(&root, &name, &mut grants)?;
     create_user(&root, &name, &password, &grants)?;
     files::write(&user_dir.join("etag"), "\"0\"\n", PUBLIC)?;
 
@@ -141,6 +142,27 @@ fn require_unused(root: &Connection, name: &str) -> Result<(), CommandError> {
                 .with_hint(format!(
                     "choose another name, or run `callboard {kind} delete {name}`"
                 )));
+        }
+    }
+    Ok(())
+}
+
+/// Widens the grants for prefixes that the role may already write, because a grant replaces the
+/// permission for its range.
+fn keep_write_access(
+    root: &Connection,
+    name: &str,
+    grants: &mut BTreeMap<&str, Type>,
+) -> Result<(), RpcError> {
+    if !root.call(AuthRoleListRequest {})?.roles.iter().any(|role| role == name) {
+        return Ok(());
+    }
+    let held = root.call(AuthRoleGetRequest { role: name.to_owned() })?.perm;
+    for (prefix, access) in grants {
+        let (key, end) = (prefix.as_bytes(), prefix_range_end(prefix.as_bytes()));
+        let mut same = held.iter().filter(|it| it.key == key && it.range_end == end);
+        if same.any(|it| it.perm_type() != Type::Read) {
+            *access = Type::Readwrite;
         }
     }
     Ok(())

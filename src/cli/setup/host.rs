@@ -66,9 +66,24 @@ impl Source {
             others.push((name, is_needed.then(|| read(name)).transpose()?));
             config = config.replace(&format!("\"{name}\""), &format!("\"{INSTALLED_DIR}/{name}\""));
         }
+        if let Some((option, path)) = uninstalled_file(&config, dir) {
+            return Err(CommandError::input(format!(
+                "{option} names {path}, which is not installed"
+            ))
+            .with_hint("put that file on the host yourself, and give its absolute path"));
+        }
         let cluster_id = read(CLUSTER_ID)?.trim().to_owned();
         Ok(Source { config_path: dir.join(CONFIG), config, others, cluster_id })
     }
+}
+
+/// Returns an option with the relative path of a file, which would be missing after the installation.
+fn uninstalled_file(config: &str, dir: &Path) -> Option<(String, String)> {
+    let options = config.parse::<toml::Table>().ok()?; // loading it reports the error
+    options.into_iter().find_map(|(option, value)| {
+        let path = value.as_str().filter(|it| !it.is_empty() && Path::new(it).is_relative())?;
+        (option.ends_with("-file") || dir.join(path).is_file()).then(|| (option, path.to_owned()))
+    })
 }
 
 /// What happens to the host's configuration file.
@@ -140,9 +155,10 @@ pub(super) fn run(args: &HostArgs) -> Result<Vec<String>, CommandError> {
     if !keeps_running {
         _ = systemctl(&["reset-failed"]); // fails if systemd has unloaded the stopped unit
         systemctl(&["start", "--no-block"])?;
-    } else if has_changes {
+    } else if service.is_active() {
+        // Also without changes, because the reload of an earlier run may have failed.
         systemctl(&["reload"]).map_err(service::with_log)?;
-        report.push("Reloaded the service.".to_owned());
+        report.extend(has_changes.then(|| "Reloaded the service.".to_owned()));
         if action == ConfigAction::Write {
             let next = "Options that cannot be reloaded need `systemctl restart callboard`.";
             report.push(next.to_owned());
@@ -179,8 +195,9 @@ fn check(
     let installed_id = files::read_if_exists(&Path::new(INSTALLED_DIR).join(CLUSTER_ID))?;
     let is_same_cluster = installed_id.is_some_and(|id| id.trim() == source.cluster_id);
     let is_same_member = is_same_cluster && installed_name.as_ref() == Some(&new.config.name);
-    if !(is_same_member && service.is_active()) {
-        let other_member = installed_name.filter(|_| is_same_cluster && !is_same_member);
+    // The member's own data may have been restored under another cluster ID.
+    if !is_same_member {
+        let other_member = installed_name.filter(|_| is_same_cluster);
         check_data(&config, source, other_member)?;
     }
 
@@ -257,10 +274,8 @@ fn check_data(
         (None, _) => "an unknown cluster".to_owned(),
     };
     Err(CommandError::failure(format!("{} has the data of {owner}", data_dir.display()))
-        .with_hint("if that data is no longer needed, stop the service and move the directory away")
-        .with_hint(
-            "if you have restored it for this member, run `systemctl start callboard` first",
-        ))
+        .with_hint("stop the service, and move the directory away")
+        .with_hint("if you have restored it for this member, move it back after this command"))
 }
 
 /// Fails unless the member can listen at its addresses. `is_running` is whether the service itself
@@ -318,6 +333,19 @@ fn install(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_would_be_missing_on_the_host_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("key"), "").unwrap();
+        for (config, is_found) in [
+            ("name = 'n1'\ncert-file = '/etc/a.crt'\nkey-file = ''", false),
+            ("client-crl-file = 'crl.pem'", true),
+            ("other = 'key'", true),
+        ] {
+            assert_eq!(uninstalled_file(config, dir.path()).is_some(), is_found, "{config}");
+        }
+    }
 
     #[test]
     fn an_edited_configuration_is_never_overwritten() {

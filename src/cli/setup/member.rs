@@ -24,7 +24,8 @@ use super::{
     member_files::{self, CONFIG, Entry, ROOT_HASH},
     names::MemberAddress,
 };
-use crate::{storage::mvcc::auth::ROOT, types::ClusterId};
+
+use crate::{config::Url, storage::mvcc::auth::ROOT, types::ClusterId};
 
 /// Add a member or a replica to a running cluster, and write its directory
 ///
@@ -59,9 +60,11 @@ pub(super) fn run(
 
     let member_dir = dir.path.join(name);
     let has_dir = dir.members()?.contains(name);
-    let earlier =
-        if has_dir { dir.member_config(name)?.initial_advertise_peer_urls } else { vec![] };
-    let earlier: Vec<String> = earlier.iter().map(ToString::to_string).collect();
+    let earlier = has_dir.then(|| dir.member_config(name)).transpose()?;
+    let texts = |urls: &[Url]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let (earlier, earlier_endpoints) = earlier
+        .map(|it| (texts(&it.initial_advertise_peer_urls), texts(&it.advertise_client_urls)))
+        .unwrap_or_default();
     let existing = find_existing(&members, &new, &earlier, args.replica)?.cloned();
     let role = if args.replica { "replica" } else { "member" };
     let mut report = Vec::new();
@@ -87,7 +90,9 @@ pub(super) fn run(
         report.push(format!("Wrote {CONFIG} and certificates in {}.", member_dir.display()));
     }
     if !args.replica {
-        report.extend(add_endpoint(&dir, &new, environment).unwrap_or_else(|error| {
+        let is_unused = |url: &String| !members.iter().any(|it| it.client_ur_ls.contains(url));
+        let replaced: Vec<String> = earlier_endpoints.into_iter().filter(is_unused).collect();
+        report.extend(add_endpoint(&dir, &new, &replaced, environment).unwrap_or_else(|error| {
             vec![format!("Could not add the member to the context: {error}")]
         }));
     }
@@ -178,16 +183,20 @@ fn initial_cluster(members: &[Member], new: &MemberAddress) -> Vec<(String, Stri
     entries
 }
 
-/// Adds the member's client URL to the administrator's context. Returns lines for the report.
+/// Adds the member's client URL to the administrator's context, instead of the `replaced` ones.
+/// Returns lines for the report.
 fn add_endpoint(
     dir: &ClusterDir,
     new: &MemberAddress,
+    replaced: &[String],
     environment: &Environment,
 ) -> Result<Vec<String>, CommandError> {
     let Some(files) = ContextFiles::find(environment) else { return Ok(Vec::new()) };
     let (mut saved, url, mut report) = (files.load()?, new.client_url(), Vec::new());
     for (name, context) in &mut saved.contexts {
         if dir.is_own(context) && !context.endpoints.contains(&url) {
+            let removed = context.endpoints.extract_if(.., |it| replaced.contains(it));
+            report.extend(removed.map(|url| format!("Removed {url} from the context {name}.")));
             context.endpoints.push(url.clone());
             report.push(format!("Added {url} to the context {name}."));
         }

@@ -375,7 +375,7 @@ options! {
         pub client_cert_auth: bool = setting("client-cert-auth", Kind::Bool, "false",
             "Require client certificates.");
         pub client_cert_optional: bool = setting("client-cert-optional", Kind::Bool, "false",
-            "Also accept clients without a certificate, so that they can log in with a password. Certificates are still verified. Only authentication then keeps other clients out.").not_in_etcd();
+            "Also accept clients without a certificate, so that they can log in with a password. Certificates are still verified. While authentication is disabled, a certificate is still required.").not_in_etcd();
         setting("client-cert-file", Kind::Path, "", "Client certificate that this member presents to its own client port.").ignored(NO_LOOPBACK);
         setting("client-key-file", Kind::Path, "", "Private key for client-cert-file.").ignored(NO_LOOPBACK);
         setting("client-crl-file", Kind::Path, "", "Certificate revocation lists for client certificates.");

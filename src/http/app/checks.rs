@@ -51,6 +51,12 @@ fn early_response(request: &HttpRequest, cors: &Cors) -> Option<ApiResponse> {
     if let Err(error) = cors.check_http(request.head(), has_certificate) {
         return Some(response::error_text(StatusCode::FORBIDDEN, format!("{error}\n")));
     }
+    if let Err(error) = api.require_certificate_or_auth(has_certificate)
+        && !probes::is_probe(request)
+        && request.path() != "/metrics"
+    {
+        return Some(response::error_text(StatusCode::FORBIDDEN, format!("{error}\n")));
+    }
     let decoded = path::decode(request.path().as_bytes()).ok();
     let Some(path) = decoded.filter(|_| has_port(request.uri())) else { return Some(bad_target()) };
     Some(if !host_names::is_allowed(&api.settings.host_whitelist, request.head()) {

@@ -66,6 +66,12 @@ pub fn start(
         _ = responder.send_error(&unknown_method(path));
         return;
     };
+    if let Err(error) = context.api.require_certificate_or_auth(|| from.has_certificate)
+        && !matches!(method, Method::HealthCheck | Method::HealthWatch)
+    {
+        _ = responder.send_error(&RpcError::new(Code::PermissionDenied, error));
+        return;
+    }
     method.imply_max_stale(&context.api, &mut metadata.caller);
     responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");

@@ -136,10 +136,7 @@ fn guest_access(state: &ClusterState) -> Option<Problem> {
 /// On a public address, clients should have to authenticate as a user or with a certificate.
 fn public_without_authentication(state: &ClusterState) -> Option<Problem> {
     let public = public_members(state);
-    let is_optional =
-        |member: &&MemberState| member.metrics.value("callboard_client_cert_optional") == Some(1.0);
-    let needs_certificate = state.has_client_certificate && !public.iter().any(is_optional);
-    if public.is_empty() || state.is_auth_enabled != Some(false) || needs_certificate {
+    if public.is_empty() || state.is_auth_enabled != Some(false) || state.has_client_certificate {
         return None;
     }
     let address = public[0].endpoint();

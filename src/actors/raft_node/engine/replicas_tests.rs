@@ -66,6 +66,7 @@ fn a_replica_is_promoted_neither_automatically_nor_on_request() {
 #[test]
 fn a_replica_reports_its_progress_and_gives_up_on_a_silent_leader() {
     let mut replica = member(replica(1), &[7], 1);
+    (0..10).for_each(|_| drop(tick(&mut replica))); // it first waits for its probes of the voters
     let fields = Message { commit: APPLIED, ..Message::default() };
     let response = receive(&mut replica, MessageType::MsgHeartbeat, 7, fields).remove(0);
     assert_eq!((response.index, response.commit), (1, APPLIED));
