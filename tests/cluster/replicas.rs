@@ -204,7 +204,8 @@ fn an_option_lets_etcds_clients_start_against_a_replica_that_is_cut_off() {
     let mut early = watch(&grpc, &[("token", &token), ("hasleader", "true")]);
     let strict_metadata = [("token", &strict_token[..]), ("hasleader", "true")];
     let mut bounded = watch(&strict_grpc, &strict_metadata);
-    [r, strict].into_iter().for_each(|n| cluster.isolate(n));
+    cluster.isolate(r);
+    cluster.isolate(strict);
     assert_eq!(bounded.end().message, "etcdserver: no leader");
     assert_eq!(
         get(&strict_grpc, &strict_metadata, false).unwrap_err().message,
