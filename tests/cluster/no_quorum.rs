@@ -25,8 +25,9 @@ const UNAVAILABLE: u32 = 14;
 
 /// RPCs whose [`sample_request`] a member serves or rejects from its local state. All other RPCs,
 /// including new ones, must fail without a quorum.
-const LOCAL: [Unary; 14] = [
+const LOCAL: [Unary; 15] = [
     Unary::MemberAdd,
+    Unary::AddReplica,
     Unary::MemberRemove,
     Unary::MemberUpdate,
     Unary::MemberList,

@@ -62,7 +62,11 @@ fn pods_form_a_cluster_that_can_be_monitored() {
     let targets = list(&dashboard["panels"]).iter().flat_map(|panel| list(&panel["targets"]));
     queries.extend(targets.map(|target| text(&target["expr"]).into()));
     assert!(queries.len() > 80, "queries were not found");
-    let missing: Vec<String> = queries.iter().flat_map(|query| metrics.missing(query)).collect();
+    let mut missing: Vec<String> =
+        queries.iter().flat_map(|query| metrics.missing(query)).collect();
+    // Only clusters with read replicas have these. The tests of replicas read them.
+    let of_replicas = ["callboard_replica_data_age_seconds", "callboard_replica_lag_seconds"];
+    missing.retain(|name| !of_replicas.contains(&name.as_str()));
     assert!(missing.is_empty(), "members do not export\n{}", missing.join("\n"));
 }
 
