@@ -55,6 +55,8 @@ pub struct MemoryPolicy {
     pub clients_max: Option<usize>,
     /// How long a client may stop reading.
     pub stall_max: Option<Duration>,
+    /// The memory of versions outside the state at which a defragmentation waits.
+    pub relocated_bytes_max: Option<u64>,
 }
 
 /// See the module documentation.

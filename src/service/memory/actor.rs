@@ -25,7 +25,7 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Replaces that interval while work waits for memory.
+/// Replaces that interval while work waits, or the process takes more than half of its memory.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the limits are read, because a container can be resized while it runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,20 +55,22 @@ async fn run(
         let kernel = complete(&mut input) as u64 * SOCKET_BYTES + input.sockets;
         input.used = metrics::resident_and_swapped_bytes().unwrap_or(0) + kernel;
         let (policy, effects) = engine.handle(&input);
+        let interval =
+            if input.used > input.limit / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         // Whatever has delayed this thread has also delayed the work that holds reservations.
-        status.publish(policy, input.elapsed.min(CHECK_INTERVAL));
+        status.publish(policy, input.elapsed.min(interval));
         for effect in effects {
             perform(effect, &input);
         }
         sleep(FAST_CHECK_INTERVAL).await;
-        if !status.sends.is_exhausted() {
+        if interval == CHECK_INTERVAL && !status.sends.is_exhausted() {
             let rest = CHECK_INTERVAL.saturating_sub(FAST_CHECK_INTERVAL);
             _ = timeout(rest, status.demand.notified()).await;
         }
     }
 }
 
-/// Watches the memory of a proxy or a gateway, which has only connections.
+/// Watches the memory of a proxy, which has only connections.
 pub async fn guard_proxy(status: Arc<MemoryStatus>) {
     let perform = |effect, _: &Measurement| {
         if let MemoryEffect::ReturnFreedMemory { is_urgent } = effect {
@@ -81,9 +83,7 @@ pub async fn guard_proxy(status: Arc<MemoryStatus>) {
 /// Watches the memory of a member while it runs.
 pub async fn guard(api: Arc<ApiContext>) {
     let (status, own) = (&api.published.memory, api.published.identity.member_id);
-    let limit = || status.limit(own).unwrap_or(u64::MAX);
-    // The compacted revision, and the memory of the versions that its record keeps.
-    let (mut compacted, mut kept) = (Revision(0), 0);
+    let (limit, mut compacted) = (|| status.limit(own).unwrap_or(u64::MAX), Revision(0));
     let complete = |input: &mut Measurement| {
         if input.limit != limit() {
             info!(memory_bytes = input.limit, "the memory limit has changed");
@@ -97,12 +97,12 @@ pub async fn guard(api: Arc<ApiContext>) {
         if mem::replace(&mut compacted, state.compacted) != state.compacted {
             let changes = state.compacted_record().into_iter().flat_map(|record| &record.changes);
             let versions = changes.filter_map(|change| change.before.as_ref());
-            kept = versions.map(KeyRecord::memory_bytes).sum();
+            input.kept = versions.map(KeyRecord::memory_bytes).sum();
         }
         *input = Measurement {
             data: status.data_bytes(&state),
             size: state.size_bytes(),
-            pinned: KeyRecord::allocated_bytes().saturating_sub(state.version_bytes() + kept),
+            pinned: KeyRecord::allocated_bytes().saturating_sub(state.version_bytes() + input.kept),
             has_too_many_versions: has_too_many_versions(&api),
             has_waiting_responses: api.limits.is_short_of_response_memory(),
             has_revisions_to_free: state.has_revisions_to_free(),
@@ -117,8 +117,7 @@ pub async fn guard(api: Arc<ApiContext>) {
 
 fn perform(api: &Arc<ApiContext>, effect: MemoryEffect, input: &Measurement) {
     match effect {
-        MemoryEffect::ResizeQueues => {
-            let used = input.data + input.pinned;
+        MemoryEffect::ResizeQueues { used } => {
             let table = MemoryTable::new(api.settings.quota_backend_bytes, input.soft_limit, used);
             api.limits.resize(table);
             api.limits.class(RequestClass::Held).set_ceiling(api.published.memory.clients_max());

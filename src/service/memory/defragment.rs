@@ -11,6 +11,7 @@ use crate::{
     command::Command,
     metrics::LoadGuard,
     service::{ApiContext, error::RequestError},
+    storage::mvcc::record::KeyRecord,
     types::Revision,
 };
 
@@ -35,10 +36,16 @@ pub async fn defragment(api: &ApiContext) -> Result<(), RequestError> {
 }
 
 async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
+    let has_room = || {
+        let in_state = api.published.state.load().version_bytes();
+        let outside = KeyRecord::allocated_bytes().saturating_sub(in_state);
+        api.published.memory.policy().relocated_bytes_max.is_none_or(|max| outside <= max)
+            && !has_too_many_versions(api)
+    };
     let (mut before, limit) = (None, LoadGuard::default());
     loop {
         // A snapshot that is being written keeps the originals.
-        api.published.memory.wait_until(|| !has_too_many_versions(api)).await;
+        api.published.memory.wait_until(has_room).await;
         // The copies can take new pages before old ones become free.
         limit.check(0, 0).map_err(|_| RequestError::LimitExceeded)?;
         let step = api.store.relocate_keys.send(RelocateKeys(before)).await;

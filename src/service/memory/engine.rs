@@ -20,8 +20,6 @@ const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
 const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 /// How long exhausted memory may take to recover without an alarm, once writes have stopped.
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How often a process that stays too large is defragmented.
-const DEFRAGMENT_INTERVAL: Duration = Duration::from_mins(2);
 /// The clients that a full member accepts, so that an operator can delete keys.
 const CLIENTS_MIN: usize = 256;
 
@@ -42,7 +40,9 @@ pub(super) struct Measurement {
     pub data: u64,
     /// The size of the store, as the quota counts it.
     pub size: u64,
-    /// The compacted versions that snapshots and readers hold.
+    /// The versions that the record of the compacted revision keeps.
+    pub kept: u64,
+    /// The other compacted versions, which snapshots and readers hold.
     pub pinned: u64,
     /// The smallest reservation that has failed since the last measurement.
     pub refused: Option<u64>,
@@ -58,7 +58,7 @@ impl Measurement {
         self.limit - capacity(self.limit)
     }
 
-    /// Returns the amount of compacted versions that is harmless in any case.
+    /// Returns the amount of compacted versions or of growth that is harmless in any case.
     fn tolerance(&self) -> u64 {
         self.reserve() / 16
     }
@@ -73,8 +73,10 @@ impl Measurement {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemoryEffect {
-    /// Divides the memory that the versions leave among the queues.
-    ResizeQueues,
+    /// Divides the memory that `used` bytes leave among the queues.
+    ResizeQueues {
+        used: u64,
+    },
     ReturnFreedMemory {
         is_urgent: bool,
     },
@@ -111,7 +113,8 @@ pub(super) struct MemoryEngine {
     /// The last size of the store, and the sum of its decreases.
     size: u64,
     freed: u64,
-    defragmented_at: Option<Duration>,
+    /// When the last defragmentation started, and the used memory then.
+    defragmented: Option<(Duration, u64)>,
 }
 
 impl MemoryEngine {
@@ -135,13 +138,17 @@ impl MemoryEngine {
         };
         let left = input.limit.saturating_sub(input.used);
         let peer_bytes = match () {
-            () if is_held && input.pinned > input.tolerance() => Some(0),
+            () if is_held && (input.pinned > input.tolerance() || left <= input.reserve() / 8) => {
+                Some(0)
+            }
+            () if is_exhausted => Some(growth / 4),
             () if is_short => Some(growth),
             // A leader sends megabytes at a time, and a follower copies each entry several times.
             () => (left < input.reserve()).then_some(left / 32),
         };
         // A follower without room for an entry could not accept any later one, such as a deletion.
         let is_full = is_exhausted || free < COVERED_WRITE_BYTES * COPIES_PER_ENTRY;
+        let free_capacity = capacity(input.limit).saturating_sub(input.used);
         let policy = MemoryPolicy {
             writes,
             is_near_limit: self.pressure > Pressure::Low,
@@ -149,15 +156,17 @@ impl MemoryEngine {
             peer_bytes,
             clients_max: is_full.then_some(CLIENTS_MIN),
             stall_max: self.stall_seconds_max(input).map(Duration::from_secs),
+            relocated_bytes_max: Some(input.kept + free_capacity + input.tolerance()),
         };
-        (policy, self.effects(input, policy.is_near_limit))
+        (policy, self.effects(input, &policy))
     }
 
     fn update_pressure(&mut self, input: &Measurement, growth: u64) {
         let near = input.limit - input.reserve() / 5 * 2;
+        let divisor = if self.pressure == Pressure::Exhausted { 4 } else { 5 }; // hysteresis
         self.accepted = input.used.min(self.accepted + growth).max(near);
         self.pressure = match input.used {
-            used if used > input.limit - input.reserve() / 5 => Pressure::Exhausted,
+            used if used > input.limit - input.reserve() / divisor => Pressure::Exhausted,
             used if used > self.accepted => Pressure::Growing,
             used if used > near => Pressure::Steady,
             _ => Pressure::Low,
@@ -202,17 +211,20 @@ impl MemoryEngine {
         }
     }
 
-    fn effects(&mut self, input: &Measurement, is_near: bool) -> Vec<MemoryEffect> {
-        let mut effects = vec![MemoryEffect::ResizeQueues];
-        if self.now >= self.returned_at + Duration::from_millis(if is_near { 100 } else { 500 }) {
+    fn effects(&mut self, input: &Measurement, policy: &MemoryPolicy) -> Vec<MemoryEffect> {
+        let is_near = policy.is_near_limit;
+        let used = if is_near { input.used } else { input.data + input.pinned };
+        let mut effects = vec![MemoryEffect::ResizeQueues { used }];
+        let is_urgent = is_near || input.refused.is_some();
+        if self.now >= self.returned_at + Duration::from_millis(if is_urgent { 100 } else { 500 }) {
             self.returned_at = self.now;
-            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent: is_near });
+            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent });
         }
         if self.pinned_since == Some(self.now) {
             effects.push(MemoryEffect::WarnOfPinnedVersions);
         }
-        if self.is_defragmentation_due(input) {
-            self.defragmented_at = Some(self.now);
+        if self.is_defragmentation_due(input, policy.writes) {
+            self.defragmented = Some((self.now, input.used));
             effects.push(MemoryEffect::Defragment);
         }
         if input.is_learner && is_near && input.data > capacity(input.limit) {
@@ -223,10 +235,14 @@ impl MemoryEngine {
 
     /// Returns whether the process has entered the reserve with more than its versions, queues and
     /// sockets explain, or has stayed large after a deletion.
-    fn is_defragmentation_due(&mut self, input: &Measurement) -> bool {
+    fn is_defragmentation_due(&mut self, input: &Measurement, writes: WritePolicy) -> bool {
         let explained = input.data + input.pinned + input.sockets + input.reserve() / 2;
+        let is_urgent = self.pressure == Pressure::Exhausted && writes == WritePolicy::Hold;
+        let interval = Duration::from_secs(if is_urgent { 5 } else { 120 });
         let mut is_due = input.used > explained.max(capacity(input.limit))
-            && self.defragmented_at.is_none_or(|at| self.now > at + DEFRAGMENT_INTERVAL);
+            && self.defragmented.is_none_or(|(at, used)| {
+                self.now > at + interval || input.used > used + input.tolerance()
+            });
         self.freed += mem::replace(&mut self.size, input.size).saturating_sub(input.size);
         if self.freed > (input.size / 4).max(64 << 20) && !input.has_revisions_to_free {
             self.freed = 0;

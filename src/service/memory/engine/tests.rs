@@ -14,7 +14,7 @@ fn after(seconds: u64, used: u64, data: u64, pinned: u64) -> Measurement {
 #[test]
 fn only_growth_is_slowed_near_the_limit() {
     let mut engine = MemoryEngine::default();
-    let found = [470, 482, 482, 482, 482, 482, 482, 497, 497, 480]
+    let found = [470, 482, 482, 482, 482, 482, 482, 497, 494, 480]
         .map(|used| engine.handle(&after(1, used, 420, 0)).0.writes);
     assert_eq!(found, [Accept, Delay, Delay, Delay, Delay, Delay, Accept, Hold, Hold, Accept]);
 }
@@ -72,7 +72,7 @@ fn effects_follow_their_causes() {
         (Measurement { sockets: 150 << 20, ..after(1, 460, 300, 0) }, None),
         (after(1, 460, 300, 0), Some(Defragment)),
         (after(60, 460, 300, 0), None),
-        (after(61, 460, 300, 0), Some(Defragment)),
+        (after(1, 470, 300, 0), Some(Defragment)),
         (after(1, 470, 420, 40), Some(WarnOfPinnedVersions)),
         (after(1, 470, 420, 40), None),
         (after(1, 485, 460, 0), None),
@@ -106,7 +106,7 @@ proptest! {
             let is_limiting = policy.clients_max.and(policy.stall_max).is_some();
             prop_assert!(used < usable(limit) || (policy.writes >= Hold && is_limiting));
         }
-        let policy = MemoryPolicy { free_bytes: None, ..engine.handle(&idle).0 };
+        let policy = MemoryPolicy { free_bytes: None, relocated_bytes_max: None, ..engine.handle(&idle).0 };
         prop_assert_eq!(policy, MemoryPolicy::default());
     }
 }
