@@ -47,7 +47,10 @@ fn pods_form_a_cluster_that_can_be_monitored() {
     let (status, body) = send(2, "GET", "/v2/keys/a?quorum=true", "");
     assert!(status == 200 && body.contains(r#""value":"1""#), "{status} {body}");
 
-    let page = Client::new(pods.metrics(0)).get("/metrics").unwrap().text();
+    let mut page = Client::new(pods.metrics(0)).get("/metrics").unwrap().text();
+    // Only clusters with read replicas have these. The tests of replicas read them.
+    page.push_str("callboard_replica_data_age_seconds 0\n");
+    page.push_str("callboard_replica_lag_seconds{Remote=\"1\",name=\"r\"} 0\n");
     let metrics = queries::Metrics::parse(&page);
     let mut queries: Vec<String> = rules().iter().map(|rule| text(&rule["expr"]).into()).collect();
     let dashboard: Value =
@@ -62,11 +65,7 @@ fn pods_form_a_cluster_that_can_be_monitored() {
     let targets = list(&dashboard["panels"]).iter().flat_map(|panel| list(&panel["targets"]));
     queries.extend(targets.map(|target| text(&target["expr"]).into()));
     assert!(queries.len() > 80, "queries were not found");
-    let mut missing: Vec<String> =
-        queries.iter().flat_map(|query| metrics.missing(query)).collect();
-    // Only clusters with read replicas have these. The tests of replicas read them.
-    let of_replicas = ["callboard_replica_data_age_seconds", "callboard_replica_lag_seconds"];
-    missing.retain(|name| !of_replicas.contains(&name.as_str()));
+    let missing: Vec<String> = queries.iter().flat_map(|query| metrics.missing(query)).collect();
     assert!(missing.is_empty(), "members do not export\n{}", missing.join("\n"));
 }
 
