@@ -92,7 +92,8 @@ fn read_key(client: &mut Client, key: &str) -> String {
 
 #[test]
 fn sigterm_completes_accepted_writes_and_ends_watches() {
-    let mut server = Server::start(&[]);
+    // The defaults of these options cause warnings at every start.
+    let mut server = Server::start(&["--cors=none", "--max-connections=1000"]);
     let addr = server.client_addr();
     let open = |target: &str| {
         StreamingResponse::open(addr, &Request::new("GET", target), TIMEOUT).unwrap()
