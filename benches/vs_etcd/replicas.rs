@@ -37,7 +37,7 @@ const PUT_INTERVAL: Duration = Duration::from_millis(5);
 const PAIRS: usize = 4;
 const POLLERS: usize = 10_000;
 
-/// Runs one round.
+/// Measures each replica scenario once.
 pub async fn run(bench: &mut Bench, program: &Program) {
     frozen(bench, program).await;
     leader_cost(bench, program).await;

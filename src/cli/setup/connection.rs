@@ -28,7 +28,7 @@ struct DefaultOptions {
     global: GlobalArgs,
 }
 
-/// A blocking client.
+/// A blocking gRPC client that acts as one of the users in the directory.
 pub(super) struct Connection {
     client: Client,
     runtime: Runtime,

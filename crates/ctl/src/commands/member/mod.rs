@@ -180,7 +180,7 @@ async fn add(
     context.output.write(&text.into_bytes())
 }
 
-/// Adds a replica.
+/// Sends `AddReplica`. If the member lacks that RPC, the error names the release that has it.
 pub(crate) async fn add_replica(
     context: &Context,
     peer_urls: Vec<String>,
