@@ -30,14 +30,15 @@ EXCEPTIONS = [
         "etcdctl-v2 python-etcd node-etcd",
         "watch",
         "A v2 long poll returns one event, so these clients stop or skip keys at "
-        "[error 401](v2-api.md#v2-long-polls). In etcd, a transaction cannot change v2 keys",
+        "[error 401](../../docs/v2-api.md#v2-long-polls). In etcd, a transaction cannot change v2 "
+        "keys",
     ),
     Exemption(
         "revoke-then-grant",
         "etcdctl-v2 etcdctl-v3 etcdctl-v3-cert python-etcd etcd3gw npm-etcd3 etcd-client",
         "watch",
-        "Revocation ends [open streams](access-control.md#open-streams), and these clients do not "
-        "retry after a denial. Grant the new permission first",
+        "Revocation ends [open streams](../../docs/access-control.md#open-streams), and these "
+        "clients do not retry after a denial. Grant the new permission first",
     ),
     Exemption(
         "revoke-then-grant",
@@ -62,8 +63,8 @@ EXCEPTIONS = [
         "jwt-expiry auth-enabled auth-off-and-on",
         "patroni-etcd3",
         "lease",
-        "Renewing a lease [requires a valid token](migration.md#stricter-authentication), as in "
-        "etcd 3.6.14. This version of Patroni does not log in again when a renewal is denied",
+        "Renewing a lease [requires a valid token](../../docs/migration.md#stricter-authentication), "
+        "as in etcd 3.6.14. This version of Patroni does not log in again when a renewal is denied",
     ),
 ]
 

@@ -1,4 +1,7 @@
-"""Checks the page of the manual against the expectations. UPDATE_GOLDEN=1 rewrites it."""
+"""Checks results.md against the expectations, and that the manual names every tested client.
+
+UPDATE_GOLDEN=1 rewrites results.md.
+"""
 
 import difflib
 import os
@@ -11,7 +14,8 @@ from clients import CLIENTS, ROOT
 from events import EVENTS
 from expectations import EXCEPTIONS, required, table_errors
 
-PAGE = ROOT / "docs/compatible-clients.md"
+PAGE = ROOT / "tests/clients/results.md"
+MANUAL = ROOT / "docs/compatible-clients.md"
 
 
 def quote(names):
@@ -75,6 +79,8 @@ def main():
     errors = list(table_errors())
     described = found.partition("\n## Events\n")[2].partition("\n## ")[0]
     errors += [f"{PAGE} lacks {it.name}" for it in EVENTS if f"`{it.name}`" not in described]
+    titles = {it.title for it in CLIENTS if it.api != "/kv"}
+    errors += [f"{MANUAL} lacks {it}" for it in sorted(titles) if it not in MANUAL.read_text()]
     if os.environ.get("UPDATE_GOLDEN"):
         PAGE.write_text(expected)
     elif found != expected:
