@@ -135,8 +135,20 @@ fn toml(text: &str) -> Result<Tree, String> {
     toml::from_str(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         let line = text.get(..at).unwrap_or_default().split('\n').count();
-        format!("{} at line {line}", error.message())
+        match text.lines().nth(line - 1).and_then(key_of_unquoted_text) {
+            Some(key) => format!("the value of {key} at line {line} must be in double quotes (\")"),
+            None => format!("{} at line {line}", error.message()),
+        }
     })
+}
+
+/// Returns the key of a TOML line that is invalid only because its value lacks quotes.
+fn key_of_unquoted_text(line: &str) -> Option<&str> {
+    let (key, value) = line.split_once('=')?;
+    let is_valid = |line: &str| toml::from_str::<Tree>(line).is_ok();
+    let value = value.trim();
+    let is_text = !value.is_empty() && !value.starts_with(['"', '\'', '[', '{', '#']);
+    (is_text && !is_valid(line) && is_valid(&format!("{key}= ''"))).then(|| key.trim())
 }
 
 /// Returns a message suffix that names the first line with a no-break space. Text copied from web
@@ -203,7 +215,7 @@ impl FileParser<'_> {
         }
         match by_name(&name) {
             Some(setting) => self.add(setting, key, value),
-            None => self.unknown_key(key, nearest_name(key).map(str::to_owned)),
+            None => self.unknown_key(key, nearest_at_top_level(key, &value)),
         }
     }
 
@@ -340,6 +352,22 @@ fn is_inner_section(section: &str, key: &str) -> bool {
         .any(|(inner_section, _)| inner_section == key || key == "client")
 }
 
+/// Returns a suggestion for an unknown top-level key: a section, an option of a section, or a
+/// similar option.
+fn nearest_at_top_level(key: &str, value: &Tree) -> Option<String> {
+    let (name, mut sections) =
+        (key.to_ascii_lowercase().replace('_', "-"), SECTIONS.iter().map(|(section, _)| *section));
+    if matches!(value, Tree::Table(_)) {
+        return nearest(&name, sections).map(|section| format!("the section {section}"));
+    }
+    match sections.find(|section| setting_of(section, &name).is_some()) {
+        Some(section) if by_name(&name).is_none() => {
+            Some(format!("{name} in the section {section}"))
+        }
+        _ => nearest_name(key).map(str::to_owned).or_else(|| nearest_in("mailbox", key)),
+    }
+}
+
 /// Returns the key most similar to `key`, with its section, for a suggestion to the user.
 fn nearest_in(section: &str, key: &str) -> Option<String> {
     let key = key.to_ascii_lowercase().replace('_', "-");
@@ -350,10 +378,11 @@ fn nearest_in(section: &str, key: &str) -> Option<String> {
     {
         return Some(format!("{section}.{inner}"));
     }
+    // A top-level key that was put into the section, as by appending it to a TOML file.
+    if let Some(setting) = by_name(&key).filter(|_| setting_of(section, &key).is_none()) {
+        return Some(format!("{} outside of {section}", setting.name));
+    }
     let renamed = RENAMED.iter().filter(|(of, _, _)| *of == section).map(|(_, inner, _)| *inner);
     let regular = SETTINGS.iter().filter_map(|setting| setting.name.strip_prefix(prefix));
-    let similar = nearest(&key, renamed.chain(regular)).map(|inner| format!("{section}.{inner}"));
-    // Otherwise it may be a top-level key that was put into the section.
-    similar
-        .or_else(|| by_name(&key).map(|setting| format!("{} outside of {section}", setting.name)))
+    nearest(&key, renamed.chain(regular)).map(|inner| format!("{section}.{inner}"))
 }

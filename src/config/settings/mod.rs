@@ -1,9 +1,13 @@
 //! Describes an option: its names, type, help text and valid values. [`SETTINGS`] lists them all.
 
 mod table;
+mod unit;
 pub(super) mod value;
 
-pub use self::table::{Config, SETTINGS};
+pub use self::{
+    table::{Config, SETTINGS},
+    unit::Unit,
+};
 use super::url::Url;
 use callboard_common::go_values::{parse_bool, parse_i64, parse_limit, parse_u64, unquoted};
 
@@ -111,6 +115,8 @@ pub struct Setting {
     pub section: Section,
     /// The type of the value.
     pub kind: Kind,
+    /// What a number counts, if the value may also be written with a unit.
+    pub unit: Option<Unit>,
     /// The default, in the notation that users write.
     pub default: &'static str,
     /// One or two sentences for users, with the unit.
@@ -147,6 +153,7 @@ impl Setting {
             aliases: &[],
             section,
             kind,
+            unit: None,
             default,
             help,
             support: SettingSupport::Used,
@@ -161,6 +168,9 @@ impl Setting {
     }
     const fn aliases(self, aliases: &'static [&'static str]) -> Setting {
         Setting { aliases, ..self }
+    }
+    const fn unit(self, unit: Unit) -> Setting {
+        Setting { unit: Some(unit), ..self }
     }
     const fn ignored(self, why: &'static str) -> Setting {
         Setting { support: SettingSupport::Ignored(why), ..self }
@@ -203,7 +213,8 @@ impl Setting {
     }
 
     /// Strips the whitespace and quotes that unit files, environment files and Windows editors add
-    /// around a value, drops empty list entries, and normalizes the case of a choice.
+    /// around a value, drops empty list entries, normalizes the case of a choice, and converts a
+    /// value with a unit to a plain number.
     pub fn normalize(&self, text: &str) -> String {
         let text = unquoted(text);
         match self.kind {
@@ -218,7 +229,10 @@ impl Setting {
                 let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
                 parts.collect::<Vec<_>>().join(",")
             }
-            _ => text.to_owned(),
+            _ => match self.unit.and_then(|unit| unit.convert(text)) {
+                Some(number) => number.to_string(),
+                None => text.to_owned(),
+            },
         }
     }
 
@@ -247,7 +261,7 @@ impl Setting {
 
     /// Describes the valid values, for error messages.
     pub fn expected(&self) -> String {
-        match self.kind {
+        let values = match self.kind {
             Kind::Text | Kind::Obsolete => "any text".to_owned(),
             Kind::Path => "a path".to_owned(),
             Kind::List => "a comma-separated list".to_owned(),
@@ -268,6 +282,10 @@ impl Setting {
             Kind::Members => {
                 "comma-separated name=url pairs, such as n1=http://10.0.0.1:2380".to_owned()
             }
+        };
+        match self.unit {
+            Some(unit) => format!("{values} {}", unit.description()),
+            None => values,
         }
     }
 }

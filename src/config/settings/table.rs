@@ -6,7 +6,11 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use super::{Kind, Section, Setting, value};
+use super::{
+    Kind, Section, Setting,
+    Unit::{Bytes, Milliseconds, Seconds},
+    value,
+};
 use crate::config::{
     AuthToken, AutoCompaction, ClusterState, Dashboard, Discovery, InitialMember, LogFormat,
     LogOutput, MetricsDetail, PeerTls, PortTls, ProxyMode, Url,
@@ -116,9 +120,9 @@ options! {
         pub listen_peer_urls: Vec<Url> = setting("listen-peer-urls", Kind::Urls, "http://localhost:2380",
             "Comma-separated URLs to listen on for peer traffic. The scheme is http, https, unix or unixs, and the host an IP address or localhost.");
         pub heartbeat_interval: Duration = setting("heartbeat-interval", NUMBER, "100",
-            "Interval between leader heartbeats, and the length of a Raft tick, in milliseconds. Set it to roughly the round-trip time between members.").cluster_wide();
+            "Interval between leader heartbeats, and the length of a Raft tick, in milliseconds. Set it to roughly the round-trip time between members.").unit(Milliseconds).cluster_wide();
         pub election_timeout: Duration = setting("election-timeout", NUMBER, "1000",
-            "Time without a leader before a member starts an election, in milliseconds. At least 5 times heartbeat-interval, and at most 50000.").cluster_wide();
+            "Time without a leader before a member starts an election, in milliseconds. At least 5 times heartbeat-interval, and at most 50000.").unit(Milliseconds).cluster_wide();
         setting("initial-election-tick-advance", Kind::Bool, "true",
             "Skip most of the first election timeout at startup.")
             .ignored("a sole member becomes the leader immediately, and a cluster elects one as soon as all voters are running");
@@ -137,15 +141,15 @@ options! {
         pub snapshot_wal_ratio_percent: u64 = setting("snapshot-wal-ratio-percent", NUMBER, "100",
             "Take a snapshot when the log written since the last one exceeds both this percentage of the store's size, including history, and snapshot-wal-bytes-min.").not_in_etcd();
         pub snapshot_wal_bytes_min: u64 = setting("snapshot-wal-bytes-min", NUMBER, "67108864",
-            "Minimum log size, in bytes, that triggers a snapshot by size.").not_in_etcd();
+            "Minimum log size, in bytes, that triggers a snapshot by size.").unit(Bytes).not_in_etcd();
         pub max_snapshots: usize = setting("max-snapshots", NUMBER, "2",
             "Number of snapshots retained on disk; 0 retains all. If the newest one is corrupt, the previous one is used. etcd's default is 5.");
         pub wal_segment_bytes: u64 = setting("wal-segment-bytes", Kind::Count(1_048_576, 4_294_967_296), "67108864",
-            "Size of a preallocated log segment, in bytes.").not_in_etcd();
+            "Size of a preallocated log segment, in bytes.").unit(Bytes).not_in_etcd();
         setting("quota-backend-bytes", Kind::Signed, "0",
-            "Approximate size of keys and history, in bytes, above which writes are rejected. 0 selects 2147483648 (2 GiB); a negative value disables the quota.").cluster_wide();
+            "Approximate size of keys and history, in bytes, above which writes are rejected. 0 selects 2147483648 (2 GiB); a negative value disables the quota.").unit(Bytes).cluster_wide();
         pub memory_limit: Option<usize> = setting("memory-limit", Kind::Count(0, u64::MAX), "0",
-            "Memory, in bytes, within which the process stays: at least 33554432 (32 MiB). The limit of the container or the memory of the machine applies if it is lower, or if this is 0.").not_in_etcd().for_proxy();
+            "Memory, in bytes, within which the process stays: at least 33554432 (32 MiB). The limit of the container or the memory of the machine applies if it is lower, or if this is 0.").unit(Bytes).not_in_etcd().for_proxy();
         pub quota_auto_disarm: bool = setting("quota-auto-disarm", Kind::Bool, "true",
             "Clear the NOSPACE alarm once usage falls below 90% of the quota. If false, the alarm stays until `etcdctl alarm disarm`.").not_in_etcd();
         setting("auto-compaction-mode", Kind::Text, "revision",
@@ -154,7 +158,7 @@ options! {
             "How much history to retain: a number of revisions, or a duration (5m, 1h30m; a bare number means hours). 0 disables automatic compaction. By default, both 100000 revisions and 10 minutes are retained. If only the periodic mode is set, the retention is 0, as in etcd.")
             .aliases(&["experimental-auto-compaction-retention"]).cluster_wide().empty_is_unset();
         setting("history-bytes-max", Kind::Signed, "-1",
-            "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention. 0 sets no limit. -1 selects half the quota, or less if a member has little memory, or no limit if auto-compaction-retention is set.").not_in_etcd().cluster_wide();
+            "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention. 0 sets no limit. -1 selects half the quota, or less if a member has little memory, or no limit if auto-compaction-retention is set.").unit(Bytes).not_in_etcd().cluster_wide();
         pub backup_to: Option<String> = setting("backup-to", Kind::Text, "",
             "Destination to which the leader backs up continuously: a directory, or s3://BUCKET/PREFIX with the standard AWS_* environment variables. Empty disables continuous backup.").not_in_etcd().cluster_wide();
         pub backup_key_file: Option<PathBuf> = setting("backup-key-file", Kind::Path, "",
@@ -201,9 +205,9 @@ options! {
         pub v2_poll_first_event_only: bool = setting("v2-poll-first-event-only", Kind::Bool, "false",
             "If several keys of a recursive v2 long poll change in one revision, send the first event and skip the others. Otherwise the client gets error 401, and must read the keys again.").not_in_etcd().reloadable();
         pub max_request_bytes: usize = setting("max-request-bytes", NUMBER, "1572864",
-            "Maximum request size, in bytes.").cluster_wide().for_proxy();
+            "Maximum request size, in bytes.").unit(Bytes).cluster_wide().for_proxy();
         pub http_workers: usize = setting("http-workers", Kind::Count(0, 1024), "0",
-            "Number of threads that serve clients. Raft never runs on one of them. 0 selects half the cores, and at least 1.").not_in_etcd().for_proxy();
+            "Number of threads that serve clients. Raft never runs on one of them. 0 selects half the cores, and 2 on two or three cores.").not_in_etcd().for_proxy();
         pub max_connections: usize = setting("max-connections", Kind::Count(1, 1_000_000), "50000",
             "Maximum connections per client listener; additional ones are closed. Lowered automatically to fit the open file limit. Listeners in listen-metrics-urls are limited to 64.").not_in_etcd().reloadable();
         pub max_connections_per_address: Option<usize> = setting("max-connections-per-address", NUMBER, "10000",
@@ -223,7 +227,7 @@ options! {
         pub max_requests_held: usize = setting("max-requests-held", CAPACITY, "100000",
             "Maximum open long polls and streams; additional ones are rejected. Keep-alive streams have a separate limit of the same size.").not_in_etcd().reloadable();
         pub max_response_bytes: Option<usize> = setting("max-response-bytes", Kind::Count(0, u64::MAX), "0",
-            "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait. 0 selects 128 MiB, or less with a lower quota or little memory.").not_in_etcd().reloadable();
+            "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait. 0 selects 128 MiB, or less with a lower quota or little memory.").unit(Bytes).not_in_etcd().reloadable();
         pub max_watches_per_connection: usize = setting("max-watches-per-connection", CAPACITY, "100000",
             "Maximum v3 watches per client connection.").not_in_etcd().reloadable();
         pub cors: Vec<String> = setting("cors", Kind::Origins, "*",
@@ -276,11 +280,11 @@ options! {
 
     Mailbox {
         pub mailbox_raft_node: usize = setting("mailbox-raft-node", CAPACITY, "4096",
-            "Queue capacity for writes and linearizable reads waiting for Raft. When it is full, requests are rejected.").not_in_etcd();
+            "Queue capacity for writes waiting for Raft. When it is full, writes are rejected. Reads and lease requests do not count.").not_in_etcd();
         pub mailbox_wal_writer: usize = setting("mailbox-wal-writer", CAPACITY, "64",
             "Queue capacity for batches waiting to be written to the log.").not_in_etcd();
         pub mailbox_store: usize = setting("mailbox-store", CAPACITY, "4096",
-            "Queue capacity for watch subscriptions and lease requests waiting for the store. When it is full, requests are rejected.").not_in_etcd();
+            "Queue capacity for new watches waiting for the store. When it is full, further ones wait.").not_in_etcd();
         pub mailbox_snapshotter: usize = setting("mailbox-snapshotter", CAPACITY, "8",
             "Queue capacity for requests waiting for the snapshotter.").not_in_etcd();
         pub mailbox_peer: usize = setting("mailbox-peer", CAPACITY, "4096",
@@ -351,7 +355,7 @@ options! {
         pub audit_log: Option<PathBuf> = setting("audit-log", Kind::Path, "",
             "File to which a JSON line is appended for each change and each rejected request. Empty disables the audit log.").not_in_etcd();
         pub audit_log_max_bytes: u64 = setting("audit-log-max-bytes", Kind::Count(4096, u64::MAX), "104857600",
-            "Size, in bytes, at which the audit log is rotated by appending .1 to its name.").not_in_etcd().needs("audit-log");
+            "Size, in bytes, at which the audit log is rotated by appending .1 to its name.").unit(Bytes).not_in_etcd().needs("audit-log");
         pub audit_log_max_files: u32 = setting("audit-log-max-files", Kind::Count(0, 10_000), "10",
             "Number of rotated audit log files to retain.").not_in_etcd().needs("audit-log");
     }
@@ -360,7 +364,7 @@ options! {
         setting("auth-token", Kind::Text, "simple",
             "Authentication token type: simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m.").cluster_wide();
         pub auth_token_ttl_seconds: u64 = setting("auth-token-ttl", NUMBER, "300",
-            "Lifetime of a token after its last use, in seconds.").cluster_wide().zero_is_default();
+            "Lifetime of a token after its last use, in seconds.").unit(Seconds).cluster_wide().zero_is_default();
         pub bcrypt_cost: u32 = setting("bcrypt-cost", NUMBER, "10",
             "bcrypt cost for password hashes, from 4 to 31. Any other value selects 10.");
         pub initial_root_password_file: Option<PathBuf> = setting("initial-root-password-file", Kind::Path, "",
@@ -431,15 +435,15 @@ options! {
         pub proxy: ProxyMode = setting("proxy", Kind::Choice(&["off", "readonly", "on"]), "off",
             "Run as a proxy for the members in initial-cluster instead of as a member. readonly forwards only GET requests.").for_proxy();
         pub proxy_failure_wait: Duration = setting("proxy-failure-wait", NUMBER, "5000",
-            "How long a proxy skips a failed endpoint, in milliseconds.");
+            "How long a proxy skips a failed endpoint, in milliseconds.").unit(Milliseconds);
         pub proxy_refresh_interval: Duration = setting("proxy-refresh-interval", NUMBER, "30000",
-            "Interval at which a proxy refreshes the member list, in milliseconds. With 0, the list is read only at startup.");
+            "Interval at which a proxy refreshes the member list, in milliseconds. With 0, the list is read only at startup.").unit(Milliseconds);
         pub proxy_dial_timeout: Duration = setting("proxy-dial-timeout", NUMBER, "1000",
-            "Timeout for a proxy to connect to an endpoint, in milliseconds. 0 disables it.");
+            "Timeout for a proxy to connect to an endpoint, in milliseconds. 0 disables it.").unit(Milliseconds);
         pub proxy_write_timeout: Duration = setting("proxy-write-timeout", NUMBER, "5000",
-            "Timeout for an endpoint to acknowledge data sent by a proxy, in milliseconds. 0 disables it.");
+            "Timeout for an endpoint to acknowledge data sent by a proxy, in milliseconds. 0 disables it.").unit(Milliseconds);
         pub proxy_read_timeout: Duration = setting("proxy-read-timeout", NUMBER, "0",
-            "Timeout for an endpoint to send the next part of a response, in milliseconds. 0 disables it; any other value also applies to long polls.");
+            "Timeout for an endpoint to send the next part of a response, in milliseconds. 0 disables it; any other value also applies to long polls.").unit(Milliseconds);
     }
 
     Unsafe {

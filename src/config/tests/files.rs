@@ -206,6 +206,29 @@ fn errors_in_files_are_reported_on_one_line() {
 }
 
 #[test]
+fn a_common_mistake_in_toml_is_named() {
+    let unquoted = "the value of name at line 2 must be in double quotes (\")";
+    for (text, expected) in [
+        ("[mailboxes]\nstore = 1", "did you mean the section mailbox?"),
+        ("[peer_transport_security]", "did you mean the section peer-transport-security?"),
+        ("raft-node = 1", "did you mean raft-node in the section mailbox?"),
+        ("Raft_Node = 1", "did you mean raft-node in the section mailbox?"),
+        ("raft-nod = 1", "did you mean mailbox.raft-node?"),
+        ("key_file = 'a'", "did you mean key-file?"),
+        ("[mailbox]\nraft_node = 1", "did you mean mailbox.raft-node?"),
+        ("[mailbox]\nname = 'a'", "did you mean name outside of mailbox?"),
+        ("\nname = n1", unquoted),
+        ("\nname=2s # a comment", unquoted),
+        ("\n name = http://a:1/?b=c", unquoted),
+        ("\nname = “n1”", unquoted),
+        ("name = 1\nname = 2", "duplicate key at line 2"),
+    ] {
+        let line = from_file("x.toml", text).unwrap_err().to_string();
+        assert!(line.ends_with(expected), "{text}: {line}");
+    }
+}
+
+#[test]
 fn the_last_of_repeated_yaml_keys_is_used() {
     for (name, text, repeated) in [
         ("x.yaml", "name: a\npre-vote: true\nname: b\n", &["name"][..]),

@@ -2,7 +2,7 @@
 //! results match etcd 3.4 and 3.5.1, except that Callboard also accepts surrounding whitespace and
 //! quotes.
 
-use super::super::settings::{Kind, SETTINGS, by_name};
+use super::super::settings::{Kind, SETTINGS, Unit, by_name};
 use super::*;
 
 /// Returns `text` as the option stores it, `None` if it is invalid.
@@ -248,4 +248,53 @@ fn combinations_without_effect_in_etcd_are_accepted_with_a_notice() {
     }
     let (error, _) = rejected(&[&args[..], &["--peer-trusted-ca-file=ca"]].concat(), &[]);
     assert!(error.contains("conflicts with --peer-auto-tls"), "{error}");
+}
+
+#[test]
+fn a_size_or_a_time_may_have_a_unit() {
+    for (name, text, expected) in [
+        ("quota-backend-bytes", "8GB", Some("8000000000")),
+        ("quota-backend-bytes", "8GiB", Some("8589934592")),
+        ("quota-backend-bytes", "\"8 gi\"", Some("8589934592")),
+        ("quota-backend-bytes", "-1", Some("-1")),
+        ("quota-backend-bytes", "0x1b", Some("0x1b")),
+        ("quota-backend-bytes", "8G", None),
+        ("quota-backend-bytes", "1,5GB", None),
+        ("quota-backend-bytes", "1.2.3GB", None),
+        ("quota-backend-bytes", "GB", None),
+        ("quota-backend-bytes", "99999999TiB", None),
+        ("max-request-bytes", "1.5MiB", Some("1572864")),
+        ("max-request-bytes", "2s", None),
+        ("history-bytes-max", "0.1B", Some("1")), // 0 would remove the limit
+        ("wal-segment-bytes", "4kB", None),
+        ("election-timeout", "2s", Some("2000")),
+        ("election-timeout", "1.5s", Some("1500")),
+        ("heartbeat-interval", "500us", None),
+        ("auth-token-ttl", "1h30m", Some("5400")),
+        ("auth-token-ttl", "1500ms", None),
+        ("mailbox-watch", "2kB", None),
+    ] {
+        assert_eq!(read(name, text).as_deref(), expected, "{name} {text}");
+    }
+    let file = "election-timeout = '2s'\nquota-backend-bytes = '8GB'";
+    let config = from_file("x.toml", file).unwrap().config;
+    assert_eq!(config.election_timeout.as_millis(), 2000);
+    assert_eq!(config.quota_backend_bytes, Some(8_000_000_000));
+    let (line, _) = rejected(&["--quota-backend-bytes=8G"], &[]);
+    assert!(
+        line.ends_with("an integer in bytes, or a size with a unit, such as 64MiB, 8GiB or 8GB")
+    );
+}
+
+#[test]
+fn an_option_has_the_unit_that_its_help_names() {
+    for setting in SETTINGS.iter().filter(|it| matches!(it.kind, Kind::Count(..) | Kind::Signed)) {
+        let units = [
+            (", in bytes", Unit::Bytes),
+            (", in milliseconds", Unit::Milliseconds),
+            (", in seconds", Unit::Seconds),
+        ];
+        let named = units.into_iter().find(|(words, _)| setting.help.contains(words));
+        assert_eq!(setting.unit, named.map(|(_, unit)| unit), "{}", setting.name);
+    }
 }
