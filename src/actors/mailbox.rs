@@ -5,6 +5,9 @@
 //! is never dropped: the caller gets either a response or an error saying that the actor has
 //! stopped.
 //!
+//! A full mailbox must not lock out reads, lease requests and administrators, so these are exempt
+//! from its capacity. The limits on requests in flight bound them instead.
+//!
 //! The permits are the only bound, so a mailbox can be resized while it is in use. A channel that
 //! carries permits must therefore be unbounded.
 //!
@@ -53,7 +56,12 @@ pub struct MailboxLimiter {
     name: &'static str,
     capacity: AtomicUsize,
     depth: AtomicUsize,
+    /// The queued requests that do not count toward `depth`.
+    exempt: AtomicUsize,
     peak: PeakDepth,
+    /// The rejections since the mailbox was last empty.
+    burst_rejected: AtomicUsize,
+    demand: AtomicUsize,
     bytes_max: AtomicUsize,
     bytes: AtomicUsize,
     rejected: AtomicU64,
@@ -62,6 +70,10 @@ pub struct MailboxLimiter {
     waited_nanos: AtomicU64,
     waited_buckets: [AtomicU64; WAIT_BOUNDS_MICROS.len() + 1],
 }
+
+/// The most exempt requests in a mailbox. With the default limits on requests in flight, only
+/// requests that their callers have abandoned can reach it.
+const EXEMPT_MAX: usize = 1 << 17;
 
 /// The upper bounds of the queue-time histogram, in microseconds. The last bucket has none.
 pub const WAIT_BOUNDS_MICROS: [u64; 9] =
@@ -86,7 +98,10 @@ impl MailboxLimiter {
             name,
             capacity: AtomicUsize::new(capacity),
             depth: AtomicUsize::new(0),
+            exempt: AtomicUsize::new(0),
             peak: PeakDepth::default(),
+            burst_rejected: AtomicUsize::new(0),
+            demand: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(bytes_max),
             bytes: AtomicUsize::new(0),
             rejected: AtomicU64::new(0),
@@ -111,18 +126,21 @@ impl MailboxLimiter {
         self.try_acquire_bytes(0)
     }
 
-    /// Acquires a permit for an urgent request. These get an extra eighth of the capacity, so that
-    /// a flood cannot lock them out.
-    pub fn try_acquire_urgent(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
-        let capacity = self.capacity();
-        self.acquire(capacity + capacity / 8 + 1, 0).ok_or_else(|| self.reject())
+    /// Acquires a permit that neither needs nor takes room in the mailbox.
+    pub fn try_acquire_exempt(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
+        if self.exempt.fetch_add(1, Ordering::Relaxed) >= EXEMPT_MAX {
+            self.exempt.fetch_sub(1, Ordering::Relaxed);
+            self.rejected.fetch_add(1, Ordering::Relaxed);
+            return Err(MailboxError::Full);
+        }
+        Ok(MailboxPermit { limiter: Arc::clone(self), bytes: 0, is_exempt: true, since: now() })
     }
 
     /// Acquires a permit regardless of the capacity. For a sole sender that has checked
     /// [`Self::is_full`] and can no longer back out if the mailbox has shrunk since.
     pub fn force_acquire(self: &Arc<Self>) -> MailboxPermit {
         self.peak.record(self.depth.fetch_add(1, Ordering::Relaxed) + 1);
-        MailboxPermit { limiter: Arc::clone(self), bytes: 0, since: now() }
+        MailboxPermit { limiter: Arc::clone(self), bytes: 0, is_exempt: false, since: now() }
     }
 
     /// Acquires a permit for a message of the given size. A message larger than the limit is
@@ -141,6 +159,8 @@ impl MailboxLimiter {
 
     fn reject(&self) -> MailboxError {
         self.rejected.fetch_add(1, Ordering::Relaxed);
+        let rejected = self.burst_rejected.fetch_add(1, Ordering::Relaxed) + 1;
+        self.demand.fetch_max(self.depth() + rejected, Ordering::Relaxed);
         MailboxError::Full
     }
 
@@ -163,7 +183,7 @@ impl MailboxLimiter {
             return None;
         };
         self.peak.record(depth + 1);
-        Some(MailboxPermit { limiter: Arc::clone(self), bytes, since: now() })
+        Some(MailboxPermit { limiter: Arc::clone(self), bytes, is_exempt: false, since: now() })
     }
 }
 
@@ -178,7 +198,9 @@ impl MailboxMetrics for MailboxLimiter {
 
     fn resize(&self, capacity: usize) {
         assert!(capacity >= 1, "mailbox {} needs a permit", self.name);
-        self.capacity.store(capacity, Ordering::Relaxed);
+        if self.capacity.swap(capacity, Ordering::Relaxed) != capacity {
+            self.demand.store(0, Ordering::Relaxed);
+        }
     }
 
     fn depth(&self) -> usize {
@@ -187,6 +209,10 @@ impl MailboxMetrics for MailboxLimiter {
 
     fn peak(&self) -> &PeakDepth {
         &self.peak
+    }
+
+    fn demand(&self) -> usize {
+        self.demand.load(Ordering::Relaxed).max(self.peak.get())
     }
 
     fn bytes(&self) -> Option<usize> {
@@ -219,6 +245,7 @@ fn now() -> Instant {
 pub struct MailboxPermit {
     limiter: Arc<MailboxLimiter>,
     bytes: usize,
+    is_exempt: bool,
     since: Instant,
 }
 
@@ -231,7 +258,11 @@ impl Drop for MailboxPermit {
         limiter.waited_buckets[bucket].fetch_add(1, Ordering::Relaxed);
         limiter.waited_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
         limiter.handled.fetch_add(1, Ordering::Relaxed);
-        limiter.depth.fetch_sub(1, Ordering::Relaxed);
+        if self.is_exempt {
+            limiter.exempt.fetch_sub(1, Ordering::Relaxed);
+        } else if limiter.depth.fetch_sub(1, Ordering::Relaxed) == 1 {
+            limiter.burst_rejected.store(0, Ordering::Relaxed);
+        }
         if self.bytes > 0 {
             limiter.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }
@@ -396,9 +427,9 @@ impl<Q: ActorRequest> Mailbox<Q> {
         Ok(receiver)
     }
 
-    /// Sends a request that must not be locked out by a flood of others.
-    pub fn send_urgent(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
-        Ok(self.enqueue(request, self.limiter.try_acquire_urgent()?))
+    /// Sends a request even if others have filled the mailbox.
+    pub fn send_exempt(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
+        Ok(self.enqueue(request, self.limiter.try_acquire_exempt()?))
     }
 
     fn enqueue(&self, request: Q, permit: MailboxPermit) -> ReplyReceiver<Q::Response> {
@@ -424,12 +455,31 @@ mod tests {
         let _second = limiter.try_acquire().unwrap();
         assert_eq!(limiter.try_acquire().unwrap_err(), MailboxError::Full);
         assert_eq!((limiter.depth(), limiter.rejected()), (2, 1));
-        let urgent = limiter.try_acquire_urgent().expect("leases do not wait for writes");
-        assert_eq!(limiter.try_acquire_urgent().unwrap_err(), MailboxError::Full);
-        drop(urgent);
         drop(first);
         assert!(limiter.try_acquire().is_ok());
-        assert_eq!(limiter.queue_time().unwrap().2, 3, "returned permits were timed");
+        assert_eq!(limiter.queue_time().unwrap().2, 2, "returned permits were timed");
+    }
+
+    #[test]
+    fn exempt_requests_have_a_separate_bound() {
+        let limiter = MailboxLimiter::new("test", 1);
+        let mut exempt: Vec<_> = std::iter::from_fn(|| limiter.try_acquire_exempt().ok()).collect();
+        assert_eq!((exempt.len(), limiter.depth(), limiter.rejected()), (EXEMPT_MAX, 0, 1));
+        let _write = limiter.try_acquire().unwrap();
+        exempt.pop();
+        assert!(limiter.is_full() && limiter.try_acquire_exempt().is_ok());
+    }
+
+    #[test]
+    fn the_demand_is_the_largest_burst_since_the_size_changed() {
+        let limiter = MailboxLimiter::new("test", 2);
+        let burst = |len| drop((0..len).map(|_| limiter.try_acquire()).collect::<Vec<_>>());
+        [30, 100, 50].into_iter().for_each(burst);
+        limiter.resize(2);
+        assert_eq!(limiter.demand(), 100);
+        limiter.resize(4);
+        burst(7);
+        assert_eq!(limiter.demand(), 7);
     }
 
     #[test]

@@ -6,7 +6,9 @@ use std::sync::{
 };
 
 use actix_http::StatusCode;
-use callboard_common::mailboxes::{MAILBOX_DEPTH, WATCH_MAILBOX_DEPTH, depth_metric};
+use callboard_common::mailboxes::{
+    MAILBOX_DEMAND, MAILBOX_DEPTH, WATCH_MAILBOX_DEPTH, depth_metric,
+};
 use prometheus::core::Metric as _;
 
 mod always_zero;
@@ -243,6 +245,10 @@ fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
     let help = "Highest depth of the mailbox in the last one to two minutes.";
     page.family(Gauge, "callboard_mailbox_peak", help)
         .by("mailbox", all().map(|it| (it.name(), it.peak().get() as u64)));
+    let help = "The recent peak, or the queued and rejected messages of the largest burst at the \
+                current capacity if they were more.";
+    page.family(Gauge, MAILBOX_DEMAND, help)
+        .by("mailbox", all().map(|it| (it.name(), it.demand() as u64)));
     let help = "Messages rejected or delayed because the mailbox was full.";
     page.family(Counter, "callboard_mailbox_overflows_total", help)
         .by("mailbox", all().map(|it| (it.name(), it.overflows())));

@@ -21,6 +21,12 @@ pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
 
     fn peak(&self) -> &PeakDepth;
 
+    /// Returns the capacity that the largest burst has needed. A burst lasts until the mailbox is
+    /// empty, and includes its rejected messages.
+    fn demand(&self) -> usize {
+        self.peak().get()
+    }
+
     /// Returns the number of queued bytes, or `None` if bytes are not tracked.
     fn bytes(&self) -> Option<usize>;
 

@@ -323,7 +323,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
         });
         let member = api.published.identity.member_id;
         let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: true };
-        match api.raft_node.propose.send_urgent(Propose(command)) {
+        match api.raft_node.propose.send_exempt(Propose(command)) {
             // If the proposal fails, the next rejected write tries again.
             Ok(response) => {
                 let alarm = Arc::clone(alarm);
@@ -453,7 +453,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         } else if api.quota.auto_disarm && rejected.is_some() {
             let member = api.published.identity.member_id;
             let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: false };
-            if let Ok(response) = api.raft_node.propose.send(Propose(command))
+            if let Ok(response) = api.raft_node.propose.send_exempt(Propose(command))
                 && matches!(response.await, Ok(Ok(_)))
             {
                 tracing::info!(

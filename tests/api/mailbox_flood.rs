@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use test_support::{
+    bursts::during_bursts,
     clock::Deadline,
     http::{Client, Request, Response, StreamingResponse, TIMEOUT},
     json::Json,
@@ -123,6 +124,45 @@ fn keys_in(response: &Response) -> BTreeSet<String> {
         return BTreeSet::new();
     };
     nodes.iter().map(|node| node.get("key").and_then(Json::as_str).unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_flood_of_writes_rejects_no_other_request() {
+    let server = Server::start(&["--mailbox-raft-node=1", "--mailbox-store=1"]);
+    let (addr, mut client) = (server.client_addr(), server.client());
+    let heartbeat = Request::new("PUT", "/kv/services/web/a?ttl=600").body("127.0.0.1:80");
+    assert_eq!(client.send(&heartbeat).unwrap().status(), 201);
+    let others = [
+        heartbeat,
+        Request::new("GET", "/kv/services/web/a"),
+        Request::new("GET", "/v2/keys/services/web/a?quorum=true"),
+        Request::new("GET", "/services/web"),
+        Request::new("GET", "/health"),
+        Request::new("POST", "/v3/lease/grant").body(r#"{"TTL":600}"#),
+        Request::new("POST", "/v3/lease/leases").body("{}"),
+    ];
+    let send_until_overload = |request: &Request| {
+        let (mut client, deadline) = (Client::new(addr), Deadline::after(TIMEOUT));
+        loop {
+            for _ in 0..10 {
+                let response = client.send(request).unwrap();
+                assert!(response.status() < 300, "{request:?}: {}", response.text());
+            }
+            let page = client.get("/metrics").unwrap().text();
+            let rejected = mailbox_metric(&page, "callboard_mailbox_rejected_total");
+            if rejected.iter().any(|(name, count)| name == "raft-node" && *count > 200) {
+                return;
+            }
+            assert!(deadline.left().is_some(), "the writes do not fill the mailbox");
+        }
+    };
+    during_bursts(addr, || {
+        thread::scope(|scope| {
+            for request in &others {
+                scope.spawn(|| send_until_overload(request));
+            }
+        });
+    });
 }
 
 #[test]

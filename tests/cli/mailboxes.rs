@@ -33,6 +33,19 @@ fn top_names_the_member_that_rejects_requests() {
 }
 
 #[test]
+fn doctor_suggests_a_size_that_holds_the_bursts() {
+    let server = Server::start(&["--mailbox-raft-node=1"]);
+    let suggested = || {
+        let report = run(&server, &["doctor"]).stdout.to_lowercase().replace('_', "-");
+        let sizes = report.split("mailbox-raft-node=").skip(1);
+        let digits = |rest: &str| rest.chars().take_while(char::is_ascii_digit).collect::<String>();
+        sizes.filter_map(|rest| digits(rest).parse::<u32>().ok()).find(|size| *size > 4)
+    };
+    let size = during_bursts(server.client_addr(), || poll(WAIT, suggested));
+    assert!(size.expect("more than twice the size") <= 128, "a burst has 64 writes: {size:?}");
+}
+
+#[test]
 fn an_overflowing_watch_is_shown_but_is_no_problem() {
     let server = Server::start(&["--mailbox-watch=1"]);
     let mut watch = TcpStream::connect(server.client_addr()).unwrap();

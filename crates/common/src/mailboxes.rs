@@ -11,6 +11,9 @@ pub const MAILBOX_DEPTH: &str = "callboard_mailbox_depth";
 /// is rejected, and the watcher catches up from history.
 pub const WATCH_MAILBOX_DEPTH: &str = "callboard_mailbox_watch_depth";
 
+/// The gauge of the capacity that the largest burst has needed. Members before 0.6.0 lack it.
+pub const MAILBOX_DEMAND: &str = "callboard_mailbox_demand";
+
 /// The counter of messages that a full mailbox rejected.
 pub(crate) const MAILBOX_REJECTIONS: &str = "callboard_mailbox_rejected_total";
 

@@ -69,7 +69,7 @@ impl LeaseKeeper {
             LeaseKeeperEffect::ReadIndex { batch } => {
                 handle_response(
                     ctx,
-                    self.deps.read_index.send_urgent(ReadIndex),
+                    self.deps.read_index.send_exempt(ReadIndex),
                     move |response| {
                         let succeeded = matches!(response, Some(Ok(_)));
                         LeaseKeeperInput::ReadIndexDone { batch, succeeded }
@@ -78,14 +78,14 @@ impl LeaseKeeper {
             }
             LeaseKeeperEffect::AskStore { batch, term, requests } => {
                 let request = LocalLeaseRequest { term, requests };
-                handle_response(ctx, self.deps.store.send_urgent(request), move |response| {
+                handle_response(ctx, self.deps.store.send_exempt(request), move |response| {
                     LeaseKeeperInput::StoreResponded { batch, responses: response.flatten() }
                 });
             }
             LeaseKeeperEffect::Propose { batch, command } => {
                 handle_response(
                     ctx,
-                    self.deps.propose.send_urgent(Propose(command)),
+                    self.deps.propose.send_exempt(Propose(command)),
                     move |response| {
                         let succeeded = matches!(response, Some(Ok(_)));
                         LeaseKeeperInput::Proposed { batch, succeeded }

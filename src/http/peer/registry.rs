@@ -156,7 +156,7 @@ impl PeerRegistry {
     /// Responds to a member without data.
     pub(super) async fn report(&self, published: &PublishedState) -> PeerResponse {
         let is_linearizable = published.raft.leader().is_some()
-            && match self.read_index.send(ReadIndex) {
+            && match self.read_index.send_exempt(ReadIndex) {
                 Ok(reply) => matches!(timeout(READ_INDEX_TIMEOUT, reply).await, Ok(Ok(Ok(_)))),
                 Err(_) => false,
             };

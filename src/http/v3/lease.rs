@@ -137,7 +137,7 @@ impl RpcHandlers {
         self.api.read_index().await?;
         self.api.authorize_lease_list(caller)?;
         let revision = self.api.published.state.load().revision;
-        let mut expiries = self.api.store.lease_expiries.send(ListLeaseExpiries)?.await?;
+        let mut expiries = self.api.store.lease_expiries.send_exempt(ListLeaseExpiries)?.await?;
         let sorted = JOBS.encodings.run(move || {
             expiries.sort_unstable();
             expiries.into_iter().map(|(_, LeaseId(id))| LeaseStatus { id }).collect()
@@ -214,7 +214,7 @@ impl RpcHandlers {
         lease_requests: Vec<LeaseRequest>,
         deadline: Instant,
     ) -> Result<Vec<LeaseState>, RpcError> {
-        let reply = self.api.leases.send_urgent(LeaderLeaseRequest(lease_requests))?;
+        let reply = self.api.leases.send_exempt(LeaderLeaseRequest(lease_requests))?;
         match tokio::time::timeout_at(deadline, reply).await {
             Ok(Ok(Ok(responses))) => Ok(responses),
             Ok(Ok(Err(LeaseRequestError::TooMany))) => Err(RpcError::TooManyRequests),

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     cluster::{ClusterState, MemberState},
-    mailboxes::{MAILBOX_DEPTH, MAILBOX_REJECTIONS},
+    mailboxes::{MAILBOX_DEMAND, MAILBOX_DEPTH, MAILBOX_REJECTIONS},
 };
 
 const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
@@ -28,6 +28,9 @@ pub const CONNECTION_MEMORY: &str = "memory";
 
 /// The fraction of a mailbox at which action is needed.
 const USED_MAX: f64 = 0.8;
+
+/// The demand beyond which a mailbox has faced sustained overload rather than a burst.
+const BURST_MAX: f64 = 65_536.0;
 
 /// The mean fsync latency, in seconds, from which the disk limits the write rate.
 const FSYNC_SECONDS_MAX: f64 = 0.1;
@@ -136,11 +139,33 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
         "peer" | "peer-inbox" => "While it is full, Raft messages are dropped and must be resent",
         "wal-writer" => "While it is full, writes are delayed",
         "snapshotter" => "While it is full, snapshots are delayed",
+        "store" => "While it is full, new watches are delayed",
+        "raft-node" => "While it is full, writes fail",
         _ => "While it is full, client requests fail",
     };
-    let capacities = members.iter().filter_map(|member| capacity(member, mailbox));
-    let doubled = capacities.fold(1.0, f64::max) * 2.0;
-    Some(with_remedy(explained(problem, effect), members, &option, doubled))
+    let mut problem = explained(problem, effect);
+    let highest = |figure: &dyn Fn(&MemberState) -> Option<f64>| {
+        members.iter().filter_map(|member| figure(member)).reduce(f64::max)
+    };
+    let size = highest(&|member| capacity(member, mailbox)).unwrap_or(1.0);
+    let demand = highest(&|member| member.metrics.labelled(MAILBOX_DEMAND, "mailbox", mailbox));
+    let is_disk_bound = members.iter().any(|member| DiskLoad::of(member).limits(&option));
+    if let Some(demand) = demand.filter(|_| !is_disk_bound) {
+        if demand > BURST_MAX || size_for(demand) <= size {
+            let cause =
+                if demand > BURST_MAX { "the load is sustained" } else { "its memory is full" };
+            problem.message += &format!("; {cause}, so raising {option} will not help");
+            problem.limit = Some(option);
+            return Some(problem.client("clients"));
+        }
+        problem = explained(problem, &format!("The largest burst had {demand} messages"));
+    }
+    Some(with_remedy(problem, members, &option, size_for(demand.unwrap_or(size))))
+}
+
+/// Returns a mailbox size that holds a burst of `demand` messages, with room to spare.
+fn size_for(demand: f64) -> f64 {
+    ((demand * 1.5) as u64).next_power_of_two() as f64
 }
 
 /// Returns the rejections in `counter` that the current value of `option` has caused.

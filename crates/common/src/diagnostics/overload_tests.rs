@@ -43,6 +43,21 @@ fn a_growing_counter_is_a_warning_with_its_remedy() {
 }
 
 #[test]
+fn the_suggested_size_follows_from_the_demand() {
+    for (mailbox, demand, expected) in [
+        ("raft-node", 5_000, "ETCD_MAILBOX_RAFT_NODE=8192 "),
+        ("raft-node", 20_000, "ETCD_MAILBOX_RAFT_NODE=32768 "),
+        ("raft-node", 900_000, "the load is sustained, so raising mailbox-raft-node will not help"),
+        ("peer", 50, "its memory is full, so raising mailbox-peer will not help"),
+    ] {
+        let rejected = format!("callboard_mailbox_rejected_total{{mailbox=\"{mailbox}\"}} 9");
+        let demand = format!("callboard_mailbox_demand{{mailbox=\"{mailbox}\"}} {demand}");
+        let found = described(&cluster(&[&rejected, &demand])).concat();
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn overload_names_its_limit_but_not_in_json() {
     for (line, limit) in [
         ("callboard_mailbox_rejected_total{mailbox=\"store\"} 9", "mailbox-store"),
