@@ -87,7 +87,8 @@ fn adjust(config: &mut Config, raw: &RawSettings) {
     }
     if config.http_workers == 0 {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        config.http_workers = (cores / 2).max(1);
+        // Reads give the actors little work, so a single worker would leave a second core idle.
+        config.http_workers = (cores / 2).max(cores.min(2));
     }
     // Corruption checks run on heartbeats.
     if !config.corrupt_check_time.is_zero() {

@@ -1,8 +1,12 @@
 //! Sends proposals and linearizable reads to `RaftNode`, subject to their class limit and the
 //! request timeout.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{cell::RefCell, sync::atomic::Ordering, time::Duration};
 
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Shared, WeakShared},
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -13,7 +17,10 @@ use super::{
 };
 use crate::{
     actors::{
-        mailbox::{ActorRequest, ReplyReceiver},
+        mailbox::{
+            ActorRequest, MailboxError, ReplyReceiver,
+            send_batch::{self, BatchNumber},
+        },
         raft_node::{Propose, ReadIndex},
     },
     clock::wall_clock,
@@ -24,6 +31,15 @@ use crate::{
 };
 
 type ProposeOutcome = <Propose as ActorRequest>::Response;
+/// Completes with `None` at the request timeout.
+type ReadIndexFuture =
+    BoxFuture<'static, Option<Result<<ReadIndex as ActorRequest>::Response, MailboxError>>>;
+
+thread_local! {
+    /// This thread's latest request for a read index, and the number of its batch.
+    static UNSENT_READ_INDEX: RefCell<Option<(BatchNumber, WeakShared<ReadIndexFuture>)>> =
+        const { RefCell::new(None) };
+}
 
 /// As in etcd, the leader is considered lost after this many consecutive election timeouts without
 /// one.
@@ -75,11 +91,11 @@ impl ApiContext {
         command: Command,
     ) -> Result<(ReplyReceiver<ProposeOutcome>, Option<ScopedPermit<'_>>), RequestError> {
         let permit = class.map(|class| self.limits.acquire_scoped(class)).transpose()?;
-        // Admin changes and lease revocations get through even if writes have filled the mailbox.
+        // A full mailbox sheds only writes.
         let response = if class == Some(RequestClass::Writes) {
             self.raft_node.propose.send(Propose(command))?
         } else {
-            self.raft_node.propose.send_urgent(Propose(command))?
+            self.raft_node.propose.send_exempt(Propose(command))?
         };
         Ok((response, permit))
     }
@@ -88,18 +104,36 @@ impl ApiContext {
     pub async fn read_index(&self) -> Result<(), RequestError> {
         let _permit = self.limits.acquire_scoped(RequestClass::Reads)?;
         let started = Instant::now();
-        let response = self.raft_node.read_index.send(ReadIndex)?;
-        let outcome = timeout_at(started + self.settings.request_timeout, response).await;
+        let outcome = self.shared_read_index(started)?.await;
         let took = started.elapsed();
         Stage::ReadIndex.add(took);
         self.monitoring.metrics.observe_read_index(took);
         match outcome {
-            Ok(outcome) => match outcome? {
+            Some(outcome) => match outcome? {
                 Ok(_) => Ok(()),
                 Err(error) => Err(self.with_cause(started, error.into())),
             },
-            Err(_) => Err(self.timed_out(started)),
+            None => Err(self.timed_out(started)),
         }
+    }
+
+    /// Requests a read index, or joins the request that this thread has yet to send. A request that
+    /// has left cannot be shared, because its index may precede writes acknowledged since.
+    fn shared_read_index(&self, started: Instant) -> Result<Shared<ReadIndexFuture>, MailboxError> {
+        UNSENT_READ_INDEX.with_borrow_mut(|unsent| {
+            if let Some((batch, response)) = unsent
+                && let Some(response) = response.upgrade()
+                && send_batch::join(*batch)
+            {
+                return Ok(response);
+            }
+            let batch = send_batch::current();
+            let response = self.raft_node.read_index.send_exempt(ReadIndex)?;
+            let response = timeout_at(started + self.settings.request_timeout, response);
+            let response = response.map(Result::ok).boxed().shared();
+            *unsent = batch.zip(response.downgrade());
+            Ok(response)
+        })
     }
 
     /// Returns the timeout error, with its probable cause, for a request that began at `started`.

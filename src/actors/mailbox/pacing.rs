@@ -7,6 +7,8 @@ use std::{rc::Rc, task::Waker};
 
 use tokio::{sync::Semaphore, task::yield_now};
 
+use super::send_batch::BATCH_LEN_MAX;
+
 /// The number of watchers in a slice, which takes a millisecond or two.
 const SLICE_LEN: usize = 64;
 
@@ -15,14 +17,18 @@ thread_local! {
 }
 
 /// Wakes tasks of this thread in order: one slice now, and the others later.
+///
+/// The first slices are as small as a batch of requests. The clients of one then send their next
+/// requests while the thread responds to the others.
 pub fn wake_all(wakers: Vec<Waker>) {
-    let mut wakers = wakers.into_iter();
-    wakers.by_ref().take(SLICE_LEN).for_each(Waker::wake);
+    let (total, mut wakers) = (wakers.len(), wakers.into_iter());
+    wakers.by_ref().take(BATCH_LEN_MAX).for_each(Waker::wake);
     if wakers.len() > 0 {
         actix::spawn(async move {
             while wakers.len() > 0 {
                 yield_now().await;
-                wakers.by_ref().take(SLICE_LEN).for_each(Waker::wake);
+                let len = if total - wakers.len() < SLICE_LEN { BATCH_LEN_MAX } else { SLICE_LEN };
+                wakers.by_ref().take(len).for_each(Waker::wake);
             }
         });
     }

@@ -4,17 +4,23 @@
 //! actor's thread and end a turn. Instead, requests leave together once the worker has run the tasks
 //! that were ready. A lone request leaves without delay.
 //!
-//! It saves CPU time in the workloads with 64 clients of the `vs_etcd` benchmark.
+//! Batches are small, so that the actors handle one while the worker collects the next. If one batch
+//! held the requests of all clients, the worker, RaftNode, WalWriter and Store would take turns.
 
 use std::{
-    cell::{OnceCell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
 };
 
 use tokio::sync::Notify;
 
-/// A full batch leaves immediately. Its requests hold mailbox permits, and the actor may be idle.
-const BATCH_LEN_MAX: usize = 64;
+/// A full batch leaves immediately. A smaller one would cost more in wake-ups and syncs than the
+/// overlap gains.
+pub const BATCH_LEN_MAX: usize = 16;
+
+/// Identifies a batch among those of its thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BatchNumber(u64);
 
 thread_local! {
     /// This thread's outbox, once it has called [`start`].
@@ -24,11 +30,26 @@ thread_local! {
 #[derive(Default)]
 struct Outbox {
     deliveries: RefCell<Vec<Box<dyn FnOnce()>>>,
+    /// The batch that is being collected.
+    number: Cell<BatchNumber>,
+    /// Its requests, including those that share a delivery.
+    len: Cell<usize>,
     has_deliveries: Notify,
 }
 
 impl Outbox {
+    fn count_request(&self) {
+        self.len.update(|len| len + 1);
+        match self.len.get() {
+            1 => self.has_deliveries.notify_one(),
+            BATCH_LEN_MAX => self.flush(),
+            _ => {}
+        }
+    }
+
     fn flush(&self) {
+        self.number.update(|BatchNumber(number)| BatchNumber(number + 1));
+        self.len.set(0);
         self.deliveries.borrow_mut().drain(..).for_each(|deliver| deliver());
     }
 }
@@ -47,17 +68,27 @@ pub fn start() {
     }
 }
 
+fn own_outbox() -> Option<Rc<Outbox>> {
+    // A destructor may send a request while the thread is exiting.
+    OUTBOX.try_with(|own| own.get().cloned()).ok().flatten()
+}
+
 /// Runs `deliver` with this thread's next batch, or immediately if the thread does not batch.
 pub(super) fn send(deliver: impl FnOnce() + 'static) {
-    // A destructor may send a request while the thread is exiting.
-    let Ok(Some(outbox)) = OUTBOX.try_with(|own| own.get().cloned()) else { return deliver() };
+    let Some(outbox) = own_outbox() else { return deliver() };
     outbox.deliveries.borrow_mut().push(Box::new(deliver));
-    let len = outbox.deliveries.borrow().len();
-    match len {
-        1 => outbox.has_deliveries.notify_one(),
-        BATCH_LEN_MAX => outbox.flush(),
-        _ => {}
-    }
+    outbox.count_request();
+}
+
+/// Returns the batch that will carry the next request, or `None` if the thread does not batch.
+pub fn current() -> Option<BatchNumber> {
+    own_outbox().map(|outbox| outbox.number.get())
+}
+
+/// Counts a request that shares a message of `batch`. Returns false if that batch has left.
+pub fn join(batch: BatchNumber) -> bool {
+    let outbox = own_outbox().filter(|outbox| outbox.number.get() == batch);
+    outbox.inspect(|outbox| outbox.count_request()).is_some()
 }
 
 #[cfg(test)]
@@ -75,6 +106,23 @@ mod tests {
         assert_eq!(receiver.len(), BATCH_LEN_MAX);
         for number in 0..=BATCH_LEN_MAX {
             assert_eq!(receiver.recv().await, Some(number));
+        }
+    }
+
+    #[actix::test]
+    async fn a_batch_can_be_joined_only_until_it_leaves() {
+        assert_eq!(current(), None, "a thread that does not batch sends immediately");
+        start();
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+        for is_filled in [false, true] {
+            let (batch, sender) = (current().unwrap(), sender.clone());
+            send(move || sender.send(()).unwrap());
+            for _ in 1..if is_filled { BATCH_LEN_MAX } else { 2 } {
+                assert!(receiver.is_empty() && join(batch));
+            }
+            assert_eq!(receiver.len(), usize::from(is_filled));
+            receiver.recv().await;
+            assert!(!join(batch));
         }
     }
 }

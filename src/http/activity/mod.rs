@@ -1,5 +1,5 @@
 //! `GET /clients`, `GET /usage` and `GET /watchers`: which clients and keys cause the load, and
-//! which watchers have been sent a change. See docs/load-reference.md for the reference.
+//! which watchers have been sent a change. See docs/monitoring-reference.md for the reference.
 //!
 //! [`query`] parses the parameters, [`members`] exchanges the members' parts of a report, and
 //! [`combine`] merges them.

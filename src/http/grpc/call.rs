@@ -17,6 +17,7 @@ use super::{
     codec::{self, Proto},
     health,
     incoming::GrpcRequestStream,
+    intake,
     keepalive::OpenCall,
     metadata::{ClientVersion, Metadata, check_origin},
     methods::{Method, is_service, split_path},
@@ -82,10 +83,12 @@ pub fn start(
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));
     let context = Rc::clone(context);
+    intake::call_accepted();
     match method {
         // Borrow the arguments: otherwise the call's future reserves space for them twice, once as
         // owned values and once for passing them on.
         Method::Unary(_) | Method::HealthCheck => actix::spawn(async move {
+            intake::call_started();
             let _open = open;
             let ended = {
                 let call =
@@ -98,6 +101,7 @@ pub fn start(
         }),
         Method::Streaming(_) | Method::HealthWatch | Method::Reflection => {
             actix::spawn(async move {
+                intake::call_started();
                 let _open = open;
                 trace.set_long_lived();
                 let call =

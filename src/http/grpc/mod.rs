@@ -37,6 +37,7 @@ pub mod codec;
 pub mod framing;
 pub mod health;
 mod incoming;
+mod intake;
 mod keepalive;
 pub mod metadata;
 pub mod methods;
