@@ -51,7 +51,7 @@ pub async fn handle(
 ) {
     let (head, body) = request.into_parts();
     let (is_head, stall_timer) = (head.method == Method::HEAD, context.stall_timer(from.address));
-    let response = match to_http1_request(&head, body, from) {
+    let mut response = match to_http1_request(&head, body, from) {
         None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n")
             .map_into_boxed_body(),
         Some(request) => {
@@ -71,6 +71,8 @@ pub async fn handle(
         }
     };
 
+    // actix reuses the heads of responses without resetting their version, and HTTP/1.0 implies `close`.
+    response.head_mut().version = actix_http::Version::HTTP_2;
     let keeps_connection = response.head().keep_alive();
     // Sending fails only if the client is gone.
     if send(response, is_head, stall_timer, &mut respond).await.is_ok() && !keeps_connection {

@@ -46,6 +46,17 @@ fn shutdown_ends_streams_and_connections() {
     }
 }
 
+#[test]
+fn an_http_1_0_client_does_not_end_the_http2_connections_of_others() {
+    let server = Server::start(&["--http-workers=1"]);
+    let grpc = Grpc::connect(server.client_addr());
+    for _ in 0..20 {
+        exchange_raw(server.client_addr(), b"GET /health HTTP/1.0\r\n\r\n", false).unwrap();
+        let request = grpc.request(Method::GET, &[("content-type", "text/plain")], "/health", true);
+        assert_eq!(request.unwrap().http_response().0, 200);
+    }
+}
+
 /// HTTP/2 requests that are not gRPC reach the same routes as HTTP/1.1: probes, keys, long polls.
 #[test]
 fn http_routes_also_work_over_http2() {
