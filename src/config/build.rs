@@ -87,8 +87,9 @@ fn adjust(config: &mut Config, raw: &RawSettings) {
     }
     if config.http_workers == 0 {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        // Reads give the actors little work, so a single worker would leave a second core idle.
-        config.http_workers = (cores / 2).max(cores.min(2));
+        // On two cores, a second worker serves more reads, but slows writes down, and lets a herd of
+        // pollers take both cores.
+        config.http_workers = (cores / 2).max(1);
     }
     // Corruption checks run on heartbeats.
     if !config.corrupt_check_time.is_zero() {

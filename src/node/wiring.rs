@@ -96,8 +96,7 @@ pub(super) struct Wiring<'a> {
     pub(super) stats: &'a Arc<V2Stats>,
     pub(super) metrics: &'a Arc<Metrics>,
     pub(super) stop: &'a StopSignal,
-    /// Runs RaftNode, Store and LeaseKeeper. A message between them takes 0.1 µs on one thread, and
-    /// several µs between threads.
+    /// Runs RaftNode, Store and LeaseKeeper. A message between threads would cost a wake-up.
     pub(super) arbiter: &'a Arbiter,
 }
 

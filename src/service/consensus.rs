@@ -41,6 +41,10 @@ thread_local! {
         const { RefCell::new(None) };
 }
 
+/// The most reads that share a request. They are woken together, which the pacing of a herd counts
+/// as one task.
+const SHARING_READS_MAX: usize = 16;
+
 /// As in etcd, the leader is considered lost after this many consecutive election timeouts without
 /// one.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
@@ -121,13 +125,13 @@ impl ApiContext {
     /// has left cannot be shared, because its index may precede writes acknowledged since.
     fn shared_read_index(&self, started: Instant) -> Result<Shared<ReadIndexFuture>, MailboxError> {
         UNSENT_READ_INDEX.with_borrow_mut(|unsent| {
-            if let Some((batch, response)) = unsent
+            let batch = send_batch::current();
+            if let Some((_, response)) = unsent.as_ref().filter(|it| Some(it.0) == batch)
                 && let Some(response) = response.upgrade()
-                && send_batch::join(*batch)
+                && response.strong_count().is_some_and(|reads| reads <= SHARING_READS_MAX)
             {
                 return Ok(response);
             }
-            let batch = send_batch::current();
             let response = self.raft_node.read_index.send_exempt(ReadIndex)?;
             let response = timeout_at(started + self.settings.request_timeout, response);
             let response = response.map(Result::ok).boxed().shared();

@@ -32,24 +32,12 @@ struct Outbox {
     deliveries: RefCell<Vec<Box<dyn FnOnce()>>>,
     /// The batch that is being collected.
     number: Cell<BatchNumber>,
-    /// Its requests, including those that share a delivery.
-    len: Cell<usize>,
     has_deliveries: Notify,
 }
 
 impl Outbox {
-    fn count_request(&self) {
-        self.len.update(|len| len + 1);
-        match self.len.get() {
-            1 => self.has_deliveries.notify_one(),
-            BATCH_LEN_MAX => self.flush(),
-            _ => {}
-        }
-    }
-
     fn flush(&self) {
         self.number.update(|BatchNumber(number)| BatchNumber(number + 1));
-        self.len.set(0);
         self.deliveries.borrow_mut().drain(..).for_each(|deliver| deliver());
     }
 }
@@ -77,18 +65,17 @@ fn own_outbox() -> Option<Rc<Outbox>> {
 pub(super) fn send(deliver: impl FnOnce() + 'static) {
     let Some(outbox) = own_outbox() else { return deliver() };
     outbox.deliveries.borrow_mut().push(Box::new(deliver));
-    outbox.count_request();
+    let len = outbox.deliveries.borrow().len();
+    match len {
+        1 => outbox.has_deliveries.notify_one(),
+        BATCH_LEN_MAX => outbox.flush(),
+        _ => {}
+    }
 }
 
 /// Returns the batch that will carry the next request, or `None` if the thread does not batch.
 pub fn current() -> Option<BatchNumber> {
     own_outbox().map(|outbox| outbox.number.get())
-}
-
-/// Counts a request that shares a message of `batch`. Returns false if that batch has left.
-pub fn join(batch: BatchNumber) -> bool {
-    let outbox = own_outbox().filter(|outbox| outbox.number.get() == batch);
-    outbox.inspect(|outbox| outbox.count_request()).is_some()
 }
 
 #[cfg(test)]
@@ -110,19 +97,17 @@ mod tests {
     }
 
     #[actix::test]
-    async fn a_batch_can_be_joined_only_until_it_leaves() {
+    async fn the_number_changes_when_a_batch_leaves() {
         assert_eq!(current(), None, "a thread that does not batch sends immediately");
         start();
-        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        for is_filled in [false, true] {
-            let (batch, sender) = (current().unwrap(), sender.clone());
-            send(move || sender.send(()).unwrap());
-            for _ in 1..if is_filled { BATCH_LEN_MAX } else { 2 } {
-                assert!(receiver.is_empty() && join(batch));
+        for len in [1, BATCH_LEN_MAX] {
+            let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+            let batch = current();
+            for sender in std::iter::repeat_n(sender, len) {
+                assert_eq!(current(), batch);
+                send(move || sender.send(current()).unwrap());
             }
-            assert_eq!(receiver.len(), usize::from(is_filled));
-            receiver.recv().await;
-            assert!(!join(batch));
+            assert_ne!(receiver.recv().await.unwrap(), batch);
         }
     }
 }

@@ -207,7 +207,7 @@ options! {
         pub max_request_bytes: usize = setting("max-request-bytes", NUMBER, "1572864",
             "Maximum request size, in bytes.").unit(Bytes).cluster_wide().for_proxy();
         pub http_workers: usize = setting("http-workers", Kind::Count(0, 1024), "0",
-            "Number of threads that serve clients. Raft never runs on one of them. 0 selects half the cores, and 2 on two or three cores.").not_in_etcd().for_proxy();
+            "Number of threads that serve clients. Raft never runs on one of them. 0 selects half the cores, and at least 1.").not_in_etcd().for_proxy();
         pub max_connections: usize = setting("max-connections", Kind::Count(1, 1_000_000), "50000",
             "Maximum connections per client listener; additional ones are closed. Lowered automatically to fit the open file limit. Listeners in listen-metrics-urls are limited to 64.").not_in_etcd().reloadable();
         pub max_connections_per_address: Option<usize> = setting("max-connections-per-address", NUMBER, "10000",

@@ -28,7 +28,10 @@ use super::{
 use crate::{
     http::{
         chunked::EncodedResponse,
-        v3::error::{Code, RpcError},
+        v3::{
+            error::{Code, RpcError},
+            methods::Unary,
+        },
     },
     service::{
         activity::{connection::TrackedConnection, trace::RequestTrace},
@@ -83,7 +86,10 @@ pub fn start(
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));
     let context = Rc::clone(context);
-    intake::call_accepted();
+    // Reads give the actors little to do meanwhile, so they are cheaper in large batches.
+    if !matches!(method, Method::Unary(Unary::Range)) {
+        intake::call_accepted();
+    }
     match method {
         // Borrow the arguments: otherwise the call's future reserves space for them twice, once as
         // owned values and once for passing them on.
