@@ -38,7 +38,7 @@ fn diagram_shows_the_mailbox_that_overflows_on_another_member() {
         page.press("Tab");
         page.press("Enter");
         page.wait_text("Actors on n2");
-        page.wait_text("The raft-node mailbox is overflowing, so requests are rejected.");
+        page.wait_text("The raft-node mailbox is overflowing, so writes are rejected.");
         wait_for_figures(&page, "raft-node", r"\d of 2;[23];.*;[1-9][\d,]*");
         for width in [360, 700, 1000, 1280] {
             page.set_size(width, 1400);

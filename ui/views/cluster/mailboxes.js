@@ -5,16 +5,13 @@ const NEARLY_FULL = 0.8;
 
 /** What each mailbox holds, and what happens when it is full. `level` defaults to `bad`. */
 export const MAILBOXES = {
-  "raft-node": { holds: "Writes and linearizable reads", whenFull: "requests are rejected" },
+  "raft-node": { holds: "Writes", whenFull: "writes are rejected" },
   "wal-writer": {
     holds: "Batches to append to the WAL",
     whenFull: "writes wait for the disk",
     level: "warning",
   },
-  store: {
-    holds: "New watches and lease requests",
-    whenFull: "new watches wait and lease requests are rejected",
-  },
+  store: { holds: "New watches", whenFull: "new watches wait", level: "warning" },
   snapshotter: { holds: "Snapshot requests", whenFull: "snapshots are delayed" },
   watch: {
     holds: "Revisions for the fullest watch stream",

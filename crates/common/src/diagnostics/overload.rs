@@ -35,9 +35,9 @@ const BURST_MAX: f64 = 65_536.0;
 /// The mean fsync latency, in seconds, from which the disk limits the write rate.
 const FSYNC_SECONDS_MAX: f64 = 0.1;
 
-/// The options whose limits are reached sooner when the disk is slow.
-const DISK_BOUND: [&str; 4] =
-    ["mailbox-raft-node", "mailbox-wal-writer", "max-requests-leases", "max-requests-writes"];
+/// The options whose limits are reached sooner when the disk is slow. RaftNode keeps emptying its
+/// mailbox meanwhile.
+const DISK_BOUND: [&str; 3] = ["mailbox-wal-writer", "max-requests-leases", "max-requests-writes"];
 
 /// The load on a member's disk during a measurement.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,6 +76,8 @@ pub fn remedy(option: &str, disk: DiskLoad) -> String {
             .to_owned()
     } else if option == CONNECTION_MEMORY {
         "there is no memory for more connections; add memory or reduce the load".to_owned()
+    } else if option == "mailbox-wal-writer" && disk.limits(option) {
+        format!("the disk is the bottleneck, so raising {option} only saves each write one sync")
     } else if disk.limits(option) {
         format!("the disk is the bottleneck, so raising {option} will not help")
     } else {
