@@ -7,9 +7,10 @@
 //! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
-//!   `cluster`, `replicas`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`,
-//!   separated by commas. `polls-woken`, `polls-parked`, `herd-http1` and `herd-http2` select one
-//!   part. So do `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
+//!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
+//!   `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
+//!   `herd-http2` and `mailboxes-NAME` select one part. So do
+//!   `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
 //!   `-folder`, `-consul` or `-etcd` can be appended.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2, doubled for `follow-steady`)
 //! - `BENCH_HERD_SECONDS`: the same for `herd`, which samples 100 puts per second and member (15)
@@ -40,6 +41,7 @@ mod large;
 mod leases;
 mod load;
 mod long_polls;
+mod mailboxes;
 mod overhead;
 mod probe;
 mod replicas;
@@ -139,6 +141,7 @@ async fn run(bench: &mut Bench) {
         compare(bench, &programs, "cluster", cluster::failover).await;
         compare(bench, &programs, "restart", cluster::restart).await;
         compare(bench, &[Program::callboard()], "replicas", replicas::run).await;
+        mailboxes::run(bench).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
     }
     compare(bench, &programs, "memory", v3::memory).await;

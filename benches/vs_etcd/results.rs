@@ -49,6 +49,8 @@ pub struct Results {
     bursts: Vec<Row<[f64; 2]>>,
     steady: Vec<Row<[f64; 5]>>,
     changes: Vec<Row<[f64; 2]>>,
+    /// One row for each mailbox and size, without baselines.
+    mailboxes: Vec<Row<[f64; 6]>>,
     notes: Vec<String>,
 }
 
@@ -104,6 +106,12 @@ impl Results {
         add(&mut self.changes, name, false, figures);
     }
 
+    /// Adds a round of `mailboxes`, with a figure for each column of its table.
+    pub fn add_mailbox(&mut self, name: &str, figures: [f64; 6]) {
+        eprintln!("mailboxes, {name}: {}", figures.map(number).join(" | "));
+        add(&mut self.mailboxes, name, false, figures);
+    }
+
     /// Adds a sentence to print below the tables.
     pub fn add_note(&mut self, note: String) {
         self.notes.push(note);
@@ -156,6 +164,9 @@ impl Results {
             "Polls per second",
         ];
         print_table(heading, &self.herds, |row| herd_cells(&row.name, &row.subject));
+        let heading =
+            ["Mailbox", "Rejected (%)", "p50 (ms)", "p99 (ms)", "Peak", "Overflows", "Memory (MB)"];
+        print_table(heading, &self.mailboxes, figure_cells);
         for note in &self.notes {
             println!("\n{note}");
         }
