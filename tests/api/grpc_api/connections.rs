@@ -15,6 +15,7 @@ use http::Method;
 use test_support::{
     grpc::{Grpc, framed},
     http::{Client, Request, exchange_raw},
+    process::WAIT,
     server::{Server, free_addrs},
 };
 
@@ -51,7 +52,7 @@ fn an_http_1_0_client_does_not_end_the_http2_connections_of_others() {
     let server = Server::start(&["--http-workers=1"]);
     let grpc = Grpc::connect(server.client_addr());
     for _ in 0..20 {
-        exchange_raw(server.client_addr(), b"GET /health HTTP/1.0\r\n\r\n", false).unwrap();
+        exchange_raw(server.client_addr(), b"GET /health HTTP/1.0\r\n\r\n", false, WAIT).unwrap();
         let request = grpc.request(Method::GET, &[("content-type", "text/plain")], "/health", true);
         assert_eq!(request.unwrap().http_response().0, 200);
     }
