@@ -135,14 +135,14 @@ fn toml(text: &str) -> Result<Tree, String> {
     toml::from_str(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         let line = text.get(..at).unwrap_or_default().split('\n').count();
-        match text.lines().nth(line - 1).and_then(key_of_unquoted_text) {
-            Some(key) => format!("the value of {key} at line {line} must be in double quotes (\")"),
-            None => format!("{} at line {line}", error.message()),
-        }
+        let hint = text.lines().nth(line - 1).and_then(key_of_unquoted_text).map(|key| {
+            format!("; if the value of {key} is text or has a unit, put it in double quotes (\")")
+        });
+        format!("{} at line {line}{}", error.message(), hint.unwrap_or_default())
     })
 }
 
-/// Returns the key of a TOML line that is invalid only because its value lacks quotes.
+/// Returns the key of a TOML line that would be valid with quotes around its value.
 fn key_of_unquoted_text(line: &str) -> Option<&str> {
     let (key, value) = line.split_once('=')?;
     let is_valid = |line: &str| toml::from_str::<Tree>(line).is_ok();

@@ -50,7 +50,7 @@ fn an_error_is_one_line_with_etcds_exit_status() {
         (
             &["serve", "-heartbeat-interval=abc"],
             &[],
-            "callboard: invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer",
+            "callboard: invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer in milliseconds, or a duration such as 100ms or 2s",
             2,
         ),
         (

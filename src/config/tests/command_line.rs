@@ -89,7 +89,7 @@ fn command_line_errors_have_the_exit_status_of_etcd() {
         ),
         (
             &["-heartbeat-interval=abc"],
-            "invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer",
+            "invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer in milliseconds, or a duration such as 100ms or 2s",
             2,
         ),
         (
@@ -469,7 +469,7 @@ fn errors_in_variables_have_exit_status_1() {
         (
             &[],
             &[("ETCD_HEARTBEAT_INTERVAL", "abc")],
-            "invalid value \"abc\" for ETCD_HEARTBEAT_INTERVAL: expected a non-negative integer",
+            "invalid value \"abc\" for ETCD_HEARTBEAT_INTERVAL: expected a non-negative integer in milliseconds, or a duration such as 100ms or 2s",
         ),
         (
             &[],

@@ -207,7 +207,8 @@ fn errors_in_files_are_reported_on_one_line() {
 
 #[test]
 fn a_common_mistake_in_toml_is_named() {
-    let unquoted = "the value of name at line 2 must be in double quotes (\")";
+    let unquoted =
+        "line 2; if the value of name is text or has a unit, put it in double quotes (\")";
     for (text, expected) in [
         ("[mailboxes]\nstore = 1", "did you mean the section mailbox?"),
         ("[peer_transport_security]", "did you mean the section peer-transport-security?"),
@@ -298,7 +299,7 @@ fn yaml_numbers_are_read_in_every_notation() {
     let line = |text| from_file("x.yaml", text).unwrap_err().to_string();
     assert_eq!(
         line("heartbeat-interval: 1.5"),
-        "invalid value \"1.5\" for key heartbeat-interval in x.yaml: expected a non-negative integer"
+        "invalid value \"1.5\" for key heartbeat-interval in x.yaml: expected a non-negative integer in milliseconds, or a duration such as 100ms or 2s"
     );
     assert_eq!(
         line("initial-cluster-token: 1.10"),

@@ -29,8 +29,8 @@ pub const CONNECTION_MEMORY: &str = "memory";
 /// The fraction of a mailbox at which action is needed.
 const USED_MAX: f64 = 0.8;
 
-/// The demand beyond which a mailbox has faced sustained overload rather than a burst.
-const BURST_MAX: f64 = 65_536.0;
+/// The most demand that a suggestion allows for. Clients that retry at once inflate it without bound.
+const DEMAND_MAX: f64 = 40_000.0;
 
 /// The mean fsync latency, in seconds, from which the disk limits the write rate.
 const FSYNC_SECONDS_MAX: f64 = 0.1;
@@ -153,16 +153,16 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     let demand = highest(&|member| member.metrics.labelled(MAILBOX_DEMAND, "mailbox", mailbox));
     let is_disk_bound = members.iter().any(|member| DiskLoad::of(member).limits(&option));
     if let Some(demand) = demand.filter(|_| !is_disk_bound) {
-        if demand > BURST_MAX || size_for(demand) <= size {
-            let cause =
-                if demand > BURST_MAX { "the load is sustained" } else { "its memory is full" };
-            problem.message += &format!("; {cause}, so raising {option} will not help");
+        if size_for(demand) <= size {
+            problem.message += &format!("; its memory is full, so raising {option} will not help");
             problem.limit = Some(option);
             return Some(problem.client("clients"));
         }
-        problem = explained(problem, &format!("The largest burst had {demand} messages"));
+        let burst = format!("The largest burst had {demand} messages, including any retries");
+        problem = explained(problem, &burst);
     }
-    Some(with_remedy(problem, members, &option, size_for(demand.unwrap_or(size))))
+    let demand = demand.unwrap_or(size).min(DEMAND_MAX.max(size));
+    Some(with_remedy(problem, members, &option, size_for(demand)))
 }
 
 /// Returns a mailbox size that holds a burst of `demand` messages, with room to spare.

@@ -47,7 +47,7 @@ fn the_suggested_size_follows_from_the_demand() {
     for (mailbox, demand, expected) in [
         ("raft-node", 5_000, "ETCD_MAILBOX_RAFT_NODE=8192 "),
         ("raft-node", 20_000, "ETCD_MAILBOX_RAFT_NODE=32768 "),
-        ("raft-node", 900_000, "the load is sustained, so raising mailbox-raft-node will not help"),
+        ("raft-node", 900_000, "ETCD_MAILBOX_RAFT_NODE=65536 "),
         ("peer", 50, "its memory is full, so raising mailbox-peer will not help"),
     ] {
         let rejected = format!("callboard_mailbox_rejected_total{{mailbox=\"{mailbox}\"}} 9");
