@@ -7,7 +7,7 @@ use std::{rc::Rc, task::Waker};
 
 use tokio::{sync::Semaphore, task::yield_now};
 
-use super::send_batch::BATCH_LEN_MAX;
+use super::send_batch::{SMALL_BATCH_LEN, has_backlog};
 
 /// The number of watchers in a slice, which takes a millisecond or two.
 const SLICE_LEN: usize = 64;
@@ -22,12 +22,15 @@ thread_local! {
 /// requests while the thread responds to the others.
 pub fn wake_all(wakers: Vec<Waker>) {
     let (total, mut wakers) = (wakers.len(), wakers.into_iter());
-    wakers.by_ref().take(BATCH_LEN_MAX).for_each(Waker::wake);
+    let slice_len = move |left: usize| {
+        if total - left < SLICE_LEN && !has_backlog() { SMALL_BATCH_LEN } else { SLICE_LEN }
+    };
+    wakers.by_ref().take(slice_len(total)).for_each(Waker::wake);
     if wakers.len() > 0 {
         actix::spawn(async move {
             while wakers.len() > 0 {
                 yield_now().await;
-                let len = if total - wakers.len() < SLICE_LEN { BATCH_LEN_MAX } else { SLICE_LEN };
+                let len = slice_len(wakers.len());
                 wakers.by_ref().take(len).for_each(Waker::wake);
             }
         });

@@ -6,6 +6,7 @@
 //!
 //! Batches are small, so that the actors handle one while the worker collects the next. If one batch
 //! held the requests of all clients, the worker, RaftNode, WalWriter and Store would take turns.
+//! A worker with a backlog has work anyway, and sends large batches, which take less CPU time.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -16,7 +17,11 @@ use tokio::sync::Notify;
 
 /// A full batch leaves immediately. A smaller one would cost more in wake-ups and syncs than the
 /// overlap gains.
-pub const BATCH_LEN_MAX: usize = 16;
+pub const SMALL_BATCH_LEN: usize = 16;
+/// The length with a backlog. The requests hold mailbox permits, so it must not be much higher.
+const LARGE_BATCH_LEN: usize = 64;
+/// The number of requests for which a backlog is remembered.
+const BACKLOG_REQUESTS: usize = 4096;
 
 /// Identifies a batch among those of its thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,10 +37,28 @@ struct Outbox {
     deliveries: RefCell<Vec<Box<dyn FnOnce()>>>,
     /// The batch that is being collected.
     number: Cell<BatchNumber>,
+    /// The requests since the outbox's task last ran. More than a large batch are a backlog.
+    wave: Cell<usize>,
+    /// The requests until the last backlog is forgotten.
+    backlog: Cell<usize>,
     has_deliveries: Notify,
 }
 
 impl Outbox {
+    fn push(&self, deliver: Box<dyn FnOnce()>) {
+        self.deliveries.borrow_mut().push(deliver);
+        self.wave.update(|wave| wave + 1);
+        let is_backlog = self.wave.get() > LARGE_BATCH_LEN;
+        self.backlog
+            .update(|left| if is_backlog { BACKLOG_REQUESTS } else { left.saturating_sub(1) });
+        let len = self.deliveries.borrow().len();
+        if len == 1 {
+            self.has_deliveries.notify_one();
+        } else if len >= if self.backlog.get() > 0 { LARGE_BATCH_LEN } else { SMALL_BATCH_LEN } {
+            self.flush();
+        }
+    }
+
     fn flush(&self) {
         self.number.update(|BatchNumber(number)| BatchNumber(number + 1));
         self.deliveries.borrow_mut().drain(..).for_each(|deliver| deliver());
@@ -50,6 +73,7 @@ pub fn start() {
         actix::spawn(async move {
             loop {
                 outbox.has_deliveries.notified().await;
+                outbox.wave.set(0);
                 outbox.flush();
             }
         });
@@ -64,13 +88,12 @@ fn own_outbox() -> Option<Rc<Outbox>> {
 /// Runs `deliver` with this thread's next batch, or immediately if the thread does not batch.
 pub(super) fn send(deliver: impl FnOnce() + 'static) {
     let Some(outbox) = own_outbox() else { return deliver() };
-    outbox.deliveries.borrow_mut().push(Box::new(deliver));
-    let len = outbox.deliveries.borrow().len();
-    match len {
-        1 => outbox.has_deliveries.notify_one(),
-        BATCH_LEN_MAX => outbox.flush(),
-        _ => {}
-    }
+    outbox.push(Box::new(deliver));
+}
+
+/// Returns whether this thread has recently had so many requests that small batches gain nothing.
+pub fn has_backlog() -> bool {
+    own_outbox().is_some_and(|outbox| outbox.backlog.get() > 0)
 }
 
 /// Returns the batch that will carry the next request, or `None` if the thread does not batch.
@@ -86,12 +109,12 @@ mod tests {
     async fn requests_leave_in_order_when_the_batch_is_full_or_the_sender_waits() {
         start();
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        for number in 0..=BATCH_LEN_MAX {
+        for number in 0..=SMALL_BATCH_LEN {
             let sender = sender.clone();
             send(move || sender.send(number).unwrap());
         }
-        assert_eq!(receiver.len(), BATCH_LEN_MAX);
-        for number in 0..=BATCH_LEN_MAX {
+        assert_eq!(receiver.len(), SMALL_BATCH_LEN);
+        for number in 0..=SMALL_BATCH_LEN {
             assert_eq!(receiver.recv().await, Some(number));
         }
     }
@@ -100,7 +123,7 @@ mod tests {
     async fn the_number_changes_when_a_batch_leaves() {
         assert_eq!(current(), None, "a thread that does not batch sends immediately");
         start();
-        for len in [1, BATCH_LEN_MAX] {
+        for len in [1, SMALL_BATCH_LEN] {
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
             let batch = current();
             for sender in std::iter::repeat_n(sender, len) {
@@ -109,5 +132,30 @@ mod tests {
             }
             assert_ne!(receiver.recv().await.unwrap(), batch);
         }
+    }
+
+    #[actix::test]
+    async fn batches_are_large_until_a_backlog_is_forgotten() {
+        start();
+        let left = Rc::new(Cell::new(0));
+        // Returns how many requests have left before the sender waits.
+        let wave = async |len| {
+            left.set(0);
+            for left in std::iter::repeat_n(Rc::clone(&left), len) {
+                send(move || left.update(|count| count + 1));
+            }
+            let early = left.get();
+            while left.get() < len {
+                tokio::task::yield_now().await;
+            }
+            tokio::task::yield_now().await;
+            early
+        };
+        assert_eq!([wave(64).await, wave(65).await, wave(63).await], [64, 64, 0]);
+        for _ in 0..BACKLOG_REQUESTS / 64 {
+            assert!(has_backlog());
+            wave(64).await;
+        }
+        assert_eq!((has_backlog(), wave(63).await), (false, 48));
     }
 }

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::actors::mailbox::send_batch::BATCH_LEN_MAX;
+use crate::actors::mailbox::send_batch::{SMALL_BATCH_LEN, has_backlog};
 
 /// How often in a row a connection lets others go first. Without a limit, the polls would grow with
 /// the square of the number of connections.
@@ -38,7 +38,7 @@ pub struct Intake {
 impl Intake {
     /// Moves the task to the end of the run queue if a whole batch of calls has yet to start.
     pub fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
-        if UNSTARTED.get() >= BATCH_LEN_MAX && self.deferrals < DEFERRALS_MAX {
+        if UNSTARTED.get() >= SMALL_BATCH_LEN && self.deferrals < DEFERRALS_MAX && !has_backlog() {
             self.deferrals += 1;
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -62,7 +62,7 @@ mod tests {
             actix::spawn(async move {
                 poll_fn(|cx| intake.poll_turn(cx)).await;
                 order.borrow_mut().push('r');
-                (0..BATCH_LEN_MAX).for_each(|_| call_accepted());
+                (0..SMALL_BATCH_LEN).for_each(|_| call_accepted());
                 let call = actix::spawn(async move {
                     call_started();
                     order.borrow_mut().push('s');
