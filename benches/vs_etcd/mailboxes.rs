@@ -226,7 +226,7 @@ async fn watched_import(server: &Server) -> Outcomes {
             let response = stream.receive::<WatchResponse>().await.expect("events");
             let response = response.filter(|it| !it.canceled).expect("an open watch");
             for event in response.events {
-                let number = number_of(&event.kv.expect("a key").fields().key).expect("a number");
+                let number = number_of(event.kv.expect("a key").fields().key).expect("a number");
                 delays.push(Some(started[number].get().elapsed()));
             }
         }

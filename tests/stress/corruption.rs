@@ -106,7 +106,7 @@ fn every_flipped_bit_is_rejected_or_harmless() {
     for seed in 0..few_or_all(2, 4) * scale() {
         let member = member_after(seed, 25, seed % 2 == 0);
         for (path, bytes) in files(&member.disk, &wal_dir()) {
-            for at in 0..bytes.len() {
+            for at in (0..bytes.len()).step_by(few_or_all(3, 1)) {
                 if bytes[at] == 0 && at % 16 != 0 {
                     continue; // a sample is enough for zeros and unwritten space
                 }

@@ -124,7 +124,9 @@ fn after_an_io_error_the_log_rejects_writes_and_loses_nothing() {
     let mut poisoned = 0;
     let mut survived = 0;
     for step in 0..complete_run.disk.steps() {
-        for fault in [InjectedFault::Eio, InjectedFault::NoSpace, InjectedFault::ShortWrite(100)] {
+        let faults = [InjectedFault::Eio, InjectedFault::NoSpace, InjectedFault::ShortWrite(100)];
+        // The short run alternates the faults.
+        for fault in faults.into_iter().cycle().skip(step as usize % 3).take(few_or_all(1, 3)) {
             let context = format!("step {step}, {fault:?}");
             let (mut member, result) = run_with_fault(step, fault, 4);
             survived += u64::from(result.is_ok());
@@ -150,7 +152,10 @@ fn after_an_io_error_the_log_rejects_writes_and_loses_nothing() {
             }
         }
     }
-    assert!(poisoned > 100 && survived > 5, "{poisoned} poisoned, {survived} survived");
+    assert!(
+        poisoned > few_or_all(33, 100) && survived > few_or_all(1, 5),
+        "{poisoned} poisoned, {survived} survived"
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@ use callboard::storage::snapshot::SnapshotMeta;
 use callboard::storage::state_file;
 use callboard::storage::wal::{Entry, EntryType, HardState, SnapshotMark, Wal, WalBatch};
 use callboard::types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos};
-use test_support::random::Random;
+use test_support::{matrix::few_or_all, random::Random};
 
 use super::common::{Failure, scale, shared, snap_dir, wal_meta};
 use super::start::{self, BatchWriter, snapshot_dir};
@@ -238,7 +238,7 @@ fn apply(state: &mut State, entry: &Entry) {
 #[test]
 fn startup_recovers_exactly_the_acknowledged_entries() {
     let (mut starts, mut snapshots, mut entries, mut tails) = (0, 0, 0, 0);
-    for seed in 0..150 * scale() {
+    for seed in 0..few_or_all(60, 150) * scale() {
         let mut member = Member::new(seed);
         for run in 0..6 {
             let context = format!("seed {seed}, life {run}");
@@ -267,13 +267,16 @@ fn startup_recovers_exactly_the_acknowledged_entries() {
         entries += member.entries.len();
     }
     eprintln!("{starts} starts, {entries} entries, {snapshots} snapshots, {tails} torn tails");
-    assert!(snapshots > 100 && tails > 5, "{snapshots} snapshots, {tails} torn tails");
+    assert!(
+        snapshots > few_or_all(40, 100) && tails > few_or_all(1, 5),
+        "{snapshots} snapshots, {tails} torn tails"
+    );
 }
 
 #[test]
 fn startup_falls_back_from_a_corrupt_snapshot() {
     let (mut fallbacks, mut rejected) = (0, 0);
-    for seed in 0..100 * scale() {
+    for seed in 0..few_or_all(50, 100) * scale() {
         let mut member = Member::new(seed);
         member.start("empty").unwrap();
         member.run(120).unwrap();
@@ -324,7 +327,8 @@ fn startup_falls_back_from_a_corrupt_snapshot() {
         }
     }
     eprintln!("{fallbacks} fell back, {rejected} rejected");
-    assert!(fallbacks > 50 && rejected > 50, "{fallbacks} fell back, {rejected} rejected");
+    let least = few_or_all(20, 50);
+    assert!(fallbacks > least && rejected > least, "{fallbacks} fell back, {rejected} rejected");
 }
 
 /// After a snapshot is installed, the log begins at that snapshot. If the snapshot is corrupt, the

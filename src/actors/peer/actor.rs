@@ -54,6 +54,7 @@ const COMMANDS_AT_ONCE: usize = 64;
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// A command to a peer's task. The task ends when the sender is dropped.
+#[expect(clippy::large_enum_variant, reason = "nearly every command is the large one")]
 pub(super) enum PeerCommand {
     /// Send a message. Never a snapshot.
     Send(OutboundMessage, MailboxPermit),

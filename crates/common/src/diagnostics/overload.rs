@@ -154,7 +154,10 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     let is_disk_bound = members.iter().any(|member| DiskLoad::of(member).limits(&option));
     if let Some(demand) = demand.filter(|_| !is_disk_bound) {
         if size_for(demand) <= size {
-            problem.message += &format!("; its memory is full, so raising {option} will not help");
+            problem.message = format!(
+                "{}; its memory is full, so raising {option} will not help",
+                problem.message
+            );
             problem.limit = Some(option);
             return Some(problem.client("clients"));
         }
