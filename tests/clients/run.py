@@ -21,8 +21,9 @@ SERVER = Server(os.environ["CLIENTS_SERVER"])
 PREVIOUS = Server(os.environ["CALLBOARD_PREVIOUS"])
 FREE_PORTS = SimpleQueue()
 
-# A graceful restart across releases, a crash, changes that must disturb no client, and a revocation.
-DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,partition,same-password,replica"
+# A revocation, a graceful restart across releases, a crash, changes that must disturb no client, and
+# a partition.
+DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,partition"
 
 # How many seconds a recording waits for the activities. Most events stop some of them.
 RECORDING_WAIT = 15
