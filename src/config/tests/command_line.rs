@@ -208,7 +208,7 @@ fn command_line_errors_have_the_exit_status_of_etcd() {
         ),
         (
             &["--name=a\nb", "--election-timeout=1\u{1b}"],
-            "invalid value \"1\\u{1b}\" for --election-timeout: expected a non-negative integer",
+            "invalid value \"1\\u{1b}\" for --election-timeout: expected a non-negative integer in milliseconds, or a duration such as 100ms or 2s",
             2,
         ),
     ] {
