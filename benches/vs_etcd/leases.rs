@@ -16,7 +16,7 @@ use crate::{
 
 const LEASES: usize = 100_000;
 /// The time from the first grant until the leases expire. It must suffice to grant them all.
-const TTL: Duration = Duration::from_secs(8);
+const TTL: Duration = Duration::from_secs(20);
 
 /// Measures the time from the expiry of the first lease until all keys are deleted, and the latency
 /// of puts meanwhile.
