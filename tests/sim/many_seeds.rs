@@ -10,7 +10,7 @@ const THREADS: usize = 2;
 
 /// The number of seeds that reaches every rare event and finds every planted bug.
 const SEEDS: u64 = 150;
-const FEW_SEEDS: u64 = 30;
+const FEW_SEEDS: u64 = 16;
 
 /// Returns `CALLBOARD_SEEDS`, or else `default`.
 fn seeds(default: u64) -> u64 {
@@ -73,7 +73,7 @@ fn the_store_matches_the_model() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 0..few_or_all(2, 6) {
+    for seed in 0..few_or_all(1, 6) {
         let options = Options { seed, ..Options::default() };
         let (first, second) = (runner::run(&options), runner::run(&options));
         assert_eq!(first.hash, second.hash, "the runs of seed {seed} differ");
