@@ -401,7 +401,7 @@ impl SimFile {
                 return Err(eio());
             }
             if may_shrink || (file.current.len() as u64) < len {
-                file.current.resize(len as usize, 0);
+                FileChange::Len(len).apply(&mut file.current);
                 file.pending.push((step, FileChange::Len(len)));
             }
             Ok(())

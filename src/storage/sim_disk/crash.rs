@@ -137,14 +137,20 @@ impl FileChange {
     pub(super) fn apply(&self, image: &mut Vec<u8>) {
         match self {
             FileChange::Write(offset, bytes) => write(image, *offset as usize, bytes),
-            FileChange::Len(len) => image.resize(*len as usize, 0),
+            FileChange::Len(len) => set_len(image, *len as usize),
         }
     }
 }
 
+/// Truncates `image` or extends it with zeros. `Vec::resize` is very slow in a debug build.
+fn set_len(image: &mut Vec<u8>, len: usize) {
+    image.truncate(len);
+    image.extend_from_slice(&vec![0; len - image.len()]);
+}
+
 pub(super) fn write(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     if image.len() < offset + bytes.len() {
-        image.resize(offset + bytes.len(), 0);
+        set_len(image, offset + bytes.len());
     }
     image[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
