@@ -71,10 +71,13 @@ impl Server {
 
     /// Prepares a member that has a data directory, and URLs with these client and peer addresses.
     pub fn at(addrs: [SocketAddr; 2]) -> Self {
-        Self::in_dir(&env::temp_dir(), addrs)
+        let mut server = Self::in_dir(&env::temp_dir(), addrs);
+        // Each start reads a whole segment, which at the default size is most of a short test's work.
+        server.leading_args.push("--wal-segment-bytes=8388608".to_owned());
+        server
     }
 
-    /// Like [`Server::at`], with the temporary directory below `parent`.
+    /// Like [`Server::at`], with WAL segments of the default size in a directory below `parent`.
     pub fn in_dir(parent: &Path, [client, peer]: [SocketAddr; 2]) -> Self {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir_in(parent).unwrap();
         let flags = vec![
@@ -105,7 +108,7 @@ impl Server {
         peer: SocketAddr,
         flags: impl FnOnce(&Path) -> Vec<String>,
     ) -> Self {
-        let server = Self::at([client, peer]);
+        let server = Self::in_dir(&env::temp_dir(), [client, peer]);
         Self { flags: flags(&server.data_dir()), ..server }
     }
 
