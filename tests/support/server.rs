@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use crate::clock::poll;
 use crate::http::Client;
 use crate::process::{Process, WAIT, free_addr};
-use crate::programs;
+use crate::{matrix, programs};
 
 /// Flags that allow a TTL of one second, and let etcd start quickly. They are only for a single
 /// member: in a cluster, a busy machine would cause elections that the test does not expect.
@@ -70,10 +70,12 @@ impl Server {
     }
 
     /// Prepares a member that has a data directory, and URLs with these client and peer addresses.
+    /// Outside the long runs, its WAL segments are small, because each start reads a whole one.
     pub fn at(addrs: [SocketAddr; 2]) -> Self {
         let mut server = Self::in_dir(&env::temp_dir(), addrs);
-        // Each start reads a whole segment, which at the default size is most of a short test's work.
-        server.leading_args.push("--wal-segment-bytes=8388608".to_owned());
+        if !matrix::is_complete() {
+            server.leading_args.push("--wal-segment-bytes=8388608".to_owned());
+        }
         server
     }
 
@@ -171,7 +173,7 @@ impl Server {
         binary.clone_into(&mut self.binary);
     }
 
-    /// Replaces `callboard serve` for all later starts.
+    /// Replaces `callboard serve`, and its small WAL segments, for all later starts.
     pub fn set_command(&mut self, program: impl Into<PathBuf>, args: &[&str]) {
         self.binary = program.into();
         self.leading_args = args.iter().map(ToString::to_string).collect();
