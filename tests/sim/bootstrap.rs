@@ -129,7 +129,7 @@ impl World {
         } else {
             // The ID in the configuration is not the one that the cluster has assigned.
             let own = current.member(id_of(m)).cloned().unwrap_or_else(|| founder(m));
-            let own = MemberRecord { id: MemberId(u64::MAX), ..own };
+            let own = MemberRecord { id: MemberId(u64::MAX), name: founder(m).name, ..own };
             let others = current.members().iter().filter(|other| other.id != id_of(m));
             (own.clone(), others.cloned().chain([own]).collect())
         };

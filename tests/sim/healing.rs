@@ -30,6 +30,7 @@ use super::invariants::Invariant;
 use super::member::Member;
 use super::plan::{Fault, Shape, Stop};
 use super::random::Random;
+use super::replicas::is_replica;
 use super::settings::{HEARTBEAT, MS, Planted, SECOND};
 use super::world::{Event, World, id_of};
 
@@ -350,16 +351,21 @@ impl World {
         }
     }
 
-    /// Checks at the end of a run that the lost member is a voter with intact files again.
+    /// Checks at the end of a run that the lost member has its role and intact files again.
     pub fn check_healed(&mut self) {
         let Some(lost) = self.lost else { return };
         let (healing, m) = (&self.healing, self.on_machine_of(lost));
         let is_running = self.members[m].run.is_some();
-        let is_voter = self.ledger.state.membership().voters().any(|id| id == id_of(m));
-        let problem = if m == lost && is_running && is_voter && healing.intact_after.is_some() {
+        let membership = self.ledger.state.membership();
+        let has_role = if is_replica(lost) {
+            membership.learners().any(|id| id == id_of(m) && membership.is_replica(id))
+        } else {
+            membership.voters().any(|id| id == id_of(m))
+        };
+        let problem = if m == lost && is_running && has_role && healing.intact_after.is_some() {
             "has not been repaired by scrubbing"
-        } else if healing.is_enabled && !healing.is_excused && !(is_running && is_voter) {
-            "has not rejoined as a voter"
+        } else if healing.is_enabled && !healing.is_excused && !(is_running && has_role) {
+            "has not rejoined in its role"
         } else {
             return;
         };

@@ -35,7 +35,7 @@ mod network;
 mod older_disk;
 mod operator;
 mod outputs;
-mod plan;
+pub mod plan;
 mod random;
 mod refounding;
 pub mod replicas;

@@ -2,7 +2,8 @@
 //! That takes `CALLBOARD_ALL_ROWS`; without it, the tests run the first seeds and bugs.
 
 use callboard_sim::invariants::Invariant;
-use callboard_sim::settings::{Options, Planted};
+use callboard_sim::plan::{Change, Fault, Plan, Planned};
+use callboard_sim::settings::{Options, Planted, SECOND, Settings};
 use callboard_sim::{adoption, generated, runner};
 use test_support::matrix::few_or_all;
 
@@ -62,6 +63,27 @@ fn no_seed_breaks_an_invariant() {
         assert!(histories.iter().all(|&many| many > 5), "too rare: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }
+}
+
+/// Random plans seldom reach this case.
+#[test]
+fn a_wiped_replica_rejoins_as_a_replica() {
+    let mut rejoined = 0;
+    for seed in 0..few_or_all(3, 20) {
+        let options = Options { seed, clients: Some(1), ..Options::default() };
+        let member = Settings::draw(&options).members as usize;
+        let wipe = Fault::WipeDisk { member, is_existing: true, down: SECOND };
+        let plan = Plan(vec![
+            Planned { at: 0, fault: Fault::Members(Change::AddReplica) },
+            Planned { at: 8 * SECOND, fault: wipe },
+        ]);
+        let ran = runner::run(&Options { plan: Some(plan), ..options });
+        if let Some(broken) = ran.broken {
+            panic!("seed {seed}: {broken}");
+        }
+        rejoined += ran.stats.rejoined;
+    }
+    assert!(rejoined > 0, "no replica has rejoined");
 }
 
 #[test]
