@@ -75,12 +75,22 @@ pub struct Workload {
     pub revision: i64,
 }
 
+/// The writes that a transaction and its nested transactions have so far.
+#[derive(Default)]
+struct TxnWrites {
+    /// Each put needs a different key.
+    puts: u64,
+    /// etcd accepts a put of a key that such a delete has removed, and panics if that put has
+    /// `ignore_value` or `ignore_lease`.
+    has_unbounded_delete: bool,
+}
+
 impl Workload {
     pub fn next(&mut self) -> (&'static str, Value) {
         match self.random.below(100) {
             0..30 => ("kv/put", self.put(None)),
             30..38 => ("kv/deleterange", self.range()),
-            38..62 => ("kv/txn", self.txn(&mut 0, 0)),
+            38..62 => ("kv/txn", self.txn(&mut TxnWrites::default(), 0)),
             62..70 => {
                 ("lease/grant", json!({"ID": self.lease(), "TTL": 600 + self.random.below(9)}))
             }
@@ -126,20 +136,24 @@ impl Workload {
         put
     }
 
-    /// `puts` counts the puts so far, each of which needs a different key.
-    fn txn(&mut self, puts: &mut u64, depth: u32) -> Value {
+    fn txn(&mut self, writes: &mut TxnWrites, depth: u32) -> Value {
         let compare: Vec<Value> = (0..self.random.below(3)).map(|_| self.compare()).collect();
         let mut branch = || -> Vec<Value> {
             let op = |_| match self.random.below(10) {
                 0 => json!({"request_range": {"key": self.key(), "revision": self.past()}}),
-                1 => json!({"request_delete_range": self.range()}),
+                1 => {
+                    let range = self.range();
+                    writes.has_unbounded_delete |= range["range_end"] == b64("\0");
+                    json!({"request_delete_range": range})
+                }
                 2 if depth < 2 && self.is_root && !self.has_alarms => {
-                    json!({"request_txn": self.txn(puts, depth + 1)})
+                    json!({"request_txn": self.txn(writes, depth + 1)})
                 }
                 _ => {
-                    *puts += 1;
-                    let key = b64(&format!("{}{puts}", self.random.pick(&["a", "b"])));
-                    let put = if self.is_root { self.put(Some(key)) } else { json!({"key": key}) };
+                    writes.puts += 1;
+                    let key = b64(&format!("{}{}", self.random.pick(&["a", "b"]), writes.puts));
+                    let has_options = self.is_root && !writes.has_unbounded_delete;
+                    let put = if has_options { self.put(Some(key)) } else { json!({"key": key}) };
                     json!({"request_put": put})
                 }
             };
