@@ -144,7 +144,8 @@ impl Etcd {
         if !voters.remove(&changed) {
             voters.insert(changed);
         }
-        let is_change = is_settled && changed != id && random.per_mille(400);
+        // etcd cannot remove its last voter, which a leader that has been removed could propose.
+        let is_change = is_settled && changed != id && random.per_mille(400) && !voters.is_empty();
         node.log.push(Entry { term: node.term, voters: is_change.then_some(voters) });
     }
 
