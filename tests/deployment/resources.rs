@@ -21,7 +21,8 @@ struct Noise {
 }
 
 const MEMORY: Noise = Noise { rise: 8 << 20, dips_percent: 0 };
-const DISK: Noise = Noise { rise: 4 * SEGMENT_BYTES, dips_percent: 0 };
+/// A wiped volume is empty, and then fills with the snapshots and the log that a member retains.
+const DISK: Noise = Noise { rise: 8 * SEGMENT_BYTES, dips_percent: 0 };
 /// A sample right after a partition lacks the connections that have yet to be reopened.
 const DESCRIPTORS: Noise = Noise { rise: 5, dips_percent: 5 };
 
