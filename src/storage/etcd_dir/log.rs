@@ -26,6 +26,7 @@ use super::{
     error::{EtcdDirError, LogCorruption},
     file::read_file,
     messages::{Entry, HardState, Metadata, Record, SnapshotMark},
+    store_json::INDEX_MAX,
 };
 use crate::{
     storage::disk::Disk,
@@ -76,6 +77,10 @@ pub(super) fn read(
     let segments: Vec<SegmentName> = names.iter().filter_map(|name| parse_name(name)).collect();
     if segments.is_empty() {
         return Err(EtcdDirError::NoLog(dir.to_owned()));
+    }
+    // A corrupt database can name any index.
+    if snapshot.0 > INDEX_MAX {
+        return Err(EtcdDirError::Gap { expected: snapshot });
     }
     let first = segments.iter().rposition(|&(_, index)| index <= snapshot.0);
     let first = first.ok_or(EtcdDirError::Gap { expected: snapshot.next() })?;
@@ -377,6 +382,15 @@ mod tests {
         bytes.resize(4096, 0); // preallocated
         let read = |snapshot| read_entries(&[(FIRST, &bytes)], snapshot).unwrap();
         assert_eq!([read(0), read(1)], ["1=a 2=d", "2=d"]);
+    }
+
+    #[test]
+    fn an_index_that_would_overflow_is_rejected() {
+        let (bytes, _) = segment(0, &[metadata(), entry(1, "a")]);
+        for snapshot in [INDEX_MAX + 1, u64::MAX] {
+            let read = read_entries(&[(FIRST, &bytes)], snapshot);
+            assert!(matches!(read, Err(EtcdDirError::Gap { .. })), "{read:?}");
+        }
     }
 
     #[test]
