@@ -138,6 +138,8 @@ pub struct Engine<'a, C, H, A> {
     stage: Cell<Stage>,
     /// Whether the recorded phase has ever allowed this process to run.
     is_admitted: Cell<bool>,
+    /// Whether a block of the target can only come from a cutover during this process.
+    was_target_unblocked: Cell<bool>,
     /// Whether `--overwrite` is given, until it has been applied.
     may_overwrite: Cell<bool>,
     /// Whether all keys must be compared and copied, whatever the position says.
@@ -180,6 +182,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             sequence: Cell::new(0),
             stage: Cell::new(Stage::Starting),
             is_admitted: Cell::new(false),
+            was_target_unblocked: Cell::new(false),
             may_overwrite: Cell::new(options.may_overwrite),
             needs_copy: Cell::new(false),
             needs_history_check: Cell::new(false),

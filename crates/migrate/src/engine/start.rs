@@ -43,8 +43,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     pub(super) async fn admit(&self, state: State, stored: &Stored) -> Result<Option<bool>, Error> {
         let is_reverse = self.options.is_reverse;
         let is_empty = is_reverse && state.is_new_active.is_none() && !self.has_v3_keys().await?;
-        if !is_reverse && self.is_follower() {
-            self.check_rollback_is_kept(state).await?;
+        if self.is_follower() {
+            self.check_cutover_is_kept(state).await?;
         }
         if let Err(error) = state.check_start(is_reverse, is_empty) {
             let is_switched = state.phase == Phase::Switched && state.is_blocked;
@@ -119,27 +119,41 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         )))
     }
 
-    /// Keeps a forward process from unblocking the new cluster after a rollback. Without
-    /// `--one-way`, starting the command orders that, unless it also ran during the rollback.
-    async fn check_rollback_is_kept(&self, state: State) -> Result<(), Error> {
-        if state.is_new_active == Some(true) {
-            if state.phase != Phase::Finished && !self.is_admitted.get() {
-                _ = self.keep_alive(REJECTION_LEASE, RECORD_TTL).await; // a full cluster grants none
-            }
-        } else if state.phase == Phase::Switched
-            && state.is_blocked
-            && (self.options.is_one_way
-                || self.leases.mode.get() == LeaseMode::Relay
-                || self.target.is_alive(REJECTION_LEASE).await?)
+    /// Keeps a replicating process from unblocking its target, unless it was started for that after
+    /// the cutover. After a rollback, a supervised or `--one-way` process is not taken to be.
+    async fn check_cutover_is_kept(&self, state: State) -> Result<(), Error> {
+        let (is_reverse, target) = (self.options.is_reverse, &self.target.identity().name);
+        if !is_reverse
+            && state.is_new_active == Some(true)
+            && state.phase != Phase::Finished
+            && !self.is_admitted.get()
         {
-            return Err(Error::Failed(format!(
-                "a rollback has blocked {}\n\
-                 to migrate again once all clients have returned, run `callboard alarm disarm` there\n\
-                 nothing was changed",
-                self.target.identity().name
-            )));
+            _ = self.keep_alive(REJECTION_LEASE, RECORD_TTL).await; // a full cluster grants none
         }
-        Ok(())
+        if !state.is_blocked || state.is_new_active != Some(is_reverse) {
+            self.was_target_unblocked.set(true);
+            return Ok(());
+        }
+        let is_stale = self.was_target_unblocked.get();
+        let reason = match (state.phase, is_reverse) {
+            (Phase::Switched, true) if is_stale => format!(
+                "another cutover has blocked {target}\n\
+                 run this command again once all clients have left that cluster"
+            ),
+            (Phase::Switched, false)
+                if is_stale
+                    || self.options.is_one_way
+                    || self.target.is_alive(REJECTION_LEASE).await? =>
+            {
+                format!(
+                    "a rollback has blocked {target}\n\
+                     to migrate again once all clients have returned, run `callboard alarm disarm` \
+                     there"
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Failed(format!("{reason}\nnothing was changed")))
     }
 
     /// Passes renewals on after a cutover, until the source has no clients or is unblocked.
@@ -442,6 +456,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         for alarm in [Access::Switching, Access::Switched] {
             self.target.set_alarm(alarm, false).await?;
         }
+        self.was_target_unblocked.set(true);
         self.host.note(format!("{} accepts writes again", self.target.identity().name));
         // Clients may still be renewing them at the target, and noticing that takes a while.
         self.source.renew(&leases.iter().copied().collect::<Vec<_>>()).await?;

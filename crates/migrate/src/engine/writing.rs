@@ -145,6 +145,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let count = step.operations.len();
         if ended_lease.is_none() && count >= self.options.operations_max {
             step.operations = self.coalesce_deletes(step.operations.clone()).await?;
+            // Counts prove nothing once another process or an expiry has deleted some of the keys.
+            if is_in_step && self.check_position(cursor).await? != cursor.target_revision {
+                return Err(Error::Outdated);
+            }
             if step.operations.len() < count {
                 return Ok(());
             }
@@ -169,16 +173,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 step.operations.clear();
             }
             Err(Error::TooLarge) if count > 1 => cursor.is_renumbered = true,
-            Err(Error::TooLarge | Error::TooManyOperations) => {
-                // Deletes cannot be coalesced once another process has applied them.
-                let is_applied =
-                    Stored::read(self.target).await?.revision != cursor.target_revision;
-                return Err(if is_applied && is_in_step {
-                    Error::Outdated
-                } else {
-                    self.limit_error(step)
-                });
-            }
+            Err(Error::TooLarge | Error::TooManyOperations) => return Err(self.limit_error(step)),
             Err(Error::LeaseNotFound) => self.leases.forget(&step.leases().collect()),
             Err(error) => return Err(error),
         }
@@ -222,7 +217,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Coalesces deletes of adjacent keys into ranges that contain no other target keys, and no key
-    /// that the same transaction puts, which servers would reject as a duplicate.
+    /// that the same transaction puts, which servers would reject as a duplicate. It counts the
+    /// keys in each range, so the target must have all of the deleted keys.
     async fn coalesce_deletes(&self, mut all: Vec<Operation>) -> Result<Vec<Operation>, Error> {
         all.sort_by(|a, b| a.key.cmp(&b.key));
         let is_delete = |it: &Operation| it.content.is_none() && it.range_end.is_empty();

@@ -187,12 +187,16 @@ fn converge(world: &mut World) {
     world.network.fault_rarity.set(0);
     world.network.planned_fault.set(None);
     (world.has_clients, world.compaction_rarity) = (false, 0);
-    world.start(world.replicate());
+    let process = world.start(world.replicate());
     let contents = |world: &World, side| {
         let model = world.model(side);
         model.entries().map(|it| (it.key.clone(), it.value.clone(), it.lease)).collect::<Vec<_>>()
     };
     world.run_for(1000);
+    if world.exits.get(&process.number).is_some_and(|it| it.1.contains("a rollback has blocked")) {
+        world.model(1).set_alarm(Access::Switched, false); // as the message advises
+        world.start(world.replicate());
+    }
     world.run_until(30_000, |world| contents(world, 0) == contents(world, 1));
     assert_eq!(contents(world, 0), contents(world, 1));
     world.check_keys(world.active);

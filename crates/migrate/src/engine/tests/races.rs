@@ -9,7 +9,7 @@ use super::{
     world::World,
 };
 use crate::engine::{
-    contract::{Access, DESTINATION_LEASE},
+    contract::{Access, DESTINATION_LEASE, Operation},
     position::mark,
 };
 
@@ -84,6 +84,47 @@ fn paused_process_replicates_nothing_outdated() {
         world.run_for(2000);
         paused.is_paused.set(false);
         converge(world);
+    });
+}
+
+#[test]
+fn process_that_misses_two_cutovers_unblocks_no_cluster() {
+    for is_reverse in [false, true] {
+        at_every_moment(|world, delay| {
+            if is_reverse {
+                assert_eq!(world.run(world.switch()), "");
+            }
+            let paused = world.start(world.replicate());
+            world.run_for(1000 + delay);
+            paused.is_paused.set(true);
+            for _ in 0..2 {
+                assert_eq!(world.run(world.switch()), "");
+            }
+            paused.is_paused.set(false);
+            world.run_for(6000);
+            assert!(!world.model(1 - world.active).accepts_writes(), "both accept writes");
+            assert_ne!(world.finish(&paused), "");
+        });
+    }
+}
+
+#[test]
+fn range_delete_spares_other_keys_if_its_own_are_already_gone() {
+    at_every_moment(|world, delay| {
+        let deletes: Vec<_> =
+            many_keys().into_iter().map(|key| Operation::set(key.into(), None)).collect();
+        // As many other keys lie between the first deleted key and the last.
+        let others: Vec<_> = many_keys().iter().map(|key| format!("many2/{key}")).collect();
+        world.put(0, &others, 0);
+        world.put(0, &many_keys(), 0);
+        world.start(world.replicate());
+        world.run_for(2000);
+        world.ledger.retain(|key, _| deletes.iter().all(|it| it.key != key));
+        world.model(0).apply(&deletes);
+        world.run_for(delay);
+        world.model(1).apply(&deletes); // as another process would
+        world.run_for(2000);
+        (0..2).for_each(|side| world.check_keys(side));
     });
 }
 
