@@ -138,7 +138,7 @@ pub struct Engine<'a, C, H, A> {
     stage: Cell<Stage>,
     /// Whether the recorded phase has ever allowed this process to run.
     is_admitted: Cell<bool>,
-    /// Whether a block of the target can only come from a cutover during this process.
+    /// Whether this process has seen the target unblocked.
     was_target_unblocked: Cell<bool>,
     /// Whether `--overwrite` is given, until it has been applied.
     may_overwrite: Cell<bool>,

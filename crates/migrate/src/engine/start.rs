@@ -120,7 +120,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Keeps a replicating process from unblocking its target, unless it was started for that after
-    /// the cutover. After a rollback, a supervised or `--one-way` process is not taken to be.
+    /// the cutover. After a rollback, a supervised or `--one-way` process needs `alarm disarm`.
     async fn check_cutover_is_kept(&self, state: State) -> Result<(), Error> {
         let (is_reverse, target) = (self.options.is_reverse, &self.target.identity().name);
         if !is_reverse

@@ -141,20 +141,24 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if step.operations.is_empty() {
             return Err(self.limit_error(step));
         }
-        let ended_lease = if is_in_step { self.ended_lease(step).await? } else { None };
+        let lease = if is_in_step { self.emptied_lease(step).await? } else { None };
         let count = step.operations.len();
-        if ended_lease.is_none() && count >= self.options.operations_max {
-            step.operations = self.coalesce_deletes(step.operations.clone()).await?;
+        // A revocation cannot be conditional, so it is the last resort for a lease that is in use.
+        let has_ended = matches!(lease, Some(id) if !self.source.is_alive(id).await?);
+        if !has_ended && count >= self.options.operations_max {
+            let coalesced = self.coalesce_deletes(step.operations.clone()).await?;
             // Counts prove nothing once another process or an expiry has deleted some of the keys.
             if is_in_step && self.check_position(cursor).await? != cursor.target_revision {
                 return Err(Error::Outdated);
             }
-            if step.operations.len() < count {
+            let limit = if lease.is_some() { self.options.operations_max } else { count };
+            if coalesced.len() < limit {
+                step.operations = coalesced;
                 return Ok(());
             }
         }
         self.leases.ensure(&step.leases().collect(), true).await?;
-        let written = match ended_lease {
+        let written = match lease {
             Some(id) => self.target.revoke(id).await.map(Some),
             None => self.commit_without_position(cursor, step).await,
         };
@@ -206,7 +210,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Returns the target lease whose keys are exactly those that a step deletes.
-    async fn ended_lease(&self, step: &WriteStep) -> Result<Option<i64>, Error> {
+    async fn emptied_lease(&self, step: &WriteStep) -> Result<Option<i64>, Error> {
         let Some(first) = step.operations.first().filter(|_| step.leases().count() == 0) else {
             return Ok(None);
         };

@@ -21,7 +21,11 @@ use self::{
     network::{FAULTS, Fault},
     world::World,
 };
-use super::{Options, contract::Access, position::POSITION_KEY};
+use super::{
+    Options,
+    contract::{Access, REJECTION_LEASE},
+    position::POSITION_KEY,
+};
 
 /// The reasons for which a run may fail in these scenarios.
 const EXPECTED_FAILURES: [&str; 8] = [
@@ -194,6 +198,7 @@ fn converge(world: &mut World) {
     };
     world.run_for(1000);
     if world.exits.get(&process.number).is_some_and(|it| it.1.contains("a rollback has blocked")) {
+        assert!(world.model(1).leases.contains_key(&REJECTION_LEASE), "no process was rejected");
         world.model(1).set_alarm(Access::Switched, false); // as the message advises
         world.start(world.replicate());
     }

@@ -109,6 +109,24 @@ fn process_that_misses_two_cutovers_unblocks_no_cluster() {
 }
 
 #[test]
+fn paused_process_revokes_no_lease_that_is_in_use() {
+    at_every_moment(|world, delay| {
+        let lease = world.grant(0);
+        world.put(0, &many_keys(), lease);
+        let paused = world.start(world.replicate());
+        world.run_for(2000);
+        world.delete(0, "many");
+        world.run_for(delay);
+        paused.is_paused.set(true);
+        world.put(0, &many_keys(), lease);
+        assert_eq!(world.run(world.switch()), "");
+        paused.is_paused.set(false);
+        world.run_for(3000);
+        world.check_keys(1);
+    });
+}
+
+#[test]
 fn range_delete_spares_other_keys_if_its_own_are_already_gone() {
     at_every_moment(|world, delay| {
         let deletes: Vec<_> =
