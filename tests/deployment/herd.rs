@@ -130,6 +130,9 @@ impl Herd {
             watchers.truncate(watchers.len() / 10 * 8);
             assert!(!watchers.is_empty(), "the write is never accepted");
         }
+        // A reader that stopped short of the encoded length would turn into a stalled client.
+        let is_base64 = ["batch", "folder", "events", "gateway", "websocket"].contains(&self.kind);
+        let len = if is_base64 { len * 4 / 3 } else { len };
         let (woken, mut peak) = (watchers.len(), before);
         let step = if self.is_reading { 1 } else { 100 };
         let mut readers: Vec<_> = watchers.iter_mut().rev().step_by(step).collect();
