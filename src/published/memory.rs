@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use callboard_common::capacity::capacity;
 use tokio::sync::{Notify, watch};
 
-use super::send_allowance::SendAllowance;
+use super::send_allowance::{PAGE_BYTES, SendAllowance};
 use crate::{storage::mvcc::State, types::MemberId};
 
 /// The memory that a write takes on its way to the log, the peers and the store, as a multiple of its
@@ -160,6 +160,15 @@ impl MemoryStatus {
     pub async fn wait_to_send(self: &Arc<Self>, bytes: usize) {
         if let Some(task) = self.start_send(bytes) {
             _ = task.await; // fails only if the worker stops
+        }
+    }
+
+    /// Like [`Self::wait_to_send`], for the beginning of a response of `len` bytes.
+    pub async fn wait_to_begin(self: &Arc<Self>, len: usize) {
+        if !self.sends.try_take(len.min(PAGE_BYTES)) {
+            self.demand.notify_one();
+            let status = Arc::clone(self);
+            _ = tokio::task::spawn_local(async move { status.sends.begin(len).await }).await;
         }
     }
 

@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Semaphore;
 
 /// The kernel charges a socket at least one page, and a portion is no smaller.
-const PAGE_BYTES: usize = 4 << 10;
+pub(super) const PAGE_BYTES: usize = 4 << 10;
 /// The least allowance of each queue, so that a full member still responds.
 const ALLOWANCE_BYTES_MIN: usize = 64 << 10;
+/// The total length of the long responses that may begin in one round of the queue. That keeps about
+/// 500 of them in progress, because each sends at least a page per round.
+const BEGINNING_BYTES_MAX: usize = 2 << 20;
 /// More free memory than this makes no difference.
 const FREE_BYTES_MAX: usize = Semaphore::MAX_PERMITS;
 
@@ -20,12 +23,20 @@ pub struct SendAllowance {
     /// The queues of short and of long writes, so that lease renewals do not wait for large values.
     /// Each also counts its unused bytes, including those of tasks that have been woken.
     queues: [(Semaphore, AtomicUsize); 2],
+    /// What remains of `BEGINNING_BYTES_MAX`.
+    beginning: Semaphore,
 }
 
 impl Default for SendAllowance {
     fn default() -> SendAllowance {
         let queues = [(); 2].map(|()| (Semaphore::new(FREE_BYTES_MAX), FREE_BYTES_MAX.into()));
-        SendAllowance { connections: 0.into(), free_bytes: FREE_BYTES_MAX.into(), queues }
+        let beginning = Semaphore::new(BEGINNING_BYTES_MAX);
+        SendAllowance {
+            connections: 0.into(),
+            free_bytes: FREE_BYTES_MAX.into(),
+            queues,
+            beginning,
+        }
     }
 }
 
@@ -74,11 +85,22 @@ impl SendAllowance {
             left -= step;
         }
     }
+
+    /// Takes the first page of a response of `len` bytes. A long response needs several KiB until it
+    /// ends. If thousands began together, they would use up the free memory, and then share the least
+    /// allowance for as long as it takes to send all of them.
+    pub(super) async fn begin(&self, len: usize) {
+        let bytes = if len > PAGE_BYTES { len.min(BEGINNING_BYTES_MAX) } else { 0 };
+        let _permit = self.beginning.acquire_many(bytes as u32).await.expect("it is never closed");
+        self.take(len.min(PAGE_BYTES)).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
+    use std::cell::Cell;
+
+    use futures_util::{FutureExt as _, future::join_all};
 
     use super::*;
 
@@ -93,5 +115,27 @@ mod tests {
             assert!(sends.is_exhausted() && !sends.try_take(2000) && sends.try_take(100));
         }
         assert!(long.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_full_member_ends_long_responses_before_it_begins_more() {
+        const PAGES: usize = 16;
+        let (sends, open, peak) = (SendAllowance::default(), Cell::new(0), Cell::new(0));
+        let respond = async |_| {
+            sends.begin(PAGES * PAGE_BYTES).await;
+            open.update(|it| it + 1);
+            peak.update(|it| it.max(open.get()));
+            for _ in 0..PAGES {
+                sends.take(PAGE_BYTES).await;
+            }
+            open.update(|it| it - 1);
+        };
+        let mut herd = Box::pin(join_all((0..3000).map(respond)));
+        let has_ended = (0..10_000).any(|_| {
+            sends.renew(0);
+            assert!(sends.begin(100).now_or_never().is_some(), "a short response has to wait");
+            herd.as_mut().now_or_never().is_some()
+        });
+        assert!(has_ended && peak.get() < 600, "{peak:?}");
     }
 }
