@@ -163,13 +163,13 @@ impl MemoryStatus {
         }
     }
 
-    /// Like [`Self::wait_to_send`], for the beginning of a response of `len` bytes.
-    pub async fn wait_to_begin(self: &Arc<Self>, len: usize) {
-        if !self.sends.try_take(len.min(PAGE_BYTES)) {
+    /// Like [`Self::start_send`], for the turn of a long response of `len` bytes.
+    pub fn start_response(self: &Arc<Self>, len: usize) -> Option<tokio::task::JoinHandle<()>> {
+        (!self.sends.try_take(PAGE_BYTES)).then(|| {
             self.demand.notify_one();
             let status = Arc::clone(self);
-            _ = tokio::task::spawn_local(async move { status.sends.begin(len).await }).await;
-        }
+            tokio::task::spawn_local(async move { status.sends.begin(len).await })
+        })
     }
 
     /// See [`MemoryPolicy::clients_max`].

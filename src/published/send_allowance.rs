@@ -11,6 +11,8 @@ const ALLOWANCE_BYTES_MIN: usize = 64 << 10;
 /// The total length of the long responses that may begin in one round of the queue. That keeps about
 /// 500 of them in progress, because each sends at least a page per round.
 const BEGINNING_BYTES_MAX: usize = 2 << 20;
+/// The lengths that separate classes of responses, so that none waits for a herd of much longer ones.
+const CLASS_BYTES: [usize; 2] = [64 << 10, 256 << 10];
 /// More free memory than this makes no difference.
 const FREE_BYTES_MAX: usize = Semaphore::MAX_PERMITS;
 
@@ -23,14 +25,14 @@ pub struct SendAllowance {
     /// The queues of short and of long writes, so that lease renewals do not wait for large values.
     /// Each also counts its unused bytes, including those of tasks that have been woken.
     queues: [(Semaphore, AtomicUsize); 2],
-    /// What remains of `BEGINNING_BYTES_MAX`.
-    beginning: Semaphore,
+    /// What remains of `BEGINNING_BYTES_MAX` for each class.
+    beginning: [Semaphore; CLASS_BYTES.len() + 1],
 }
 
 impl Default for SendAllowance {
     fn default() -> SendAllowance {
         let queues = [(); 2].map(|()| (Semaphore::new(FREE_BYTES_MAX), FREE_BYTES_MAX.into()));
-        let beginning = Semaphore::new(BEGINNING_BYTES_MAX);
+        let beginning = std::array::from_fn(|_| Semaphore::new(BEGINNING_BYTES_MAX));
         SendAllowance {
             connections: 0.into(),
             free_bytes: FREE_BYTES_MAX.into(),
@@ -86,13 +88,14 @@ impl SendAllowance {
         }
     }
 
-    /// Takes the first page of a response of `len` bytes. A long response needs several KiB until it
+    /// Takes a page for the state of a long response of `len` bytes, which is needed until the response
     /// ends. If thousands began together, they would use up the free memory, and then share the least
     /// allowance for as long as it takes to send all of them.
     pub(super) async fn begin(&self, len: usize) {
-        let bytes = if len > PAGE_BYTES { len.min(BEGINNING_BYTES_MAX) } else { 0 };
-        let _permit = self.beginning.acquire_many(bytes as u32).await.expect("it is never closed");
-        self.take(len.min(PAGE_BYTES)).await;
+        let class = &self.beginning[CLASS_BYTES.partition_point(|&bytes| bytes < len)];
+        let bytes = len.min(BEGINNING_BYTES_MAX) as u32;
+        let _permit = class.acquire_many(bytes).await.expect("it is never closed");
+        self.take(PAGE_BYTES).await;
     }
 }
 
@@ -133,9 +136,20 @@ mod tests {
         let mut herd = Box::pin(join_all((0..3000).map(respond)));
         let has_ended = (0..10_000).any(|_| {
             sends.renew(0);
-            assert!(sends.begin(100).now_or_never().is_some(), "a short response has to wait");
             herd.as_mut().now_or_never().is_some()
         });
         assert!(has_ended && peak.get() < 600, "{peak:?}");
+    }
+
+    #[test]
+    fn a_response_overtakes_a_herd_of_much_longer_ones() {
+        let sends = SendAllowance::default();
+        sends.renew(0);
+        let mut herd = Box::pin(join_all((0..3000).map(|_| sends.begin(1 << 20))));
+        let mut shorter = Box::pin(sends.begin(20_000));
+        assert!(herd.as_mut().now_or_never().is_none());
+        assert!(shorter.as_mut().now_or_never().is_none());
+        sends.renew(0);
+        assert!(shorter.now_or_never().is_some());
     }
 }

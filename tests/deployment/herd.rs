@@ -22,8 +22,8 @@ use crate::{
 
 const KEY: &str = "/services/web/1";
 /// `shared` and `proxied` are v2 and `/kv` polls through a proxy, and `forwarded` is a v2 poll
-/// through `callboard gateway`.
-const KINDS: [&str; 14] = [
+/// through `callboard gateway`. `http2` is a `/kv` poll over HTTP/2.
+const KINDS: [&str; 15] = [
     "kv",
     "batch",
     "folder",
@@ -34,6 +34,7 @@ const KINDS: [&str; 14] = [
     "gateway",
     "websocket",
     "grpc",
+    "http2",
     "services",
     "shared",
     "proxied",
@@ -111,8 +112,8 @@ impl Herd {
         );
         let mut watchers: Vec<_> =
             (0..count).filter_map(|_| Watcher::open(server.client, &request)).collect();
-        let has_head =
-            !["kv", "batch", "folder", "state", "services", "proxied"].contains(&self.kind);
+        let has_head = !["kv", "batch", "folder", "state", "http2", "services", "proxied"]
+            .contains(&self.kind);
         let are_waiting = || {
             watchers.retain_mut(|it| it.read() && !it.is_rejected());
             let is_ready = if has_head {
@@ -124,10 +125,12 @@ impl Herd {
         };
         poll(WAIT, are_waiting).expect("the watchers are waiting");
         assert!(watchers.len() >= self.count.min(500), "only {} watchers fit", watchers.len());
-        // A member that is full of clients rejects writes.
+        // A member that is full of clients rejects writes. HTTP/2 needs the most memory to send, so
+        // its herds stay as large as possible.
+        let kept_percent = if ["grpc", "http2"].contains(&self.kind) { 98 } else { 80 };
         let (before, len) = (server.used_mib(), self.kilobytes * 1000);
         while !writer.put(KEY, len - others * 1000) {
-            watchers.truncate(watchers.len() / 10 * 8);
+            watchers.truncate(watchers.len() * kept_percent / 100);
             assert!(!watchers.is_empty(), "the write is never accepted");
         }
         // A reader that stopped short of the encoded length would turn into a stalled client.
@@ -181,27 +184,34 @@ impl Herd {
                 let frame = vec![0x81, 0x80 | json.len() as u8, 0, 0, 0, 0];
                 [head("GET /v3/watch", headers), frame, json].concat()
             }
+            "http2" => http2_poll(),
             _ => grpc_request(),
         }
     }
 }
 
-/// Returns the bytes of an HTTP/2 connection with one watch, and windows of 16 MiB.
+fn frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
+    [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat()
+}
+
+/// Returns the bytes of an HTTP/2 connection with windows of 16 MiB.
+fn http2_connection(frames: &[Vec<u8>]) -> Vec<u8> {
+    let windows = [frame(4, 0, 0, &[0, 4, 1, 0, 0, 0]), frame(8, 0, 0, &[1, 0, 0, 0])];
+    [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &windows.concat(), &frames.concat()].concat()
+}
+
+fn http2_poll() -> Vec<u8> {
+    let path = format!("/kv{KEY}?wait");
+    let headers = [&[0x82, 0x86, 4, path.len() as u8], path.as_bytes(), b"\x01\x09localhost"];
+    http2_connection(&[frame(1, 5, 1, &headers.concat())])
+}
+
 fn grpc_request() -> Vec<u8> {
-    let frame = |kind, flags, stream, body: &[u8]| {
-        [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat()
-    };
     let headers =
         b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch\x01\x09localhost\x0f\x10\x10application/grpc";
     let create = pb::WatchCreateRequest { key: KEY.into(), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let frames = [
-        frame(4, 0, 0, &[0, 4, 1, 0, 0, 0]),
-        frame(8, 0, 0, &[1, 0, 0, 0]),
-        frame(1, 4, 1, headers),
-        frame(0, 0, 1, &framed(&request)),
-    ];
-    [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frames.concat()].concat()
+    http2_connection(&[frame(1, 4, 1, headers), frame(0, 0, 1, &framed(&request))])
 }
 
 struct Watcher {

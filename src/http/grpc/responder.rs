@@ -3,6 +3,7 @@
 
 use std::{
     future::poll_fn,
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -208,8 +209,8 @@ impl GrpcResponder {
     }
 }
 
-/// Sends bytes as flow control allows, polling `interrupted` while blocked. If the client stalls for
-/// too long, the stream is reset.
+/// Sends bytes as memory and flow control allow, polling `interrupted` while blocked. If the client
+/// stalls for too long, the stream is reset.
 pub async fn send_all<E: From<ClientGone>>(
     stream: &mut SendStream<TrackedBytes>,
     mut bytes: Bytes,
@@ -218,6 +219,18 @@ pub async fn send_all<E: From<ClientGone>>(
 ) -> Result<(), E> {
     if try_send_short(stream, &bytes)? {
         return Ok(());
+    }
+    if bytes.len() > SHORT_SEND_BYTES
+        && let Some(mut turn) = stall_timer.memory.start_response(bytes.len())
+    {
+        let waited = poll_fn(|cx| match interrupted(cx) {
+            Poll::Ready(end) => Poll::Ready(Err(end)),
+            Poll::Pending if stream.poll_reset(cx).is_ready() => {
+                Poll::Ready(Err(ClientGone.into()))
+            }
+            Poll::Pending => Pin::new(&mut turn).poll(cx).map(|_| Ok(())),
+        });
+        waited.await.inspect_err(|_| turn.abort())?;
     }
     let is_long = bytes.len() > SHORT_BYTES;
     while bytes.has_remaining() {
