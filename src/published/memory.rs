@@ -53,6 +53,8 @@ pub struct MemoryPolicy {
     pub peer_bytes: Option<u64>,
     /// The limit on the connections of a client listener, on streams, and on watches.
     pub clients_max: Option<usize>,
+    /// The number of HTTP/2 connections that have enough memory to send at the same time.
+    pub http2_connections_max: Option<usize>,
     /// How long a client may stop reading.
     pub stall_max: Option<Duration>,
     /// The memory of versions outside the state at which a defragmentation waits.
@@ -149,11 +151,7 @@ impl MemoryStatus {
     /// Takes `bytes` from the allowance for responses. If they are not available, returns a task that
     /// ends when it has taken them. A future would keep its share if its stream stopped polling it.
     pub fn start_send(self: &Arc<Self>, bytes: usize) -> Option<tokio::task::JoinHandle<()>> {
-        (!self.sends.try_take(bytes)).then(|| {
-            self.demand.notify_one();
-            let status = Arc::clone(self);
-            tokio::task::spawn_local(async move { status.sends.take(bytes).await })
-        })
+        self.take_or_spawn(bytes, async move |sends| sends.take(bytes).await)
     }
 
     /// Like [`Self::start_send`], but waits for the task.
@@ -165,10 +163,18 @@ impl MemoryStatus {
 
     /// Like [`Self::start_send`], for the turn of a long response of `len` bytes.
     pub fn start_response(self: &Arc<Self>, len: usize) -> Option<tokio::task::JoinHandle<()>> {
-        (!self.sends.try_take(PAGE_BYTES)).then(|| {
+        self.take_or_spawn(PAGE_BYTES, async move |sends| sends.begin(len).await)
+    }
+
+    fn take_or_spawn(
+        self: &Arc<Self>,
+        bytes: usize,
+        wait: impl AsyncFnOnce(&SendAllowance) + 'static,
+    ) -> Option<tokio::task::JoinHandle<()>> {
+        (!self.sends.try_take(bytes)).then(|| {
             self.demand.notify_one();
             let status = Arc::clone(self);
-            tokio::task::spawn_local(async move { status.sends.begin(len).await })
+            tokio::task::spawn_local(async move { wait(&status.sends).await })
         })
     }
 
@@ -179,6 +185,11 @@ impl MemoryStatus {
 
     pub fn has_too_many_connections(&self) -> bool {
         self.sends.connections.load(Relaxed) > self.clients_max()
+    }
+
+    pub fn has_too_many_http2_connections(&self) -> bool {
+        let open = self.sends.http2_connections.load(Relaxed);
+        self.policy().http2_connections_max.is_some_and(|max| open > max)
     }
 
     /// Reserves `bytes` for work that is about to allocate them, or returns false if they do not fit.

@@ -21,6 +21,8 @@ const FREE_BYTES_MAX: usize = Semaphore::MAX_PERMITS;
 pub struct SendAllowance {
     /// The number of client connections.
     pub connections: AtomicUsize,
+    /// Those of them that use HTTP/2.
+    pub http2_connections: AtomicUsize,
     free_bytes: AtomicUsize,
     /// The queues of short and of long writes, so that lease renewals do not wait for large values.
     /// Each also counts its unused bytes, including those of tasks that have been woken.
@@ -35,6 +37,7 @@ impl Default for SendAllowance {
         let beginning = std::array::from_fn(|_| Semaphore::new(BEGINNING_BYTES_MAX));
         SendAllowance {
             connections: 0.into(),
+            http2_connections: 0.into(),
             free_bytes: FREE_BYTES_MAX.into(),
             queues,
             beginning,

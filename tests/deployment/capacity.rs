@@ -28,13 +28,14 @@ use test_support::{
 
 use crate::{
     container::{Container, WAIT, binary},
-    herd::Herd,
+    herd::{Herd, http2_poll},
     timeline::note,
 };
 
 const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
+const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
 const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
 const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
@@ -48,6 +49,7 @@ fn rows() -> Vec<Row> {
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
     rows.push(("connections".into(), Box::new(many_connections)));
+    rows.push(("connections-http2".into(), Box::new(many_http2_connections)));
     rows.push(("crowded-followers".into(), Box::new(crowded_followers)));
     rows.push(("watches-on-one-stream".into(), Box::new(|| many_watches(usize::MAX, 8000))));
     rows.push(("watches-on-many-streams".into(), Box::new(|| many_watches(1, 10))));
@@ -173,6 +175,7 @@ fn wake(herd: Herd) {
     let values = members[0].metric("callboard_memory_capacity_bytes") / 2 / MIB;
     assert!(write(&members, 0..values, LARGE, key));
     herd.wake(&members[0]);
+    assert!(!herd.is_http2() || !members[0].process().log().contains("NOSPACE"));
     members[0].wait_ready();
     wait_for_no_alarm(&members[0]);
     assert!(write(&members, 0..1, 100, key));
@@ -180,12 +183,12 @@ fn wake(herd: Herd) {
 }
 
 /// Opens long polls until the member rejects one for lack of memory.
-fn open_polls(member: &Container) -> Vec<TcpStream> {
+fn open_polls(member: &Container, request: &[u8]) -> Vec<TcpStream> {
     const POLLS_MAX: usize = 9000;
     assert!(callboard::http::server::files_max() > POLLS_MAX as u64 + 1000, "raise ulimit -n");
     let open = || -> io::Result<TcpStream> {
         let mut stream = TcpStream::connect(member.client)?;
-        stream.write_all(b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        stream.write_all(request)?;
         stream.read_exact(&mut [0])?;
         Ok(stream)
     };
@@ -209,7 +212,7 @@ fn crowded_followers() {
     };
     poll(WAIT / 5, is_leader).expect("the largest member is the leader");
     assert!(write(&members[..1], 0..40, LARGE, key));
-    let polls: Vec<_> = members[1..].iter().map(open_polls).collect();
+    let polls: Vec<_> = members[1..].iter().map(|it| open_polls(it, POLL)).collect();
     assert!(write(&members[..1], 40..41, LARGE, key));
     delete(&members[0], key(0)..key(41));
     drop(polls);
@@ -221,11 +224,23 @@ fn many_connections() {
     let mut members = Container::cluster(&[128]);
     restart(&mut members);
     assert!(write(&members, 0..50, LARGE, key));
-    let polls = open_polls(&members[0]);
+    let polls = open_polls(&members[0], POLL);
     drop(polls);
     members[0].wait_ready();
     wait_for_no_alarm(&members[0]);
     assert_eq!(count_keys(&members[0]), 50);
+    members[0].kill();
+}
+
+/// HTTP/2 connections leave the memory for their responses free, so other clients still fit.
+fn many_http2_connections() {
+    let mut members = Container::cluster(&[256]);
+    restart(&mut members);
+    let polls = open_polls(&members[0], &http2_poll());
+    assert_eq!(members[0].metric(r#"callboard_connections_starved_total{resource="memory"}"#), 1);
+    drop((open_polls(&members[0], POLL), polls));
+    members[0].wait_ready();
+    assert!(write(&members, 0..1, LARGE, key));
     members[0].kill();
 }
 

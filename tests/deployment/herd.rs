@@ -80,6 +80,10 @@ impl Herd {
         herds
     }
 
+    pub fn is_http2(self) -> bool {
+        ["grpc", "http2"].contains(&self.kind)
+    }
+
     /// Checks that each watcher that was accepted, and reads, receives the value.
     pub fn wake(self, member: &Container) {
         assert!(callboard::http::server::files_max() > self.count as u64 + 2000, "raise ulimit -n");
@@ -127,7 +131,7 @@ impl Herd {
         assert!(watchers.len() >= self.count.min(500), "only {} watchers fit", watchers.len());
         // A member that is full of clients rejects writes. HTTP/2 needs the most memory to send, so
         // its herds stay as large as possible.
-        let kept_percent = if ["grpc", "http2"].contains(&self.kind) { 98 } else { 80 };
+        let kept_percent = if self.is_http2() { 98 } else { 80 };
         let (before, len) = (server.used_mib(), self.kilobytes * 1000);
         while !writer.put(KEY, len - others * 1000) {
             watchers.truncate(watchers.len() * kept_percent / 100);
@@ -200,7 +204,7 @@ fn http2_connection(frames: &[Vec<u8>]) -> Vec<u8> {
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &windows.concat(), &frames.concat()].concat()
 }
 
-fn http2_poll() -> Vec<u8> {
+pub fn http2_poll() -> Vec<u8> {
     let path = format!("/kv{KEY}?wait");
     let headers = [&[0x82, 0x86, 4, path.len() as u8], path.as_bytes(), b"\x01\x09localhost"];
     http2_connection(&[frame(1, 5, 1, &headers.concat())])

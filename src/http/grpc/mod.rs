@@ -103,6 +103,14 @@ impl GrpcContext {
         self.apis == ApiSet::Probes
     }
 
+    /// Counts a connection that is closed at its first request because memory is short.
+    pub fn reject_for_memory(&self, client: Option<std::net::SocketAddr>) {
+        self.api.limits.connections.reject_for_memory();
+        if let Some(client) = client {
+            self.clients().reject_connection(client.ip());
+        }
+    }
+
     /// Returns a timer for a response that `client` stops reading.
     pub fn stall_timer(&self, client: Option<std::net::SocketAddr>) -> StallTimer {
         StallTimer::new(&self.api.published.memory, self.api.settings.stalled_timeout, client)

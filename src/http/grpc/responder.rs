@@ -301,7 +301,45 @@ fn percent_encoded(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
+    use crate::published::memory::{MemoryPolicy, MemoryStatus};
+
+    #[actix::test]
+    async fn a_long_response_waits_until_its_turn_or_its_end() {
+        for end in ["turn", "reset", "deadline"] {
+            let (near, far) = tokio::io::duplex(1 << 20);
+            let (mut client, connection) = h2::client::handshake(far).await.unwrap();
+            actix::spawn(connection);
+            let request = http::Request::get("http://localhost/").body(()).unwrap();
+            let (_response, mut body) = client.send_request(request, false).unwrap();
+            let mut server = h2::server::Builder::new().handshake(near).await.unwrap();
+            let (_request, mut respond) = server.accept().await.unwrap().unwrap();
+            actix::spawn(async move { server.accept().await });
+            let mut stream = respond.send_response(Response::new(()), false).unwrap();
+
+            let memory = Arc::<MemoryStatus>::default();
+            let full = MemoryPolicy { free_bytes: Some(0), ..<_>::default() };
+            memory.publish(full, Duration::ZERO);
+            while memory.start_send(SHORT_SEND_BYTES).is_none() {}
+            let mut timer = StallTimer::new(&memory, Duration::from_mins(1), None);
+            let (deadline, mut passed) = tokio::sync::oneshot::channel::<()>();
+            let bytes = vec![0; SHORT_SEND_BYTES + 1].into();
+            let mut sending = Box::pin(send_all(&mut stream, bytes, &mut timer, |cx| {
+                passed.poll_unpin(cx).map(|_| ClientGone)
+            }));
+            assert_eq!(sending.as_mut().now_or_never(), None);
+            match end {
+                "turn" => memory.publish(full, Duration::ZERO),
+                "reset" => body.send_reset(Reason::CANCEL),
+                _ => drop(deadline),
+            }
+            assert_eq!(sending.await.is_ok(), end == "turn", "{end}");
+        }
+    }
 
     #[test]
     fn messages_are_percent_encoded() {

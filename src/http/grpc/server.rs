@@ -68,11 +68,13 @@ pub async fn serve<S>(
         MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);
     let handshake = builder(&context).handshake::<_, TrackedBytes>(io);
     activity.is_h2_ready.set(true);
-    let handshake = tokio::select! {
-        handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => handshake,
+    // The box and the reference keep more copies of the connection's state out of this future.
+    let handshake = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake));
+    let mut handshake = tokio::select! {
+        handshake = handshake => handshake,
         () = context.stopping() => return,
     };
-    let Ok(Ok(connection)) = handshake else { return }; // not an HTTP/2 client, or too slow
+    let Ok(Ok(connection)) = &mut handshake else { return }; // not an HTTP/2 client, or too slow
     accept_requests(
         connection,
         (write_buffer, is_write_incomplete),
@@ -106,7 +108,7 @@ fn builder(context: &GrpcContext) -> Builder {
 /// Accepts requests until the client disconnects. On shutdown, stops accepting requests and returns
 /// after the last response.
 async fn accept_requests<S>(
-    mut connection: Connection<MonitoredStream<WriteBuffer<S>>, TrackedBytes>,
+    connection: &mut Connection<MonitoredStream<WriteBuffer<S>>, TrackedBytes>,
     (write_buffer, is_write_incomplete): (WriteBuffer<S>, Rc<Cell<bool>>),
     mut from: ClientInfo,
     tracked: Rc<TrackedConnection>,

@@ -353,7 +353,8 @@ where
     socket.set_nodelay();
     let peer = socket.remote();
     let accepted = tokio::select! {
-        accepted = accept(socket, &security, SourceCheck::Any) => accepted,
+        // Boxed: the connection would otherwise keep the memory of its handshake.
+        accepted = Box::pin(accept(socket, &security, SourceCheck::Any)) => accepted,
         () = grpc.stopping() => return Ok(()),
     };
     match accepted {
@@ -398,12 +399,11 @@ where
     }
     let io = io.map(|io| PacedSocket::new(io, grpc.stall_timer(peer), protocol == Protocol::Http1));
     if !grpc.is_for_probes() && !io.get_ref().admit().await {
-        if let Some(peer) = peer {
-            grpc.clients().reject_connection(peer.ip());
-        }
+        grpc.reject_for_memory(peer);
         return Ok(());
     }
-    // Connection errors are ignored: they affect only the client.
+    // Connection errors are ignored: they affect only the client. Both protocols are boxed, so that
+    // a connection has no memory for the other one.
     match protocol {
         Protocol::Http2 => {
             let stream = io.get_ref().get_ref();
@@ -413,7 +413,6 @@ where
             let certificate = certificate.flatten();
             let has_certificate = stream.peer_certificates().is_some();
             let from = ClientInfo { address: peer, has_certificate, certificate, watches: None };
-            // Boxed: HTTP/1.1 connections would otherwise reserve memory for it.
             Box::pin(grpc::server::serve(io, from, tracked, grpc)).await;
         }
         Protocol::Http1 if !grpc.has_http() => {} // closed without a response, as in etcd
@@ -421,7 +420,8 @@ where
             let io = ClientStream::new(io, gateway::body_bytes_max(grpc.max_request_bytes()));
             let state = Rc::clone(io.state());
             _ = state.tracked.set(tracked);
-            _ = state.drive(pin!(http.call((io, peer)))).await;
+            let mut connection = Box::pin(http.call((io, peer)));
+            _ = state.drive(connection.as_mut()).await;
         }
     }
     Ok(())

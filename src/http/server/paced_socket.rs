@@ -44,14 +44,18 @@ pub struct PacedSocket {
 impl PacedSocket {
     pub fn new(io: MaybeTlsStream, stall_timer: StallTimer, is_http1: bool) -> PacedSocket {
         stall_timer.memory.sends.connections.fetch_add(1, Relaxed);
+        stall_timer.memory.sends.http2_connections.fetch_add((!is_http1).into(), Relaxed);
         PacedSocket { io, stall_timer, is_http1, written_bytes: 0, taken_bytes: 0, taking: None }
     }
 
     /// Waits until the first request may be read. Returns false if no memory is left for it, which
-    /// happens if many clients connect before they send anything.
+    /// happens if many clients connect before they send anything, or for its HTTP/2 response.
     pub async fn admit(&self) -> bool {
         let memory = &self.stall_timer.memory;
-        let is_full = || memory.policy().free_bytes == Some(0) && memory.has_too_many_connections();
+        let is_full = || {
+            (memory.policy().free_bytes == Some(0) && memory.has_too_many_connections())
+                || (!self.is_http1 && memory.has_too_many_http2_connections())
+        };
         if !is_full() {
             memory.wait_to_send(CONNECTION_BYTES).await;
         }
@@ -134,6 +138,7 @@ impl PacedSocket {
 impl Drop for PacedSocket {
     fn drop(&mut self) {
         self.stall_timer.memory.sends.connections.fetch_sub(1, Relaxed);
+        self.stall_timer.memory.sends.http2_connections.fetch_sub((!self.is_http1).into(), Relaxed);
         self.taking.iter().for_each(JoinHandle::abort);
     }
 }

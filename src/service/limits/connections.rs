@@ -26,6 +26,14 @@ pub struct ConnectionMetrics {
     pub rejected_by_address: AtomicU64,
 }
 
+impl ConnectionMetrics {
+    /// Counts a connection that had a permit, but found no memory.
+    pub fn reject_for_memory(&self) {
+        self.rejected_for_memory.fetch_add(1, Ordering::Relaxed);
+        self.rejected_by_listener.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// Limits the connections of one listener.
 #[derive(Debug)]
 pub struct ConnectionLimiter {

@@ -22,6 +22,8 @@ const RELEASE_WAIT_MAX: Duration = Duration::from_mins(2);
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The clients that a full member accepts, so that an operator can delete keys.
 const CLIENTS_MIN: usize = 256;
+/// The memory that an HTTP/2 connection needs in addition while it sends. One write can wake them all.
+const HTTP2_SEND_BYTES: u64 = 6 << 10;
 
 /// The input of the engine. Amounts are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -147,7 +149,9 @@ impl MemoryEngine {
             () => (left < input.reserve()).then_some(left / 32),
         };
         // A follower without room for an entry could not accept any later one, such as a deletion.
-        let is_full = is_exhausted || free < COVERED_WRITE_BYTES * COPIES_PER_ENTRY;
+        let spare = free.checked_sub(COVERED_WRITE_BYTES * COPIES_PER_ENTRY);
+        let is_full = is_exhausted || spare.is_none();
+        let senders = usize::try_from(spare.unwrap_or(0) / HTTP2_SEND_BYTES).ok();
         let free_capacity = capacity(input.limit).saturating_sub(input.used);
         let policy = MemoryPolicy {
             writes,
@@ -155,6 +159,7 @@ impl MemoryEngine {
             free_bytes: Some(free),
             peer_bytes,
             clients_max: is_full.then_some(CLIENTS_MIN),
+            http2_connections_max: senders.map(|count| count.max(CLIENTS_MIN)),
             stall_max: self.stall_seconds_max(input).map(Duration::from_secs),
             relocated_bytes_max: Some(input.kept + free_capacity + input.tolerance()),
         };

@@ -75,7 +75,8 @@ pub struct WatchStream {
     channel: Arc<WatchChannel>,
     receiver: WatchReceiver,
     /// Watches by tag.
-    watches: BTreeMap<u64, Watch>,
+    // Boxed: the map allocates room for eleven values at a time, and most streams have fewer.
+    watches: BTreeMap<u64, Box<Watch>>,
     /// Live watches that receive identical events, if the last revision went to more than one.
     group: Option<WatchGroup>,
     /// Tags by watch ID.
@@ -340,7 +341,7 @@ impl WatchStream {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.tags.insert(watch_id, tag);
-        self.watches.insert(tag, watch);
+        self.watches.insert(tag, Box::new(watch));
         self.catching_up.push_back(tag);
         Ok(())
     }

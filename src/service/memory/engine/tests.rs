@@ -66,6 +66,14 @@ fn a_write_that_never_finds_room_counts_as_exhaustion() {
 }
 
 #[test]
+fn http2_connections_are_limited_before_other_clients() {
+    for (free, http2, clients) in [(66, 10_251, None), (7, 256, None), (0, 256, Some(256))] {
+        let (policy, _) = MemoryEngine::default().handle(&after(1, 499 - free, 0, 0));
+        assert_eq!((policy.http2_connections_max, policy.clients_max), (Some(http2), clients));
+    }
+}
+
+#[test]
 fn effects_follow_their_causes() {
     let mut engine = MemoryEngine::default();
     for (input, expected) in [
@@ -107,6 +115,6 @@ proptest! {
             prop_assert!(used < usable(limit) || (policy.writes >= Hold && is_limiting));
         }
         let policy = MemoryPolicy { free_bytes: None, relocated_bytes_max: None, ..engine.handle(&idle).0 };
-        prop_assert_eq!(policy, MemoryPolicy::default());
+        prop_assert_eq!(MemoryPolicy { http2_connections_max: None, ..policy }, MemoryPolicy::default());
     }
 }

@@ -88,7 +88,9 @@ impl WatchStream {
         // and creates its watches again, and reports the reason if that fails.
         let must_reconnect = self.caller.is_go_client && revoked.len() == self.watches.len();
         for (tag, error) in revoked {
-            let Some(Watch { keys, watch_id, .. }) = self.watches.get(&tag) else { continue };
+            let Some(Watch { keys, watch_id, .. }) = self.watches.get(&tag).map(Box::as_ref) else {
+                continue;
+            };
             let operation =
                 || AuditedOperation::rejections_only("watch").range(&keys.key, &keys.range_end);
             self.rpcs.audit_rejected_watch(&self.caller, &error, operation);
