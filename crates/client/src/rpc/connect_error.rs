@@ -70,7 +70,11 @@ const ADVICE: &[(&str, &str)] = &[
     ("was rejected", "pass the CA that signed the server's certificate with --cacert"),
     ("TLS handshake failed", "check --cacert, --cert and --key"),
     ("not speak HTTP/2", "use the client port; a proxy in front of it must support HTTP/2"),
-    ("without responding", "check that the endpoint's scheme (http or https) matches the server"),
+    (
+        "without responding",
+        "check that the endpoint's scheme (http or https) matches the server; if so, look for \
+         rejected connections with `callboard doctor`",
+    ),
     ("failed to lookup address", "check the host name in --endpoints"),
     ("HTTP status", "check the proxy, and the members behind it"),
     ("may have been applied", "check whether it was before you repeat the command"),
