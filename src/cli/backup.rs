@@ -86,7 +86,10 @@ fn verify(
             .ok_or_else(|| CommandError::InvalidFlag("copy", "not a backup file name".into()))?;
         // A member cleans up its directory at startup, but only the files in it.
         match scratch_dir {
-            Some(dir) => source.verify(&full, dir)?,
+            Some(dir) => {
+                callboard_common::file_owner::follow(dir);
+                source.verify(&full, dir)?;
+            }
             None => source.verify(&full, Scratch::create(None)?.path())?,
         }
         return Ok(0);
