@@ -68,7 +68,7 @@ pub async fn serve<S>(
         MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);
     let handshake = builder(&context).handshake::<_, TrackedBytes>(io);
     activity.is_h2_ready.set(true);
-    // The box and the reference keep more copies of the connection's state out of this future.
+    // Boxed, and borrowed below, so that this future holds the connection's state only once.
     let handshake = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake));
     let mut handshake = tokio::select! {
         handshake = handshake => handshake,

@@ -403,7 +403,7 @@ where
         return Ok(());
     }
     // Connection errors are ignored: they affect only the client. Both protocols are boxed, so that
-    // a connection has no memory for the other one.
+    // a connection takes memory only for the one that it uses.
     match protocol {
         Protocol::Http2 => {
             let stream = io.get_ref().get_ref();

@@ -49,7 +49,8 @@ impl PacedSocket {
     }
 
     /// Waits until the first request may be read. Returns false if no memory is left for it, which
-    /// happens if many clients connect before they send anything, or for its HTTP/2 response.
+    /// happens if many clients connect before they send anything. An HTTP/2 connection also needs
+    /// memory for its response.
     pub async fn admit(&self) -> bool {
         let memory = &self.stall_timer.memory;
         let is_full = || {
