@@ -77,3 +77,37 @@ three_hosts() {
     for n in 1 2 3; do ready http://10.0.0.$n:2379; done
     eventually callboard move-leader n1
 }
+
+hosts() {
+    [ ! -v HOSTS ] || return 0
+    export HOSTS=${OUTPUTS%/*}/hosts WORKSTATION=10.2.0.1 PATH=$SOURCE/tests/manual/hosts/bin:$PATH
+    # Addresses without a running host are local, so connections to them fail without a timeout.
+    mkdir "$HOSTS" &&
+        ip address add $WORKSTATION dev lo &&
+        ip route add local 10.0.0.0/15 dev lo &&
+        echo 1 > /proc/sys/net/ipv4/ip_forward
+}
+
+lose_host() {
+    local pid host=${HOSTS:?}/${1:?}
+    mkdir -p "$host"
+    [ -e "$host/pid" ] || return 0
+    pid=$(< "$host/pid")
+    rm "$host/pid"
+    # The open namespace keeps the link up until the peers have seen their connections close.
+    {
+        kill -KILL "$pid" && eventually "! kill -0 $pid 2> /dev/null" && ip link delete "host$pid"
+    } < "/proc/$pid/ns/net"
+}
+
+new_host() {
+    lose_host "$1" && rm -rf "${HOSTS:?}/$1" && ssh -n "$1" true
+}
+
+setup_cluster() {
+    hosts && callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod "$@" || return
+    seq 3 | xargs --max-procs=3 -I% sh -c \
+        'scp -r prod/n% 10.0.0.%: && ssh 10.0.0.% "sudo callboard setup host n% && rm -r n%"' || return
+    eventually callboard endpoint health
+    eventually callboard move-leader n1
+}
