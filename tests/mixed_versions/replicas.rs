@@ -1,31 +1,27 @@
-//! Replicas need no newer cluster version, so the voters can still be downgraded.
+//! A replica and its voters can be upgraded and downgraded separately.
 
-use test_support::{
-    clock::poll,
-    cluster::{Cluster, SETTLE},
-    programs::previous_release,
-};
+use test_support::cluster::{Cluster, SETTLE};
+
+use super::commands::{expect, wait_for};
+use super::{CURRENT, previous_release};
 
 #[test]
-fn a_leader_of_the_previous_release_serves_a_replica_without_promoting_it() {
-    let mut cluster = Cluster::start(1, &["--promote-learners", "--max-learners=2"]);
-    let replica = cluster.start_replica(0, &[]);
-    cluster[0].terminate();
+fn each_version_serves_a_replica_of_the_other() {
+    let mut cluster = Cluster::stopped(1, &[]);
     cluster[0].set_binary(&previous_release());
-    cluster[0].spawn();
-    cluster[0].wait_ready();
-    cluster.put(replica, "/a", "1");
+    let mut cluster = cluster.started();
+    let replica = cluster.start_replica(0, &[]);
+    cluster.put(replica, "/a", "first");
+    wait_for(&cluster[replica], "get /a --consistency=s", "first");
 
-    let added = cluster
-        .command(&[0], &["member", "add", "r", "--replica", "--peer-urls=http://127.0.0.1:1"]);
-    assert!(String::from_utf8_lossy(&added.stderr).contains("0.6.0 or later"), "{added:?}");
-    assert_eq!(cluster.members_at(0).len(), 2);
-
-    // A learner that starts later is promoted, so the replica has had its chance.
-    let learner = cluster.join(0, r#","isLearner":true"#);
-    cluster[learner].wait_for_ok("/readyz", SETTLE);
-    let learners =
-        || cluster.client(0).get("/v2/members").unwrap().text().matches("isLearner").count();
-    assert_eq!(poll(SETTLE, || Some(learners()).filter(|&count| count < 2)), Some(1));
+    for (n, binary) in [(0, CURRENT.into()), (replica, previous_release())] {
+        assert!(cluster[n].terminate().success());
+        cluster[n].set_binary(&binary);
+        cluster[n].spawn();
+        cluster[n].wait_for_ok("/readyz", SETTLE);
+    }
+    cluster.put(replica, "/a", "second");
+    wait_for(&cluster[replica], "get /a --consistency=s", "second");
+    expect(&cluster[0], "status", "replica");
     cluster.agree();
 }

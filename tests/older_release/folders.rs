@@ -9,7 +9,7 @@ use super::{CURRENT, older_release};
 #[test]
 fn keys_are_deleted_only_after_their_directories_have_been_read() {
     let mut server = Server::prepare(&[]);
-    server.set_binary(&older_release());
+    server.set_binary(&older_release("0.4.0"));
     let server = server.started();
     let mut client = server.client();
     client.put("/app/ttl", &[("dir", "true"), ("ttl", "600")]).unwrap();

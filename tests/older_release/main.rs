@@ -1,9 +1,11 @@
-//! Runs this build with 0.4.0, the last release without a cluster version. `tests/long-runs` builds
-//! that release and runs these tests.
+//! Runs this build with 0.4.0, the last release without a cluster version, and with 0.5.0, the last
+//! without replicas. `tests/long-runs` builds those releases and runs these tests.
 
 #[path = "../mixed_versions/commands.rs"]
 mod commands;
+mod examples;
 mod folders;
+mod replicas;
 
 use std::{fs, path::PathBuf};
 
@@ -13,8 +15,8 @@ use commands::{expect, run, upgrade, wait_for};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_callboard");
 
-fn older_release() -> PathBuf {
-    programs::require_built("older-release", "older-release/debug/callboard")
+fn older_release(version: &str) -> PathBuf {
+    programs::require_built("older-release", &format!("older-release/{version}/debug/callboard"))
 }
 
 #[test]
@@ -22,7 +24,7 @@ fn an_older_founder_keeps_the_version_low() {
     let mut cluster = Cluster::stopped(3, &[]);
     (0..2).for_each(|n| cluster.member(n).spawn());
     cluster.put(0, "/k", "v");
-    cluster.member(2).set_binary(&older_release());
+    cluster.member(2).set_binary(&older_release("0.4.0"));
     cluster.member(2).restart();
     wait_for(cluster.member(0), "cluster-version raise", "on every member");
     assert!(!run(cluster.member(0), "doctor").contains("cluster-version"));
@@ -42,7 +44,7 @@ fn an_older_member_joins_a_new_cluster_only_after_its_upgrade() {
     wait_for(cluster.member(0), &format!("member add n3 --learner --peer-urls={url}"), "added");
     let initial = format!("--initial-cluster={},n3={url}", cluster.initial_cluster());
     let mut joiner = joiner.with([initial.as_str(), "--initial-cluster-state=existing"]);
-    joiner.set_binary(&older_release());
+    joiner.set_binary(&older_release("0.4.0"));
     joiner.spawn();
     joiner.wait_for_log("install callboard 0.5.0 or later");
     cluster.put(0, "/k", "replicated");
@@ -55,7 +57,7 @@ fn an_older_member_joins_a_new_cluster_only_after_its_upgrade() {
 #[test]
 fn an_older_release_does_not_start_after_the_version_is_raised() {
     let mut server = Server::prepare(&[]);
-    server.set_binary(&older_release());
+    server.set_binary(&older_release("0.4.0"));
     server.restart();
     upgrade(&mut server);
     // It meets the version first in the log, and then in a snapshot.
@@ -69,7 +71,7 @@ fn an_older_release_does_not_start_after_the_version_is_raised() {
         expect(&server, "cluster-version raise", "is 0.5");
 
         assert!(server.terminate().success());
-        server.set_binary(&older_release());
+        server.set_binary(&older_release("0.4.0"));
         server.spawn();
         assert!(!server.wait_exit().success());
         upgrade(&mut server);
