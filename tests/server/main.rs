@@ -18,6 +18,7 @@ mod proxy_recipes;
 mod released_data_dirs;
 mod reload;
 mod restore_runbooks;
+mod revocation;
 mod root_password;
 mod run_as_root;
 mod scrubbing;

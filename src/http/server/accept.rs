@@ -15,10 +15,13 @@ use tokio::{
     net::{TcpStream, UnixStream},
     time::{Instant, timeout, timeout_at},
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    tls::{MaybeTlsStream, ReloadingConfig, handshake_failure, identity_of, is_valid_for_address},
+    tls::{
+        MaybeTlsStream, ReloadingConfig, TrackedTlsStream, handshake_failure, identity_of,
+        is_valid_for_address,
+    },
     wire::timeouts::LOOKUP_TIMEOUT,
 };
 
@@ -114,7 +117,7 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Sized + 'static {
     fn into_plain(self) -> MaybeTlsStream;
 
     /// Converts a connection after its TLS handshake.
-    fn into_secure(stream: TlsStream<Self>) -> MaybeTlsStream;
+    fn into_secure(stream: TrackedTlsStream<Self>) -> MaybeTlsStream;
 }
 
 impl Socket for TcpStream {
@@ -138,8 +141,8 @@ impl Socket for TcpStream {
         MaybeTlsStream::Plain(self)
     }
 
-    fn into_secure(stream: TlsStream<Self>) -> MaybeTlsStream {
-        MaybeTlsStream::Tls(Box::new(stream.into()))
+    fn into_secure(stream: TrackedTlsStream<Self>) -> MaybeTlsStream {
+        MaybeTlsStream::Tls(Box::new(stream))
     }
 }
 
@@ -159,8 +162,8 @@ impl Socket for UnixStream {
         MaybeTlsStream::Local(Box::new(self))
     }
 
-    fn into_secure(stream: TlsStream<Self>) -> MaybeTlsStream {
-        MaybeTlsStream::LocalTls(Box::new(stream.into()))
+    fn into_secure(stream: TrackedTlsStream<Self>) -> MaybeTlsStream {
+        MaybeTlsStream::LocalTls(Box::new(stream))
     }
 }
 
@@ -209,7 +212,7 @@ pub async fn accept<S: Socket>(
             Err(_) => return Err(AcceptError::Dns(address)),
         }
     }
-    Ok(S::into_secure(stream))
+    tls.metrics.connections.track(stream.into()).map(S::into_secure).map_err(AcceptError::Handshake)
 }
 
 /// Whether the first byte indicates plaintext HTTP: a letter of the method, or a leading empty

@@ -71,9 +71,9 @@ impl PacedSocket {
     fn socket(&self) -> (SockRef<'_>, Option<&TcpStream>) {
         match &self.io {
             MaybeTlsStream::Plain(tcp) => (tcp.into(), Some(tcp)),
-            MaybeTlsStream::Tls(tls) => (tls.get_ref().0.into(), Some(tls.get_ref().0)),
+            MaybeTlsStream::Tls(tls) => (tls.socket().into(), Some(tls.socket())),
             MaybeTlsStream::Local(unix) => ((&**unix).into(), None),
-            MaybeTlsStream::LocalTls(tls) => (tls.get_ref().0.into(), None),
+            MaybeTlsStream::LocalTls(tls) => (tls.socket().into(), None),
         }
     }
 

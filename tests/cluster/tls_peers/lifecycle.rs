@@ -266,3 +266,35 @@ fn a_bad_renewal_is_reported_until_it_is_corrected() {
     wait_for("certificate_untrusted", 0);
     wait_for("last_reload_failed", 0);
 }
+
+#[test]
+fn revocation_reconnects_renewed_members_and_disconnects_the_others() {
+    const CLOSED: &str = "closed the connections of a revoked certificate";
+    let fixture = Fixture::start(Peers::Mutual, &["--election-timeout=2000"]);
+    let (cluster, dir, ca) = (&fixture.cluster, fixture.dir(), &fixture.authority);
+    let leader = cluster.leader();
+    let serial = |n: usize| 100 + n as u64;
+    fixture.change_certificates(|| {
+        for n in 0..3 {
+            ca.sign(&dir, &format!("n{n}"), certs::CertificateSpec { serial: serial(n), ..VALID });
+        }
+    });
+    let term = |n| cluster.put(n, "/k", "v").header("X-Raft-Term").unwrap().to_owned();
+    let before = term(leader);
+    fixture
+        .change_certificates(|| certs::write_file(&dir, "revoked.pem", &ca.revoke(VALID.serial)));
+    let has_closed = || cluster.iter().any(|member| member.log().contains(CLOSED)).then_some(());
+    poll(SETTLE, has_closed).expect("the old connections are closed");
+    for n in 0..3 {
+        cluster[n].wait_for_log_count("peer became active", 4);
+        assert_eq!(term(n), before, "there is no election");
+    }
+
+    // The revoked member has no reason to close a connection, so the leader must close both.
+    let (revoked, closed) = ((leader + 1) % 3, cluster[leader].log().matches(CLOSED).count());
+    certs::write_file(&dir, "revoked.pem", &ca.revoke(serial(revoked)));
+    cluster[leader].wait_for_log_count(CLOSED, closed + 2);
+    let is_cut_off = || fixture.metric(revoked, "etcd_server_has_leader").filter(|&has| has == 0);
+    poll(SETTLE, is_cut_off).expect("the revoked member loses its leader");
+    assert_eq!(term(leader), before);
+}

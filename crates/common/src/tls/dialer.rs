@@ -17,11 +17,11 @@ use tokio::{
     net::{TcpStream, UnixStream, lookup_host},
     time::timeout,
 };
-use tokio_rustls::{TlsConnector, TlsStream};
+use tokio_rustls::TlsConnector;
 
 use super::{
     CertificateMetrics, CertificateReloader, MaybeTlsStream, ReloadingConfig, TlsConfig, TlsError,
-    error::with_reason,
+    TrackedTlsStream, error::with_reason,
 };
 
 /// The interval between TCP keepalive probes, as in Go. They end the wait for a host that has lost
@@ -260,7 +260,7 @@ impl Dialer {
         Ok(MaybeTlsStream::Tls(Box::new(tls)))
     }
 
-    async fn tls_handshake<S>(&self, host: &str, io: S) -> io::Result<TlsStream<S>>
+    async fn tls_handshake<S>(&self, host: &str, io: S) -> io::Result<TrackedTlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -273,7 +273,7 @@ impl Dialer {
         };
         let config = tokio::task::spawn_blocking(current).await?;
         let connected = TlsConnector::from(config).connect(name, io).await;
-        Ok(connected.map_err(with_reason)?.into())
+        self.metrics.connections.track(connected.map_err(with_reason)?.into())
     }
 }
 

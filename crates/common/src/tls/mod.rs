@@ -9,6 +9,7 @@ pub mod ca;
 mod cert_key;
 mod chain;
 mod client;
+mod connections;
 mod der;
 mod dialer;
 mod error;
@@ -31,6 +32,7 @@ mod watch;
 pub use auto::{PortCertificates, SelfSigned, SelfSignedConfig, port_certificates, self_signed};
 pub use chain::{Purpose, TrustStore};
 pub use client::client_config;
+pub use connections::{OpenConnections, TrackedTlsStream};
 pub use dialer::{Destination, Dialer, PeerAddress, is_plain_text};
 pub use error::{
     CipherSuiteError, ContentError, SettingError, TlsError, handshake_failure, is_tls_error,

@@ -16,8 +16,8 @@ use tracing::{info, warn};
 use x509_parser::prelude::*;
 
 use super::{
-    FileSetting, Purpose, TlsConfig, TlsError, check_own_certificate, client_config, files,
-    server_config,
+    FileSetting, OpenConnections, Purpose, TlsConfig, TlsError, check_own_certificate,
+    client_config, files, revocation::RevocationList, server_config,
 };
 
 /// A rustls server or client configuration that can be built from a [`TlsConfig`].
@@ -55,7 +55,7 @@ impl ReloadableConfig for ClientConfig {
     }
 }
 
-/// Reload counters and the certificate's expiry time.
+/// Reload counters, the certificate's expiry time, and the certificates of open connections.
 #[derive(Debug, Default)]
 pub struct CertificateMetrics {
     /// The number of successful reloads.
@@ -70,6 +70,8 @@ pub struct CertificateMetrics {
     pub not_after: AtomicI64,
     /// Whether a TLS configuration exists. The metrics are exported only if it does.
     pub is_used: AtomicBool,
+    /// The connections that were opened with any version of the files.
+    pub connections: Arc<OpenConnections>,
 }
 
 /// A TLS configuration that is rebuilt when its files change.
@@ -81,7 +83,7 @@ pub struct ReloadingConfig<S> {
     /// Whether the trusted CAs have ever validated the certificate. If not, the two sides of a
     /// connection have separate CAs.
     has_been_trusted: AtomicBool,
-    /// Reload counters and the certificate's expiry time.
+    /// Reload counters, the certificate's expiry time, and the certificates of open connections.
     pub metrics: Arc<CertificateMetrics>,
 }
 
@@ -159,10 +161,12 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
     }
 
     fn load(&self, last_load: &mut LastLoad) {
-        match S::build(&self.settings, self.protocols) {
-            Ok(config) => {
+        let config = S::build(&self.settings, self.protocols);
+        match config.and_then(|config| Ok((config, self.read_crls()?))) {
+            Ok((config, crls)) => {
                 last_load.error = None;
                 self.current.store(config);
+                self.metrics.connections.revoke(crls);
                 self.update_expiry();
                 self.update_trust();
                 self.metrics.reloads.fetch_add(1, Ordering::Relaxed);
@@ -179,6 +183,17 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
             }
         }
         self.metrics.has_reload_failed.store(last_load.error.is_some(), Ordering::Relaxed);
+    }
+
+    /// Reads the revocation lists that apply to open connections.
+    fn read_crls(&self) -> Result<Vec<RevocationList>, TlsError> {
+        let is_verified = match S::PURPOSE {
+            Purpose::Server => self.settings.ca_file.is_some(),
+            Purpose::Client => !self.settings.insecure_skip_verify,
+        };
+        // A pipe can be read only once.
+        let file = self.settings.crl_file.as_ref();
+        RevocationList::read(file.filter(|file| is_verified && file.path.is_file()))
     }
 
     /// Reports a certificate that is no longer trusted. The files are used nevertheless, because the

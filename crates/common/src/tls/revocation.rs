@@ -8,7 +8,21 @@ use std::collections::BTreeSet;
 
 use x509_parser::prelude::*;
 
-use super::error::ContentError;
+use super::{FileSetting, TlsError, error::ContentError, files};
+
+/// The issuer's name and the serial number, by which a CRL identifies a certificate.
+#[derive(Debug)]
+pub(super) struct CertificateId {
+    issuer: Vec<u8>,
+    serial: Vec<u8>,
+}
+
+impl CertificateId {
+    pub(super) fn of(certificate: &X509Certificate<'_>) -> CertificateId {
+        let issuer = certificate.issuer().as_raw().to_vec();
+        CertificateId { issuer, serial: certificate.raw_serial().to_vec() }
+    }
+}
 
 /// A parsed CRL.
 #[derive(Debug)]
@@ -20,8 +34,15 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
+    /// Reads the lists in a file, if there is one.
+    pub(super) fn read(file: Option<&FileSetting>) -> Result<Vec<RevocationList>, TlsError> {
+        let Some(file) = file else { return Ok(Vec::new()) };
+        let lists: Result<_, _> = files::crls(file)?.iter().map(|der| Self::parse(der)).collect();
+        lists.map_err(|error| files::content_error(file, error))
+    }
+
     /// Parses a DER-encoded CRL.
-    pub(super) fn parse(der: &[u8]) -> Result<RevocationList, ContentError> {
+    fn parse(der: &[u8]) -> Result<RevocationList, ContentError> {
         let (_, parsed) =
             CertificateRevocationList::from_der(der).map_err(|_| ContentError::MalformedCrl)?;
         let revoked = parsed.iter_revoked_certificates();
@@ -32,8 +53,7 @@ impl RevocationList {
     }
 
     /// Returns whether this list revokes a certificate.
-    pub(super) fn contains(&self, certificate: &X509Certificate<'_>) -> bool {
-        self.issuer == certificate.issuer().as_raw()
-            && self.serials.contains(certificate.raw_serial())
+    pub(super) fn contains(&self, certificate: &CertificateId) -> bool {
+        self.issuer == certificate.issuer && self.serials.contains(&certificate.serial)
     }
 }

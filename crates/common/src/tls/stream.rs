@@ -11,20 +11,19 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpStream, UnixStream},
 };
-use tokio_rustls::TlsStream;
 
-use super::error::with_reason;
+use super::TrackedTlsStream;
 
 /// An open incoming or outgoing connection.
 #[derive(Debug)]
 pub enum MaybeTlsStream {
     /// TCP without TLS.
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TrackedTlsStream<TcpStream>>),
     /// A Unix socket without TLS.
     Local(Box<UnixStream>),
     /// A Unix socket with TLS.
-    LocalTls(Box<TlsStream<UnixStream>>),
+    LocalTls(Box<TrackedTlsStream<UnixStream>>),
 }
 
 impl MaybeTlsStream {
@@ -37,8 +36,8 @@ impl MaybeTlsStream {
     /// presented no certificate.
     pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         match self {
-            MaybeTlsStream::Tls(tls) => tls.get_ref().1.peer_certificates(),
-            MaybeTlsStream::LocalTls(tls) => tls.get_ref().1.peer_certificates(),
+            MaybeTlsStream::Tls(tls) => tls.peer_certificates(),
+            MaybeTlsStream::LocalTls(tls) => tls.peer_certificates(),
             MaybeTlsStream::Plain(_) | MaybeTlsStream::Local(_) => None,
         }
     }
@@ -52,13 +51,9 @@ impl AsyncRead for MaybeTlsStream {
     ) -> Poll<io::Result<()>> {
         match &mut *self {
             MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
-            MaybeTlsStream::Tls(tls) => {
-                Pin::new(&mut **tls).poll_read(cx, buf).map_err(with_reason)
-            }
+            MaybeTlsStream::Tls(tls) => Pin::new(&mut **tls).poll_read(cx, buf),
             MaybeTlsStream::Local(local) => Pin::new(&mut **local).poll_read(cx, buf),
-            MaybeTlsStream::LocalTls(local) => {
-                Pin::new(&mut **local).poll_read(cx, buf).map_err(with_reason)
-            }
+            MaybeTlsStream::LocalTls(local) => Pin::new(&mut **local).poll_read(cx, buf),
         }
     }
 }

@@ -17,9 +17,8 @@ use super::{
     chain::{Purpose, TrustStore},
     der::parse_certificate,
     error::{TlsError, rejected_certificate},
-    files,
     identity::{AllowedNames, NameNotAllowed, identity_of},
-    revocation::RevocationList,
+    revocation::{CertificateId, RevocationList},
 };
 
 /// The reason for rejecting a certificate. `callboard doctor` recognizes parts of these messages.
@@ -55,13 +54,7 @@ impl CertificateVerifier {
         provider: &CryptoProvider,
     ) -> Result<CertificateVerifier, TlsError> {
         let algorithms = provider.signature_verification_algorithms;
-        let mut crls = Vec::new();
-        if let Some(crl_file) = &settings.crl_file {
-            for crl in files::crls(crl_file)? {
-                let crl = RevocationList::parse(&crl);
-                crls.push(crl.map_err(|error| files::content_error(crl_file, error))?);
-            }
-        }
+        let crls = RevocationList::read(settings.crl_file.as_ref())?;
         let names = AllowedNames::from_settings(settings);
         Ok(CertificateVerifier { trusted, crls, names, purpose, algorithms })
     }
@@ -100,7 +93,8 @@ impl CertificateVerifier {
         for der in std::iter::once(certificate).chain(intermediates) {
             // A malformed intermediate is not part of the verified path.
             let Ok(parsed) = parse_certificate(der) else { continue };
-            if self.crls.iter().any(|list| list.contains(&parsed)) {
+            let id = CertificateId::of(&parsed);
+            if self.crls.iter().any(|list| list.contains(&id)) {
                 return Err(Rejection::Revoked(parsed.raw_serial_as_string()));
             }
         }
