@@ -15,6 +15,7 @@ mod clocks;
 mod directory_watch;
 mod dns;
 mod force_new_cluster;
+mod founded_file;
 mod founding;
 mod freshness;
 mod greeting;

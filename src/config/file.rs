@@ -51,7 +51,7 @@ const RENAMED: [(&str, &str, &str); 13] = [
 
 /// Returns the option for `key` in `section`. As in etcd, the keys of `discovery-config` may be
 /// nested in a `client` section.
-fn setting_of(section: &str, key: &str) -> Option<&'static Setting> {
+pub fn setting_of(section: &str, key: &str) -> Option<&'static Setting> {
     let key = match section {
         "discovery-config" => key.strip_prefix("client.").unwrap_or(key),
         _ => key,
@@ -72,6 +72,11 @@ pub(super) fn read(
     let bytes = std::fs::read(path).map_err(|error| ConfigError::file(path, error))?;
     let text = decode(&bytes).map_err(|reason| ConfigError::file(path, reason))?;
     parse(path, &text, notices)
+}
+
+/// Checks the syntax, the keys and the types in `text`, which may be only a part of a configuration.
+pub fn check_syntax(path: &Path, text: &str) -> Result<(), ConfigError> {
+    parse(path, text, &mut Vec::new())?.0.check_syntax()
 }
 
 /// Reads the options from `text`, the contents of `path`. Also returns whether it is TOML.

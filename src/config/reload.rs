@@ -62,7 +62,7 @@ impl ConfigFile {
             if setting.is_reloadable {
                 let from = self.latest.text(option);
                 changes.extend((from != to).then_some(Change { option, from, to }));
-            } else if self.at_startup.text(option) != to {
+            } else if !setting.is_for_bootstrap && self.at_startup.text(option) != to {
                 needs_restart.push(option);
             }
         }

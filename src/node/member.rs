@@ -10,7 +10,7 @@ use super::{
     backup::{self, BackupHandle},
     boot::{self, OpenedStorage},
     dns::{BoundDns, DnsHandle},
-    founding, freshness, greeting, http_setup, machine,
+    founded_file, founding, freshness, greeting, http_setup, machine,
     ports::Ports,
     publish, reload, root_password,
     runtime::{MemberRuntime, PeerTransport},
@@ -111,6 +111,7 @@ impl<'a> RunningMember<'a> {
         actix::spawn(publish::log_availability(Arc::clone(published), config.election_timeout));
         async move {
             publishing.await?;
+            founded_file::record(&api.settings, api.published.identity.cluster_id);
             if let Some(hash) = root_password {
                 root_password::set(&api, hash).await;
             }

@@ -129,6 +129,8 @@ pub struct Setting {
     pub is_cluster_wide: bool,
     /// Whether a running member applies a new value when it reloads its configuration file.
     pub is_reloadable: bool,
+    /// Whether the option matters only to a member without data, so that a change needs no restart.
+    pub is_for_bootstrap: bool,
     /// Whether a proxy uses the option. It also uses those for TLS and logging, and `proxy-*`.
     pub is_for_proxy: bool,
     /// Whether an empty value counts as not set, as in etcd.
@@ -160,6 +162,7 @@ impl Setting {
             is_in_etcd: true,
             is_cluster_wide: false,
             is_reloadable: matches!(section, Section::Mailbox),
+            is_for_bootstrap: false,
             is_for_proxy: false,
             is_empty_unset: matches!(kind, Kind::Urls),
             is_zero_default: false,
@@ -186,6 +189,9 @@ impl Setting {
     }
     const fn reloadable(self) -> Setting {
         Setting { is_reloadable: true, ..self }
+    }
+    const fn for_bootstrap(self) -> Setting {
+        Setting { is_for_bootstrap: true, ..self }
     }
     const fn for_proxy(self) -> Setting {
         Setting { is_for_proxy: true, ..self }

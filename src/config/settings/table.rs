@@ -178,11 +178,11 @@ options! {
         pub advertise_client_urls: Vec<Url> = setting("advertise-client-urls", Kind::Urls, "http://localhost:2379",
             "Client URLs to advertise. Clients receive them in the member list.");
         setting("initial-cluster", Kind::Members, "",
-            "Members of a new cluster, such as n1=http://a:2380,n2=http://b:2380. Repeat a name to give it several URLs. Defaults to this member alone. Ignored once the member has data.").cluster_wide().for_proxy();
+            "Members of a new cluster, such as n1=http://a:2380,n2=http://b:2380. Repeat a name to give it several URLs. Defaults to this member alone. Ignored once the member has data.").cluster_wide().for_proxy().for_bootstrap();
         pub initial_cluster_state: ClusterState = setting("initial-cluster-state", Kind::Choice(&["new", "existing"]), "new",
-            "Whether to bootstrap a new cluster or join an existing one. Ignored once the member has data.");
+            "Whether to bootstrap a new cluster or join an existing one. Ignored once the member has data.").for_bootstrap();
         pub initial_cluster_token: String = setting("initial-cluster-token", Kind::Text, "etcd-cluster",
-            "Token that distinguishes this cluster's IDs from those of other clusters with the same URLs. Ignored once the member has data.").cluster_wide();
+            "Token that distinguishes this cluster's IDs from those of other clusters with the same URLs. Ignored once the member has data.").cluster_wide().for_bootstrap();
         pub strict_reconfig_check: bool = setting("strict-reconfig-check", Kind::Bool, "true",
             "Reject membership changes that could cause a loss of quorum.").cluster_wide();
         pub max_learners: usize = setting("max-learners", NUMBER, "1",
@@ -193,6 +193,8 @@ options! {
             "On a replica without a leader, serve the default reads of etcd's v3 clients from its own data, up to this age. Those reads are then not linearizable. 0s disables this.").not_in_etcd();
         pub wait_for_all_founders: bool = setting("wait-for-all-founders", Kind::Bool, "false",
             "Found a new cluster only when every initial member is running, rather than a quorum. auto-rejoin implies this.").not_in_etcd();
+        pub founded_file: Option<PathBuf> = setting("founded-file", Kind::Path, "",
+            "File outside the data directory in which the member records that its cluster has run. Once the file is not empty, wait-for-all-founders applies.").not_in_etcd().for_bootstrap();
         pub adopt_etcd_data: bool = setting("adopt-etcd-data", Kind::Bool, "false",
             "Take over etcd's data directory in place, once a quorum of the members has switched from etcd. A member with this option never founds an empty cluster. Ignored once the member has Callboard's data.").not_in_etcd();
         pub auto_rejoin: bool = setting("auto-rejoin", Kind::Bool, "false",
@@ -368,7 +370,7 @@ options! {
         pub bcrypt_cost: u32 = setting("bcrypt-cost", NUMBER, "10",
             "bcrypt cost for password hashes, from 4 to 31. Any other value selects 10.");
         pub initial_root_password_file: Option<PathBuf> = setting("initial-root-password-file", Kind::Path, "",
-            "File with the password of the user root, or its bcrypt hash. A new cluster then requires authentication from its first request. Set it on all founders. It never changes an existing cluster.").not_in_etcd();
+            "File with the password of the user root, or its bcrypt hash. A new cluster then requires authentication from its first request. Set it on all founders. It never changes an existing cluster.").not_in_etcd().for_bootstrap();
     }
 
     Tls {
