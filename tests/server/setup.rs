@@ -1,5 +1,5 @@
 //! `callboard setup` on the workstation, with members that run in place. `packaging/test` covers
-//! `setup host`.
+//! the hosts.
 
 use std::{
     env, fs,
@@ -8,6 +8,7 @@ use std::{
     process::{self, Command},
 };
 
+use callboard_common::tls::{ca, summary::CertificateSummary};
 use tempfile::TempDir;
 use test_support::{
     clock::poll,
@@ -62,6 +63,15 @@ impl Workstation {
     fn serve(&self, name: &str) -> Process {
         let script = format!("exec callboard serve --config-file prod/{name}/callboard.toml");
         Process::spawn_logged(&mut self.command(&script), self.0.path().join(format!("{name}.log")))
+    }
+
+    /// Returns the names and addresses in a member's certificate for the client port.
+    fn hosts(&self, member: &str) -> Vec<String> {
+        self.certificate(&format!("{member}/server.crt")).hosts
+    }
+
+    fn certificate(&self, file: &str) -> CertificateSummary {
+        CertificateSummary::parse(&self.read(&format!("prod/{file}"))).unwrap()
     }
 
     fn read(&self, path: &str) -> String {
@@ -194,4 +204,129 @@ fn the_files_are_valid_private_and_never_overwritten() {
         station.fails(&format!("callboard setup client {flags}"), reason);
     }
     station.fails("callboard setup host test", "name one member's directory");
+}
+
+#[test]
+fn a_directory_of_the_previous_release_keeps_its_edits() {
+    let station = Workstation::new();
+    let previous = programs::previous_release().display().to_string();
+    station.ok(&format!(
+        "set -e; '{previous}' setup cluster n1=$NET.11 n2=$NET.12 --dir prod
+        for n in 1 2; do
+            printf '[mailbox]\\r\\nraft-node = 9000 # why\\r\\n' >> prod/n$n/callboard.toml
+            callboard cert member --dir prod/client-ca --name n$n --host $NET.1$n,kv.example
+            for e in crt key; do cp prod/client-ca/member-n$n.$e prod/n$n/server.$e; done
+        done
+        sed -i 's/^cors.*/max-connections = 900/' prod/n1/callboard.toml; cp -r prod/n1 prod/n1.old"
+    ));
+    // Hosts of that release must still accept the files.
+    let config = station.read("prod/n1/callboard.toml");
+    station.ok("callboard setup renew");
+    assert_eq!(station.read("prod/n1/callboard.toml"), config);
+    let tracked = station.ok("git init --quiet && git add prod && git ls-files");
+    assert_eq!(tracked, "prod/.gitignore\nprod/cluster.toml\n");
+
+    let _members = ["n1", "n2"].map(|name| station.serve(name));
+    let report = station.ok("callboard setup member n3=$NET.13");
+    assert!(report.contains("only for other members: cors, max-connections"), "{report}");
+    assert!(station.read("prod/n3/callboard.toml").contains("raft-node = 9000"));
+    assert!(["n1", "n3"].iter().all(|name| station.hosts(name).contains(&"kv.example".into())));
+
+    station.ok("sed -i 's/9000/9001/; s/kv.example/lb.example/' prod/cluster.toml");
+    station.ok("sed -i s/9000/9002/ prod/n2/callboard.toml");
+    station.fails("callboard setup apply --no-ssh", "mailbox-raft-node has been changed both in");
+    station.ok("sed -i s/9002/9001/ prod/n2/callboard.toml; callboard setup apply --no-ssh");
+    assert!(station.read("prod/n1/callboard.toml").contains("raft-node = 9001 # why"));
+    assert_eq!(station.hosts("n1")[..2], ["lb.example", "localhost"]);
+    station.ok(&format!("'{previous}' serve --check-config --config-file prod/n1/callboard.toml"));
+}
+
+#[test]
+fn files_that_do_not_fit_together_are_not_written() {
+    let station = Workstation::new();
+    station
+        .ok("callboard setup cluster n1=$NET.21 n2=$NET.22 --days 90 --dir prod; cp -r prod good");
+    station.ok("callboard setup cluster n1=$NET.21 --dir other");
+    for (mistake, reason) in [
+        ("cp other/client-ca/ca.key prod/client-ca", "does not match"),
+        ("cp other/client-ca/ca.* prod/client-ca", "does not have the CA"),
+        ("cp other/n1/peer-ca.crt prod/n2", "does not have the CA"),
+        ("cp other/n1/server.* prod/n1", "is from another CA"),
+        ("rm prod/n2/callboard.toml; mkdir prod/n2/callboard.toml", "cannot update prod/n2"),
+        ("mkdir prod/n2/server.crt.new", "n2/server.crt"),
+        ("sed -i '/^.options.$/a election-timeout = 1' prod/cluster.toml", "election-timeout"),
+    ] {
+        station.ok(&format!("{mistake}; cp -r prod before"));
+        station.fails("callboard setup renew", reason);
+        station.ok("diff -r before prod && rm -r before prod && cp -r good prod");
+    }
+    station.ok("callboard setup renew && callboard setup renew n2 --days 7");
+    for (file, days) in [("n1/peer.crt", 90), ("admin/client.crt", 90), ("n2/server.crt", 7)] {
+        let CertificateSummary { not_before, not_after, .. } = station.certificate(file);
+        assert_eq!((not_after - not_before) / 86_400, days, "{file}");
+    }
+}
+
+#[test]
+fn two_founders_start_a_cluster_only_once() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.31 n2=$NET.32 n3=$NET.33 --dir prod");
+    let members = ["n1", "n2"].map(|name| station.serve(name));
+    station.eventually("grep 'ready to serve' n1.log && grep 'ready to serve' n2.log");
+    drop(members);
+    station.ok("rm -r n?.etcd n?.log");
+    let _members = ["n1", "n2"].map(|name| station.serve(name));
+    station.eventually("grep 'needs all of them' n1.log && grep 'needs all of them' n2.log");
+}
+
+#[test]
+fn withdrawn_credentials_stay_invalid() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.41 --dir prod");
+    let _member = station.serve("n1");
+    let logins = |user: &str, dir: &str| {
+        [
+            format!("--cert {dir}/client.crt --key {dir}/client.key"),
+            format!("-u {user}:$(cat {dir}/password)"),
+        ]
+        .map(|flags| status_is(404, 41, "/kv/app/a", &flags))
+    };
+    let create = "callboard setup client web --read /app/";
+    station.ok(create);
+    for (user, dir, withdrawal) in [
+        ("web", "users/web", "callboard user delete web"),
+        ("web", "users/web", "callboard user delete web && rm -r prod/users/web"),
+        ("web", "users/web", "callboard setup renew web && callboard setup revoke web --no-ssh"),
+        ("root", "admin", "callboard setup revoke root --no-ssh"),
+    ] {
+        station.ok(&format!("rm -rf leaked; cp -r prod/{dir} leaked; {withdrawal} && {create}"));
+        for (leaked, new) in logins(user, "leaked").iter().zip(logins(user, &format!("prod/{dir}")))
+        {
+            station.eventually(&format!("! {leaked}"));
+            station.eventually(&new);
+        }
+    }
+    station.ok(&format!(
+        "cp -r prod/users/web kept; callboard user delete web; {create} --keep-credentials"
+    ));
+    station.eventually(&logins("web", "kept").join(" && "));
+    station.fails("callboard setup admin web", "an application's user");
+    station.fails("callboard setup revoke n1 --no-ssh", "is a member of the cluster");
+}
+
+#[test]
+fn apply_renews_an_expired_certificate() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.51 --dir prod");
+    let [certificate, key] =
+        ["crt", "key"].map(|it| station.read(&format!("prod/client-ca/ca.{it}")));
+    let past = ca::Validity { now: 1_700_000_000, days: 30 };
+    let ca = ca::CertificateAndKey { certificate, key };
+    let expired = ca::issue_member(&ca, "member n1", &station.hosts("n1"), past).unwrap();
+    fs::write(station.0.path().join("prod/n1/server.crt"), expired.certificate).unwrap();
+    fs::write(station.0.path().join("prod/n1/server.key"), expired.key).unwrap();
+    let (_member, peer) = (station.serve("n1"), station.certificate("n1/peer.crt"));
+    station.ok("callboard setup apply --no-ssh");
+    station.eventually("callboard put a b");
+    assert_eq!(station.certificate("n1/peer.crt"), peer);
 }

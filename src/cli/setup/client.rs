@@ -11,26 +11,21 @@ use callboard_client::{
             authpb::{Permission, permission::Type},
             etcdserverpb::{
                 AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
-                AuthRoleListRequest, AuthStatusRequest, AuthUserAddRequest,
-                AuthUserGrantRoleRequest, AuthUserListRequest, AuthenticateRequest, RangeRequest,
+                AuthRoleListRequest, RangeRequest,
             },
         },
-        server_error::ServerErrorKind,
     },
-    settings::Environment,
 };
 use callboard_common::percent::encode_path;
 
 use super::{
     connection::Connection,
-    directory::{ClusterDir, DirectoryArgs},
-    files::{self, PUBLIC, quoted},
-    names::parse_name,
+    console::Console,
+    credentials::{CredentialArgs, PreparedUser, unless_exists},
+    directory::user_dir,
+    files::{PUBLIC, quoted},
 };
-use crate::{
-    command::prefix_range_end,
-    storage::mvcc::auth::{GUEST, ROOT},
-};
+use crate::command::prefix_range_end;
 
 /// Create an application's user, with a role, a certificate and a password
 ///
@@ -51,57 +46,33 @@ pub(super) struct ClientArgs {
     #[arg(long, value_name = "PREFIX", group = "access")]
     write: Vec<String>,
     #[command(flatten)]
-    directory: DirectoryArgs,
+    credentials: CredentialArgs,
 }
 
-pub(super) fn run(
-    args: &ClientArgs,
-    environment: &Environment,
-) -> Result<Vec<String>, CommandError> {
-    let name = parse_name(&args.name)?;
-    if [ROOT, GUEST].contains(&name.as_str()) {
-        let message = format!("the role {name} has a special meaning; choose another name");
-        return Err(CommandError::input(message));
-    }
+pub(super) fn run(args: &ClientArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
     let mut grants = grants(args)?;
-    let dir = ClusterDir::find(&args.directory, environment)?;
-    let (endpoints, user_dir) = (dir.endpoints(environment)?, dir.user_dir(&name));
-    let root = Connection::new(&dir, ROOT, &endpoints)?;
-    let is_auth_enabled = root.first_call(AuthStatusRequest {})?.enabled;
-
-    // The files come first, so that an interrupted run can be repeated.
-    let is_repeated = dir.users()?.contains(&name);
-    let password = if is_repeated {
-        files::read(&user_dir.join("password"))?.trim_end_matches('\n').to_owned()
-    } else {
-        require_unused(&root, &name)?;
-        dir.write_user(&name)?
-    };
-    keep_write_access(&root, &name, &mut grants)?;
-    create_user(&root, &name, &password, &grants)?;
-    files::write(&user_dir.join("etag"), "\"0\"\n", PUBLIC)?;
+    let mut prepared = PreparedUser::prepare(&args.name, &args.credentials, console)?;
+    let (name, user_dir) = (prepared.name.clone(), user_dir(&prepared.name));
+    keep_write_access(&prepared.root, &name, &mut grants)?;
+    create_role(&prepared.root, &name, &grants)?;
+    prepared.dir.files.write(&format!("{user_dir}/etag"), "\"0\"\n", PUBLIC);
+    prepared.create(&name, console)?;
 
     let prefix = args.read.iter().chain(&args.write).next().map_or("", |prefix| prefix.trim());
-    let user = Connection::new(&dir, &name, &endpoints)?;
+    let user = Connection::new(&prepared.dir, &name, &[prepared.root.endpoint().to_owned()])?;
     let (key, range_end) = (prefix.to_owned().into(), prefix_range_end(prefix.as_bytes()).into());
     user.call(RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() })?;
 
-    let verb = if is_repeated { "Updated" } else { "Created" };
-    let mut report = vec![format!("{verb} the user and the role {name}:")];
+    let verb = if prepared.is_repeated { "Updated" } else { "Created" };
+    console.print(format!("{verb} the user and the role {name}:"));
     for (prefix, access) in &grants {
         let access = if *access == Type::Read { "read" } else { "read and write" };
         let note = if prefix.ends_with('/') { "" } else { &format!(", such as {prefix}2") };
-        report.push(format!("  may {access} the keys that start with {prefix}{note}"));
+        console.print(format!("  may {access} the keys that start with {prefix}{note}"));
     }
-    let verb = if is_repeated { "Kept" } else { "Wrote" };
-    report.push(format!("{verb} its certificate and password in {}.", user_dir.display()));
-    if !is_auth_enabled {
-        report.push("Warning: authentication is disabled; run `callboard auth enable`.".to_owned());
-    } else if is_repeated && root.call(AuthenticateRequest { name, password }).is_err() {
-        report.push("Warning: the cluster no longer accepts that password.".to_owned());
-    }
-    let file = |name: &str| quoted(&user_dir.join(name));
-    report.extend([
+    prepared.print_credentials(console)?;
+    let file = |name: &str| quoted(&prepared.dir.files.path.join(&user_dir).join(name));
+    console.print_all([
         "\nThis poll returns the keys. Each time you repeat it, it waits until they change:".to_owned(),
         format!(
             "  curl -sS --cacert {} --cert {} --key {} \\\n    --etag-compare {tag} --etag-save {tag} \\\n    {}",
@@ -112,7 +83,7 @@ pub(super) fn run(
             tag = file("etag"),
         ),
     ]);
-    Ok(report)
+    Ok(())
 }
 
 /// Returns the access to each prefix.
@@ -130,21 +101,6 @@ fn grants(args: &ClientArgs) -> Result<BTreeMap<&str, Type>, CommandError> {
         return Err(CommandError::input(format!("invalid prefix {prefix:?}: {reason}")));
     }
     Ok(grants)
-}
-
-/// Fails if the name is taken, because the new credentials would get the permissions that go with it.
-fn require_unused(root: &Connection, name: &str) -> Result<(), CommandError> {
-    let users = root.call(AuthUserListRequest {})?.users;
-    let roles = root.call(AuthRoleListRequest {})?.roles;
-    for (kind, names) in [("user", users), ("role", roles)] {
-        if names.iter().any(|taken| taken == name) {
-            return Err(CommandError::failure(format!("the {kind} {name} already exists"))
-                .with_hint(format!(
-                    "choose another name, or run `callboard {kind} delete {name}`"
-                )));
-        }
-    }
-    Ok(())
 }
 
 /// Widens the grants for prefixes that the role may already write, because a grant replaces the
@@ -168,10 +124,9 @@ fn keep_write_access(
     Ok(())
 }
 
-fn create_user(
+fn create_role(
     root: &Connection,
     name: &str,
-    password: &str,
     grants: &BTreeMap<&str, Type>,
 ) -> Result<(), RpcError> {
     let name = || name.to_owned();
@@ -182,16 +137,7 @@ fn create_user(
         let perm = Some(Permission { perm_type: (*access).into(), key, range_end });
         root.call(AuthRoleGrantPermissionRequest { name: name(), perm })?;
     }
-    let password = password.to_owned();
-    unless_exists(root.call(AuthUserAddRequest { name: name(), password, ..Default::default() }))?;
-    root.call(AuthUserGrantRoleRequest { user: name(), role: name() }).map(drop)
-}
-
-fn unless_exists<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
-    match response {
-        Err(error) if !error.is(ServerErrorKind::Exists) => Err(error),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Returns the URL that polls the keys with `prefix`.

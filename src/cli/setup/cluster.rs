@@ -6,20 +6,16 @@ use callboard_client::{
     error::CommandError,
     input::quoting::shell_quoted,
     saved_contexts::{ContextFiles, SavedContexts},
-    settings::Environment,
 };
 
 use super::{
-    directory::{ClusterDir, directory_of, random_word, resolved},
-    files::{self, PRIVATE, quoted},
-    member_files::{self, CONFIG, Entry, ROOT_HASH},
-    names::MemberAddress,
+    console::Console,
+    directory::{ClusterDir, Founding, Renewal, ValidityArgs, directory_of, random_word},
+    files::resolved,
+    member_files::CONFIG,
+    names::{MemberAddress, normalized_host},
 };
-use crate::{
-    config::Config,
-    identity::{cluster_id, member_id, secured_founder_id},
-    storage::mvcc::auth::ROOT,
-};
+use crate::{config::Config, storage::mvcc::auth::ROOT};
 
 /// Write the CAs, certificates and configuration files of a new cluster
 ///
@@ -36,28 +32,33 @@ pub(super) struct ClusterArgs {
     /// The directory to create. It holds the CAs' keys, so keep it private
     #[arg(long)]
     dir: PathBuf,
+    /// Further names for every member's certificate, such as that of a load balancer
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    names: Vec<String>,
+    #[command(flatten)]
+    validity: ValidityArgs,
 }
 
-pub(super) fn run(
-    args: &ClusterArgs,
-    environment: &Environment,
-) -> Result<Vec<String>, CommandError> {
+pub(super) fn run(args: &ClusterArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+    let environment = console.environment;
     let founders = MemberAddress::parse_founders(&args.members)?;
     let contexts = ContextFiles::find(environment);
     let saved = contexts.as_ref().map(ContextFiles::load).transpose()?.unwrap_or_default();
     let name = context_name(&args.dir, &saved)?;
 
-    let dir = ClusterDir::create(&args.dir)?;
-    write_founders(&dir, &founders)
-        .map_err(|error| error.with_hint("the directory is incomplete; delete it"))?;
+    let mut dir = ClusterDir::create(&args.dir)?;
+    describe(&mut dir, &founders, args)?;
+    dir.save(console)?;
 
     let names: Vec<String> = founders.iter().map(|it| format!("{}/", it.name)).collect();
     let mut report = vec![
         format!(
             "Wrote {}, with certificates that are valid for {} days:",
-            dir.path.display(),
-            dir.validity.days
+            args.dir.display(),
+            dir.validity_days(None)
         ),
+        "  cluster.toml: the members and their options; the only file to edit, or to put in git"
+            .to_owned(),
         "  client-ca/ peer-ca/: the two CAs, which stay on this machine".to_owned(),
         "  admin/: the certificate and password of the user root".to_owned(),
         format!("  {}: each member's {CONFIG} and certificates", names.join(" ")),
@@ -66,9 +67,7 @@ pub(super) fn run(
         Some(files) => save_context(&dir, &founders, &name, &files, saved),
         None => Err(CommandError::failure("HOME is not set")),
     };
-    let (line, is_current) =
-        saved.unwrap_or_else(|error| (format!("Could not save a context: {error}"), false));
-    report.push(line);
+    report.push(saved.unwrap_or_else(|error| format!("Could not save a context: {error}")));
     if founders.len().is_multiple_of(2) {
         let fewer = founders.len() - 1;
         report.push(format!(
@@ -77,18 +76,19 @@ pub(super) fn run(
         ));
     }
     report.push("\nInstall Callboard on each host, and start the members:".to_owned());
-    report.extend(founders.iter().flat_map(|it| dir.host_commands(&it.name, &it.host)));
-    let flag = if is_current { String::new() } else { format!(" --dir {}", quoted(&dir.path)) };
+    report.extend(dir.installation_commands(&founders, environment));
+    let flag = dir.selecting_flag(environment);
     report.extend([
         "Then create a user for an application:".to_owned(),
         format!("  callboard setup client web --read /app/{flag}"),
         format!(
             "The dashboard will be at {}/ui/. Sign in as root, with the password in {}.",
             founders[0].client_url(),
-            dir.user_dir(ROOT).join("password").display()
+            dir.files.shown("admin/password")
         ),
     ]);
-    Ok(report)
+    console.print_all(report);
+    Ok(())
 }
 
 /// Returns the name of the cluster's context. Fails if another cluster has it.
@@ -107,31 +107,38 @@ fn context_name(dir: &Path, saved: &SavedContexts) -> Result<String, CommandErro
     }
 }
 
-fn write_founders(dir: &ClusterDir, founders: &[MemberAddress]) -> Result<(), CommandError> {
-    // The hosts get only the hash, so that their files do not reveal the password.
-    let hash = bcrypt::hash(dir.write_user(ROOT)?, Config::default().bcrypt_cost)
-        .map_err(|error| CommandError::failure(format!("cannot hash the password: {error}")))?;
-    let token = random_word();
-    let members: Vec<_> = founders.iter().map(|it| (it.name.clone(), it.peer_url())).collect();
-    let ids = founders.iter().map(|it| secured_founder_id(member_id(&[it.peer_url()], &token)));
-    let cluster = cluster_id(&ids.collect::<Vec<_>>());
-    for founder in founders {
-        let config = member_files::config(founder, &members, &Entry::Founder { token: &token });
-        dir.write_member(founder, cluster, &config)?;
-        files::write(&dir.path.join(&founder.name).join(ROOT_HASH), &format!("{hash}\n"), PRIVATE)?;
+fn describe(
+    dir: &mut ClusterDir,
+    founders: &[MemberAddress],
+    args: &ClusterArgs,
+) -> Result<(), CommandError> {
+    if let Some(days) = args.validity.days {
+        dir.description.set_days(days);
     }
-    Ok(())
+    for name in &args.names {
+        dir.description.add_name(None, &normalized_host(name));
+    }
+    for founder in founders {
+        dir.place_member(founder);
+    }
+    // The hosts get only the hash, so that their files do not reveal the password.
+    let root_password_hash =
+        bcrypt::hash(dir.write_user(ROOT, None)?, Config::default().bcrypt_cost)
+            .map_err(|error| CommandError::failure(format!("cannot hash the password: {error}")))?;
+    dir.state.founding = Some(Founding { token: random_word(), root_password_hash });
+    dir.refresh_members(founders, Renewal::IfNeeded);
+    dir.check(|_| true)
 }
 
-/// Saves the administrator's context. Returns a line for the report, and whether the context is the
-/// current one. It does not displace another, to which the user's next command may be meant to go.
+/// Saves the administrator's context, and returns a line for the report. It does not displace
+/// another context, to which the user's next command may be meant to go.
 fn save_context(
     dir: &ClusterDir,
     founders: &[MemberAddress],
     name: &str,
     files: &ContextFiles,
     mut saved: SavedContexts,
-) -> Result<(String, bool), CommandError> {
+) -> Result<String, CommandError> {
     let endpoints = founders.iter().map(MemberAddress::client_url).collect();
     saved.contexts.insert(name.to_owned(), dir.context(ROOT, endpoints)?);
     let is_current = saved.current.get_or_insert_with(|| name.to_owned()) == name;
@@ -142,5 +149,5 @@ fn save_context(
         format!("`callboard context use {}` switches to it.", shell_quoted(name))
     };
     let path = files.contexts_path();
-    Ok((format!("Saved the context {name} in {}. {next}", path.display()), is_current))
+    Ok(format!("Saved the context {name} in {}. {next}", path.display()))
 }

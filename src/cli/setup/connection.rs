@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_client::{
     error::CommandError,
-    rpc::{RpcError, api::Rpc, client::Client},
+    rpc::{RpcError, api::Rpc, client::Client, server_error::ServerErrorKind},
     settings::GlobalArgs,
 };
 use clap::Parser;
@@ -18,7 +18,7 @@ use super::directory::ClusterDir;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is repeated. Members that have just started need an election, and accept a
-/// new member only after five seconds.
+/// new member only after five seconds, and once the previous one has been promoted.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -26,6 +26,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 struct DefaultOptions {
     #[command(flatten)]
     global: GlobalArgs,
+}
+
+pub(super) fn runtime() -> Result<Runtime, CommandError> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| CommandError::io("cannot start", &error))
 }
 
 /// A blocking gRPC client that acts as one of the users in the directory.
@@ -39,8 +44,7 @@ impl Connection {
     pub fn new(dir: &ClusterDir, user: &str, endpoints: &[String]) -> Result<Self, CommandError> {
         let mut options = DefaultOptions::parse_from(["callboard"]).global;
         dir.context(user, endpoints.to_vec())?.complete(&mut options)?;
-        let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| CommandError::io("cannot start", &error))?;
+        let runtime = runtime()?;
         let client = runtime.block_on(async { Client::new(&options, endpoints.to_vec(), None) })?;
         Ok(Connection { client, runtime })
     }
@@ -51,12 +55,17 @@ impl Connection {
             let deadline = Instant::now() + RETRY_TIMEOUT;
             loop {
                 match self.client.call(request.clone(), CALL_TIMEOUT).await {
-                    Err(error) if error.is_temporary() && Instant::now() < deadline => {}
+                    Err(error) if may_pass(&error) && Instant::now() < deadline => {}
                     response => return response,
                 }
                 sleep(RETRY_DELAY).await;
             }
         })
+    }
+
+    /// Sends a request without repeating it.
+    pub fn call_once<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
+        self.runtime.block_on(self.client.call(request, CALL_TIMEOUT))
     }
 
     /// Sends a command's first request. An error says what the command needs.
@@ -71,4 +80,8 @@ impl Connection {
     pub fn endpoint(&self) -> &str {
         self.client.current_endpoint()
     }
+}
+
+fn may_pass(error: &RpcError) -> bool {
+    error.is_temporary() || error.is(ServerErrorKind::TooManyLearners)
 }

@@ -1,18 +1,16 @@
 //! Reads and writes the files of `setup`. Errors name the file.
 
 use std::{
-    fs::{self, Permissions},
+    collections::BTreeSet,
+    fs::{self, File, Permissions, TryLockError},
     io::{self, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown},
-    path::Path,
+    path::{self, Path, PathBuf},
 };
 
 use callboard_client::{error::CommandError, input::quoting::shell_quoted};
 
-use crate::{
-    config::decode_text,
-    tls::{KeyPairFiles, ca::CertificateAndKey},
-};
+use crate::config::decode_text;
 
 /// The mode of a file that only its owner may read.
 pub(super) const PRIVATE: u32 = 0o600;
@@ -33,51 +31,76 @@ pub(super) fn read_if_exists(path: &Path) -> Result<Option<String>, CommandError
     decode_text(&bytes).map(Some).ok_or_else(not_text)
 }
 
-pub(super) fn read(path: &Path) -> Result<String, CommandError> {
-    read_if_exists(path)?
-        .ok_or_else(|| CommandError::input(format!("{} is missing", path.display())))
-}
-
 /// Creates a directory and its parents, for their owner alone.
 pub(super) fn create_dir(path: &Path) -> Result<(), CommandError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path))
 }
 
-/// Creates or atomically replaces a file. The umask does not apply.
-pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
-    write_for_group(path, text, mode, None)
+/// Locks a directory against other `setup` commands until the result is dropped.
+pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
+    let file = open(dir)?;
+    if let Err(TryLockError::WouldBlock) = file.try_lock() {
+        eprintln!("Waiting for another `callboard setup` command in {}.", dir.display());
+        file.lock().map_err(failed(dir))?;
+    }
+    Ok(file) // some network file systems cannot lock a directory
 }
 
-/// Like [`write()`], and gives the file to `group`.
-pub(super) fn write_for_group(
-    path: &Path,
-    text: &str,
-    mode: u32,
-    group: Option<u32>,
-) -> Result<(), CommandError> {
-    let temporary = path.with_added_extension("new");
-    let write = || {
-        _ = fs::remove_file(&temporary); // left by an interrupted run
-        let mut file =
-            fs::OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(&temporary)?;
-        fchown(&file, None, group)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
+fn open(path: &Path) -> Result<File, CommandError> {
+    fs::OpenOptions::new().read(true).open(path).map_err(failed(path))
+}
+
+/// A file to create or replace. The umask does not apply.
+pub(super) struct NewFile<'a> {
+    pub path: PathBuf,
+    pub text: &'a str,
+    pub mode: u32,
+    /// The user and the group, which apply as far as this process may set them.
+    pub owner: (u32, u32),
+}
+
+/// Writes all files under temporary names, and then renames them in order. An error such as a full
+/// disk thus replaces none.
+pub(super) fn write_all(files: &[NewFile<'_>]) -> Result<(), CommandError> {
+    let temporary = |file: &NewFile<'_>| file.path.with_added_extension("new");
+    let write = |new: &NewFile<'_>| {
+        _ = fs::remove_file(temporary(new)); // left by an interrupted run
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(PRIVATE)
+            .open(temporary(new))?;
+        _ = fchown(&file, Some(new.owner.0), Some(new.owner.1));
+        file.set_permissions(Permissions::from_mode(new.mode))?;
+        file.write_all(new.text.as_bytes())?;
+        file.sync_all()
     };
-    write().map_err(failed(path))
+    if let Err(error) = files.iter().try_for_each(|it| write(it).map_err(failed(&it.path))) {
+        for file in files {
+            _ = fs::remove_file(temporary(file));
+        }
+        return Err(error);
+    }
+    for file in files {
+        fs::rename(temporary(file), &file.path).map_err(failed(&file.path))?;
+    }
+    let dirs: BTreeSet<_> = files.iter().filter_map(|file| file.path.parent()).collect();
+    dirs.into_iter().try_for_each(|dir| open(dir)?.sync_all().map_err(failed(dir)))
 }
 
-/// Creates or replaces `STEM.crt` and `STEM.key` in `dir`.
-pub(super) fn write_pair(
-    dir: &Path,
-    stem: &str,
-    pair: &CertificateAndKey,
-) -> Result<(), CommandError> {
-    let [cert, key] = ["crt", "key"].map(|extension| dir.join(format!("{stem}.{extension}")));
-    let files = KeyPairFiles { cert: (&cert, &pair.certificate), key: (&key, &pair.key) };
-    files.replace().map_err(|error| CommandError::failure(error.to_string()))
+/// Removes a file or a directory, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), CommandError> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns an absolute path without symbolic links, even if its last component does not exist.
+pub(super) fn resolved(path: &Path) -> Result<PathBuf, CommandError> {
+    let absolute = path::absolute(path).map_err(failed(path))?;
+    let in_parent = || Some(absolute.parent()?.canonicalize().ok()?.join(absolute.file_name()?));
+    Ok(absolute.canonicalize().ok().or_else(in_parent).unwrap_or_else(|| absolute.clone()))
 }
 
 /// Returns a path as one word of a shell command, which is not taken for a flag or a remote host.

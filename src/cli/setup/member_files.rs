@@ -1,86 +1,140 @@
-//! The contents of a member's directory: its configuration, and the names of the other files.
+//! The files in a member's directory, which is all that its host gets.
 
-use super::names::MemberAddress;
+use std::{collections::BTreeMap, path::Path};
+
+use callboard_client::error::CommandError;
+use serde::{Deserialize, Serialize};
+
+use super::options::{OptionsFile, relative_files};
 
 pub(super) const CONFIG: &str = "callboard.toml";
-/// The ID of the member's cluster, by which `setup host` recognizes its data.
+/// The ID of the member's cluster, by which a host recognizes its data.
 pub(super) const CLUSTER_ID: &str = "cluster-id";
 /// The hash of root's first password. Only founders have it.
 pub(super) const ROOT_HASH: &str = "root-password-hash";
-pub(super) const CLIENT_CA: &str = "client-ca.crt";
-pub(super) const PEER_CA: &str = "peer-ca.crt";
-/// The stem of the certificate and key for the client port.
-pub(super) const SERVER: &str = "server";
-/// The stem of the certificate and key for the connections between members.
-pub(super) const PEER: &str = "peer";
+/// A founder's `founded-file`, which the member writes too.
+pub(super) const FOUNDED: &str = "founded";
+/// Optional variables for the service.
+pub(super) const ENVIRONMENT: &str = "environment";
 
-/// All files except the configuration. A key precedes its certificate.
-pub(super) const OTHERS: [&str; 8] =
-    [CLIENT_CA, PEER_CA, "server.key", "server.crt", "peer.key", "peer.crt", ROOT_HASH, CLUSTER_ID];
-
-/// How a member gets into its cluster.
-pub(super) enum Entry<'a> {
-    Founder { token: &'a str },
-    Added,
+/// One of a member's two ports. Each has a CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Port {
+    /// The CA of the client port, and of the users' certificates
+    Client,
+    /// The CA of the connections between members
+    Peer,
 }
 
-/// Returns a member's configuration. `initial_cluster` has the names and peer URLs of the members.
-pub(super) fn config(
-    member: &MemberAddress,
-    initial_cluster: &[(String, String)],
-    entry: &Entry<'_>,
-) -> String {
-    let quoted = |text: &str| toml::Value::from(text).to_string();
-    let name = quoted(&member.name);
-    let [listen_client, listen_peer] = member.listen_urls().map(|url| quoted(&url));
-    let [client, peer] = [member.client_url(), member.peer_url()].map(|url| quoted(&url));
-    let members = initial_cluster.iter().map(|(name, url)| format!("{name}={url}"));
-    let members = quoted(&members.collect::<Vec<_>>().join(","));
-    let entry = match entry {
-        Entry::Founder { token } => format!(
-            "initial-cluster-token = {}\ninitial-root-password-file = \"{ROOT_HASH}\"",
-            quoted(token)
-        ),
-        Entry::Added => "initial-cluster-state = \"existing\"".to_owned(),
-    };
-    format!(
-        r#"# Written by `callboard setup`, and yours to edit. `callboard help serve` lists all options.
+/// The names of a port's TLS files.
+pub(super) struct TlsFiles {
+    pub ca: &'static str,
+    pub key: &'static str,
+    pub certificate: &'static str,
+    pub crl: &'static str,
+}
 
-# Flags and variables set the other options, such as data-dir. Paths start at this file's directory.
-merge-with-flags = true
-config-relative-paths = true
+impl Port {
+    pub const ALL: [Port; 2] = [Port::Client, Port::Peer];
 
-name = {name}
-listen-client-urls = {listen_client}
-advertise-client-urls = {client}
-listen-peer-urls = {listen_peer}
-initial-advertise-peer-urls = {peer}
+    pub fn name(self) -> &'static str {
+        match self {
+            Port::Client => "client",
+            Port::Peer => "peer",
+        }
+    }
 
-# These apply only while the member has no data.
-initial-cluster = {members}
-{entry}
+    pub fn files(self) -> TlsFiles {
+        let [ca, key, certificate, crl] = self.file_names();
+        TlsFiles { ca, key, certificate, crl }
+    }
 
-# An added member gets its vote once it has caught up.
-promote-learners = true
+    pub fn file_names(self) -> [&'static str; 4] {
+        match self {
+            Port::Client => ["client-ca.crt", "server.key", "server.crt", "client.crl"],
+            Port::Peer => ["peer-ca.crt", "peer.key", "peer.crt", "peer.crl"],
+        }
+    }
+}
 
-# Clients log in with a certificate or a password. Web pages of other origins are rejected.
-cert-file = "{SERVER}.crt"
-key-file = "{SERVER}.key"
-trusted-ca-file = "{CLIENT_CA}"
-client-cert-auth = true
-client-cert-optional = true
-cors = "none"
+pub(super) fn is_tls_file(name: &str) -> bool {
+    Port::ALL.iter().any(|port| port.file_names().contains(&name))
+}
 
-# Only members have certificates from this CA. They may connect from any of their addresses.
-peer-cert-file = "{PEER}.crt"
-peer-key-file = "{PEER}.key"
-peer-trusted-ca-file = "{PEER_CA}"
-peer-client-cert-auth = true
-peer-skip-client-san-verification = true
+/// Returns whether a file comes from `setup` rather than from the user.
+pub(super) fn is_generated(name: &str) -> bool {
+    is_tls_file(name) || [CLUSTER_ID, ROOT_HASH, FOUNDED].contains(&name)
+}
 
-# Mailbox sizes, which `systemctl reload callboard` applies. This table must come last.
-#[mailbox]
-#raft-node = 8192
-"#
-    )
+/// Returns whether a file can be installed next to the others. That excludes the CAs' keys.
+pub(super) fn is_plain_name(name: &str) -> bool {
+    !name.contains('/') && !name.starts_with('.') && !name.contains(".toml")
+}
+
+/// The contents of a member's directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MemberFiles {
+    pub config: String,
+    /// The other files, by name.
+    pub others: BTreeMap<String, String>,
+}
+
+impl MemberFiles {
+    /// Collects the files of `dir` with `read`, which takes a file's name.
+    pub fn collect(
+        dir: &Path,
+        read: impl Fn(&str) -> Result<Option<String>, CommandError>,
+    ) -> Result<MemberFiles, CommandError> {
+        let require = |name| {
+            read(name)?.ok_or_else(|| {
+                CommandError::input(format!("{} is missing", dir.join(name).display())).with_hint(
+                    "name one member's directory, copied as a whole from `setup cluster`",
+                )
+            })
+        };
+        let config = require(CONFIG)?;
+        let mut others = BTreeMap::from([(CLUSTER_ID.to_owned(), require(CLUSTER_ID)?)]);
+        for name in Port::ALL.into_iter().flat_map(Port::file_names).chain([ENVIRONMENT]) {
+            others.extend(read(name)?.map(|text| (name.to_owned(), text)));
+        }
+        let options = OptionsFile::parse(&dir.join(CONFIG), &config)?.options;
+        for (option, name) in relative_files(&options) {
+            let text = match name {
+                FOUNDED => Some(read(name)?.unwrap_or_default()),
+                _ if is_generated(name) => Some(require(name)?),
+                _ if is_plain_name(name) => read(name)?,
+                _ => None,
+            };
+            let missing = || {
+                CommandError::input(format!("{option} names {name}, which is not installed"))
+                    .with_hint(
+                        "put the file next to cluster.toml, or give its absolute path on the host",
+                    )
+            };
+            others.insert(name.to_owned(), text.ok_or_else(missing)?);
+        }
+        Ok(MemberFiles { config, others })
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        self.others.get(CLUSTER_ID).map_or("", |text| text.trim())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_would_be_missing_on_the_host_is_found() {
+        for (config, is_complete) in [
+            ("cert-file = '/etc/a.crt'\nkey-file = ''\ndata-dir = 'missing'", true),
+            ("backup-key-file = 'backup.key'", true),
+            ("client-crl-file = 'missing'", false),
+            ("key-file = '../client-ca/ca.key'", false),
+        ] {
+            let read = |name: &str| Ok((name != "missing").then(|| config.to_owned()));
+            assert_eq!(MemberFiles::collect(Path::new(""), read).is_ok(), is_complete, "{config}");
+        }
+    }
 }

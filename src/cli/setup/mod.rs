@@ -1,22 +1,33 @@
-//! `callboard setup`: writes the files of a secure cluster, installs them on its hosts, and creates
-//! the users of applications.
+//! `callboard setup`: describes a secure cluster in one directory, and keeps its hosts up to date.
 //!
-//! Each subcommand returns a report of what it has written, and of the next step.
+//! [`directory`] derives the members' files from the description. [`rollout`] takes them to the hosts,
+//! where [`host`] installs them. The running cluster decides who is a member: see [`running_cluster`].
 
+mod admin;
+mod apply;
 mod client;
 mod cluster;
 mod connection;
+mod console;
+mod credentials;
 mod directory;
 mod files;
 mod host;
 mod member;
 mod member_files;
 mod names;
+mod options;
+mod protocol;
 mod renew;
-mod service;
+mod replace_ca;
+mod revoke;
+mod rollout;
+mod running_cluster;
+mod users;
 
 use callboard_client::settings::Environment;
 
+use self::console::{Console, explained};
 use super::{StdStreams, ToolResult};
 
 /// Set up a cluster with TLS and authentication, its hosts and its users
@@ -24,8 +35,7 @@ use super::{StdStreams, ToolResult};
 #[command(disable_help_subcommand = true, arg_required_else_help = false)]
 #[command(after_help = "Examples:
   callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod
-  scp -r prod/n1 10.0.0.1:                    # for each host
-  ssh 10.0.0.1 sudo callboard setup host n1   # for each host
+  callboard setup apply
   callboard setup client web --read /app/")]
 pub(super) struct SetupArgs {
     #[command(subcommand)]
@@ -35,10 +45,17 @@ pub(super) struct SetupArgs {
 #[derive(clap::Subcommand)]
 enum SetupCommand {
     Cluster(cluster::ClusterArgs),
-    Host(host::HostArgs),
+    Apply(apply::ApplyArgs),
     Client(client::ClientArgs),
+    Admin(admin::AdminArgs),
     Member(member::MemberArgs),
     Renew(renew::RenewArgs),
+    Revoke(revoke::RevokeArgs),
+    ReplaceCa(replace_ca::ReplaceCaArgs),
+    Host(host::HostArgs),
+    /// Carry out one request of `setup apply` on a host
+    #[command(hide = true)]
+    Agent,
 }
 
 pub(super) fn run(
@@ -46,16 +63,19 @@ pub(super) fn run(
     environment: &Environment,
     streams: &mut StdStreams<'_>,
 ) -> ToolResult {
-    let report = match args.command {
-        SetupCommand::Cluster(args) => cluster::run(&args, environment),
-        SetupCommand::Host(args) => host::run(&args),
-        SetupCommand::Client(args) => client::run(&args, environment),
-        SetupCommand::Member(args) => member::run(&args, environment),
-        SetupCommand::Renew(args) => renew::run(&args, environment),
+    let console = &mut Console { environment, out: streams.out };
+    let result = match args.command {
+        SetupCommand::Cluster(args) => cluster::run(&args, console),
+        SetupCommand::Apply(args) => apply::run(&args, console),
+        SetupCommand::Client(args) => client::run(&args, console),
+        SetupCommand::Admin(args) => admin::run(&args, console),
+        SetupCommand::Member(args) => member::run(&args, console),
+        SetupCommand::Renew(args) => renew::run(&args, console),
+        SetupCommand::Revoke(args) => revoke::run(&args, console),
+        SetupCommand::ReplaceCa(args) => replace_ca::run(&args, console),
+        SetupCommand::Host(args) => host::run(&args, console),
+        SetupCommand::Agent => host::agent::run(console),
     };
-    let report = report.map_err(|error| {
-        format!("setup: {}", error.explanation.unwrap_or(error.message).replace('\n', "\n  "))
-    })?;
-    streams.print(&(report.join("\n") + "\n"));
+    result.map_err(|error| format!("setup: {}", explained(error).replace('\n', "\n  ")))?;
     Ok(0)
 }

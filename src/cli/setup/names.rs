@@ -6,7 +6,8 @@ use callboard_client::error::CommandError;
 use rustls::pki_types::ServerName;
 
 /// The names that a member cannot have, because the cluster's directory uses them.
-const RESERVED: [&str; 4] = ["admin", "client-ca", "peer-ca", "users"];
+const RESERVED: [&str; 7] =
+    ["admin", "client-ca", "peer-ca", "users", "cluster.toml", "state.toml", "environment"];
 /// With a prefix, a name must fit the 64 characters of a certificate's common name.
 const NAME_BYTES_MAX: usize = 56;
 
@@ -100,6 +101,12 @@ impl MemberAddress {
 
 fn url(host: &str, port: u16) -> String {
     format!("https://{}:{port}", bracketed(host))
+}
+
+/// Normalizes an IP address or a host name for a certificate.
+pub(super) fn normalized_host(text: &str) -> String {
+    let text = text.trim().trim_start_matches('[').trim_end_matches([']', '.']);
+    text.parse::<IpAddr>().map_or_else(|_| text.to_ascii_lowercase(), |it| it.to_string())
 }
 
 /// Puts an IPv6 address in brackets.

@@ -1,53 +1,69 @@
-//! `callboard setup renew`: issues new certificates for all members and users in a directory.
+//! `callboard setup renew`: issues new certificates for the members and users in a directory.
 
-use callboard_client::{error::CommandError, settings::Environment};
+use callboard_client::error::CommandError;
 
-use super::directory::{ClusterDir, DirectoryArgs};
-use crate::{config::Url, storage::mvcc::auth::ROOT};
+use super::{
+    console::Console,
+    directory::{ClusterDir, DirectoryArgs, Renewal, ValidityArgs, user_dir},
+};
+use crate::storage::mvcc::auth::ROOT;
 
-/// Renew the certificates of all members and users
+/// Renew the certificates of members and users now
 ///
 /// The command contacts no host. The earlier certificates stay valid until they expire.
 #[derive(clap::Args)]
-#[command(after_help = "Example:\n  callboard setup renew --dir prod")]
+#[command(after_help = "Examples:\n  callboard setup renew\n  callboard setup renew web --days 90")]
 pub(super) struct RenewArgs {
+    /// The members and users to renew [default: all]
+    #[arg(value_name = "NAME", value_delimiter = ',')]
+    names: Vec<String>,
+    #[command(flatten)]
+    validity: ValidityArgs,
     #[command(flatten)]
     directory: DirectoryArgs,
 }
 
-pub(super) fn run(
-    args: &RenewArgs,
-    environment: &Environment,
-) -> Result<Vec<String>, CommandError> {
-    let dir = ClusterDir::find(&args.directory, environment)?;
-    let (members, users) = (dir.members()?, [vec![ROOT.to_owned()], dir.users()?].concat());
-    let configs = members.iter().map(|name| dir.member_config(name));
-    let configs = configs.collect::<Result<Vec<_>, _>>()?;
-    let mut commands = Vec::new();
-    for (name, config) in members.iter().zip(configs) {
-        let peer_hosts = hosts(&config.initial_advertise_peer_urls);
-        dir.issue_member(name, &hosts(&config.advertise_client_urls), &peer_hosts)?;
-        commands.extend(peer_hosts.first().into_iter().flat_map(|it| dir.host_commands(name, it)));
+pub(super) fn run(args: &RenewArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+    let (mut members, mut users) = (dir.members_with_files(), dir.users()?);
+    let names: Vec<_> = args.names.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
+    let is_known =
+        |name: &str| members.iter().map(|it| &it.name).chain(&users).any(|it| it == name);
+    if let Some(name) = names.iter().find(|name| !is_known(name)) {
+        return Err(CommandError::input(format!(
+            "{} has no member or user {name:?}",
+            dir.files.path.display()
+        )));
     }
-    users.iter().try_for_each(|name| dir.issue_user(name))?;
-    let mut report = vec![
-        format!(
-            "Wrote certificates that are valid for {} days in {}:",
-            dir.validity.days,
-            dir.path.display()
-        ),
-        format!("  members: {}", members.join(" ")),
-        format!("  users: {}", users.join(" ")),
-        "\nInstall the members' certificates, which needs no restart:".to_owned(),
-    ];
-    report.extend(commands);
-    report.push(format!(
-        "Then give each application that uses a certificate its directory from {}.",
-        dir.path.join("users").display()
-    ));
-    Ok(report)
-}
+    let is_selected = |name: &str| names.is_empty() || names.contains(&name);
+    members.retain(|member| is_selected(&member.name));
+    users.retain(|name| is_selected(name));
 
-fn hosts(urls: &[Url]) -> Vec<String> {
-    urls.iter().filter(|url| !url.scheme().is_unix()).map(|url| url.host().to_owned()).collect()
+    let renewal = Renewal::Now { days: args.validity.days };
+    dir.refresh_members(&members, renewal);
+    for name in &users {
+        dir.refresh_user(name, renewal);
+    }
+    let checked =
+        dir.check(|subdir| is_selected(subdir) || users.iter().any(|it| user_dir(it) == subdir));
+    checked.map_err(|error| error.with_hint("nothing was changed"))?;
+    dir.save(console)?;
+
+    let (days, path) = (dir.validity_days(args.validity.days), dir.files.path.display());
+    console.print(format!("Wrote certificates that are valid for {days} days in {path}:"));
+    let member_names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
+    for (kind, names) in [("members", &member_names), ("users", &users)] {
+        console.print_all((!names.is_empty()).then(|| format!("  {kind}: {}", names.join(" "))));
+    }
+    if !members.is_empty() {
+        console.print("\nInstall the members' certificates, which needs no restart:");
+        console.print_all(dir.installation_commands(&members, console.environment));
+    }
+    if users.iter().any(|name| name != ROOT) {
+        let users = dir.files.shown("users");
+        console.print(format!(
+            "Give each application that uses a certificate its directory from {users}."
+        ));
+    }
+    Ok(())
 }

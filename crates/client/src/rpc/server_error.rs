@@ -50,6 +50,8 @@ pub enum ServerErrorKind {
     PermissionDenied,
     /// The request exceeds `--max-request-bytes`.
     RequestTooLarge,
+    /// The cluster already has `--max-learners` learners.
+    TooManyLearners,
     /// The transaction exceeds `--max-txn-ops`.
     TooManyOperations,
     /// The member is overloaded.
@@ -85,6 +87,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("revision of auth store is old", ServerErrorKind::OutdatedToken),
     ("permission denied", ServerErrorKind::PermissionDenied),
     ("request is too large", ServerErrorKind::RequestTooLarge),
+    ("too many learner members", ServerErrorKind::TooManyLearners),
     ("too many operations in txn request", ServerErrorKind::TooManyOperations),
     ("too many requests", ServerErrorKind::TooManyRequests),
     ("this member cannot write to its disk", ServerErrorKind::Unwritable),

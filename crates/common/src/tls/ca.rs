@@ -1,17 +1,21 @@
-//! Creates a private certificate authority (CA) and issues member and client certificates.
+//! Creates a private certificate authority (CA) and issues certificates and revocation lists.
 //!
 //! All inputs and outputs are PEM strings. The caller reads the clock and writes the files.
 
 use std::{net::IpAddr, time::Duration};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams, SanType, date_time_ymd,
 };
 use rustls::pki_types::ServerName;
 use x509_parser::prelude::*;
 
-use super::pem::{self, PemError};
+use super::{
+    pem::{self, PemError},
+    summary::Revocations,
+};
 
 /// A PEM-encoded certificate and its private key.
 #[derive(Clone)]
@@ -109,6 +113,36 @@ pub fn issue_client(
     sign(ca, params, validity)
 }
 
+/// Signs a revocation list at the Unix time `now`. It is valid for as long as any CA can be.
+pub fn revocation_list(
+    ca: &CertificateAndKey,
+    revocations: &Revocations,
+    now: u64,
+) -> Result<String, CaError> {
+    let time = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    let entry = |(serial, at): (&String, &i64)| {
+        let bytes = (0..serial.len()).step_by(2);
+        let bytes = bytes.map(|at| u8::from_str_radix(serial.get(at..at + 2)?, 16).ok());
+        Some(RevokedCertParams {
+            serial_number: bytes.collect::<Option<Vec<u8>>>()?.into(),
+            revocation_time: time(at.unsigned_abs()),
+            reason_code: None,
+            invalidity_date: None,
+        })
+    };
+    let entries = revocations.iter().map(entry).collect::<Option<_>>();
+    let params = CertificateRevocationListParams {
+        this_update: time(now.saturating_sub(CLOCK_SKEW_SECONDS)),
+        next_update: time(now + u64::from(DAYS_MAX) * DAY_SECONDS),
+        crl_number: (revocations.len() as u64 + 1).into(),
+        issuing_distribution_point: None,
+        revoked_certs: entries.ok_or(CaError::MalformedCertificate)?,
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    // An expired CA can still revoke.
+    Ok(params.signed_by(&issuer(ca, Validity { now: 0, days: 0 })?)?.pem()?)
+}
+
 fn sign(
     ca: &CertificateAndKey,
     mut params: CertificateParams,
@@ -152,8 +186,15 @@ fn params(name: &str, validity: Validity) -> CertificateParams {
     params.not_before =
         epoch + Duration::from_secs(validity.now.saturating_sub(CLOCK_SKEW_SECONDS));
     params.not_after = epoch + Duration::from_secs(validity.now + days * DAY_SECONDS);
+    if validity.days == APPLE_DAYS_MAX {
+        // That limit includes the backdating, and both the first and the last second.
+        params.not_after -= Duration::from_secs(CLOCK_SKEW_SECONDS + 1);
+    }
     params
 }
+
+/// The longest validity period of a server's certificate that Apple's clients accept.
+pub const APPLE_DAYS_MAX: u32 = 825;
 
 /// The longest validity period: 100 years.
 pub const DAYS_MAX: u32 = 36_500;

@@ -26,6 +26,7 @@ mod server;
 mod signature;
 mod stream;
 mod suites;
+pub mod summary;
 mod verifier;
 mod watch;
 

@@ -13,7 +13,7 @@ use std::{
 
 use callboard_client::{error::CommandError, input::quoting::split_words};
 
-use super::files;
+use crate::cli::setup::{files, protocol::ServiceState};
 use crate::config::{
     ConfigError, Url,
     env::Variables,
@@ -22,7 +22,7 @@ use crate::config::{
 };
 
 const UNIT: &str = "callboard.service";
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a member must have listened for peers before it counts as waiting for them.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ pub(super) enum Progress {
 impl Service {
     /// Fails unless systemd is running and has the unit.
     pub fn inspect() -> Result<Service, CommandError> {
-        let properties = "--property=LoadState,ActiveState,SubState,Job,User,Group,\
+        let properties = "--property=LoadState,ActiveState,SubState,Job,InvocationID,User,Group,\
                           WorkingDirectory,Environment,EnvironmentFiles";
         let shown = systemctl(&["show", properties])?;
         let lines = shown.lines().filter_map(|line| line.split_once('='));
@@ -61,14 +61,41 @@ impl Service {
         self.values(name).next().unwrap_or_default()
     }
 
-    /// Whether the member serves clients.
-    pub fn is_active(&self) -> bool {
-        ["active", "reloading"].contains(&self.value("ActiveState"))
+    pub fn state(&self) -> ServiceState {
+        match self.value("ActiveState") {
+            "active" | "reloading" => ServiceState::Active,
+            "failed" => ServiceState::Failed,
+            _ if self.value("SubState").starts_with("auto-restart") => ServiceState::Failed,
+            "inactive" if !self.has_job() => ServiceState::Stopped,
+            _ => ServiceState::Starting,
+        }
     }
 
-    /// Whether the member's process runs, but does not serve clients yet.
-    pub fn is_starting(&self) -> bool {
-        self.value("SubState") == "start"
+    /// Returns an ID that changes with every start of the service.
+    pub fn invocation(&self) -> &str {
+        self.value("InvocationID")
+    }
+
+    /// Waits until a restart has ended the run of the service that `self` describes.
+    #[allow(clippy::disallowed_methods, reason = "systemctl reports no events")]
+    pub fn wait_for_stop(&self) -> Result<(), CommandError> {
+        loop {
+            let now = Service::inspect()?;
+            if now.invocation() != self.invocation() || !now.has_job() {
+                return Ok(());
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn has_job(&self) -> bool {
+        !["", "0"].contains(&self.value("Job"))
+    }
+
+    /// Returns the paths of the unit's environment files.
+    pub fn environment_files(&self) -> impl Iterator<Item = &Path> {
+        let files = self.values("EnvironmentFiles").filter(|file| !file.is_empty());
+        files.map(|file| Path::new(file.split(" (ignore_errors=").next().unwrap_or(file)))
     }
 
     /// Returns the directory at which the member's relative paths start.
@@ -98,9 +125,8 @@ impl Service {
         for word in words(self.value("Environment"))? {
             variables.extend(assignments(&word.to_string_lossy()));
         }
-        for file in self.values("EnvironmentFiles").filter(|file| !file.is_empty()) {
-            let path = file.split(" (ignore_errors=").next().unwrap_or(file);
-            let text = files::read_if_exists(Path::new(path))?.unwrap_or_default();
+        for path in self.environment_files() {
+            let text = files::read_if_exists(path)?.unwrap_or_default();
             variables.extend(assignments(&text));
         }
         let mut args = words(variables.get("DAEMON_ARGS").map_or("", String::as_str))?;
@@ -124,17 +150,14 @@ pub(super) fn wait_for_start(peer_url: Option<&Url>) -> Result<Progress, Command
         addresses.any(|address| TcpStream::connect_timeout(&address, POLL_INTERVAL).is_ok())
     };
     loop {
-        let service = Service::inspect()?;
-        let has_ended = match service.value("ActiveState") {
-            "active" => return Ok(Progress::Serving),
-            "failed" => true,
-            "inactive" => ["", "0"].contains(&service.value("Job")),
-            _ => service.value("SubState").starts_with("auto-restart"),
-        };
-        if has_ended || started.elapsed() > START_TIMEOUT {
+        let state = Service::inspect()?.state();
+        if state == ServiceState::Active {
+            return Ok(Progress::Serving);
+        }
+        if !state.is_running() || started.elapsed() > START_TIMEOUT {
             return Err(with_log(CommandError::failure("the member has not started")));
         }
-        if listening_since.is_none() && service.is_starting() && is_listening() {
+        if listening_since.is_none() && state == ServiceState::Starting && is_listening() {
             listening_since = Some(Instant::now());
         }
         if listening_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME) {
@@ -174,7 +197,7 @@ fn words(text: &str) -> Result<Vec<OsString>, CommandError> {
 }
 
 /// Returns the variables in the text of an environment file.
-fn assignments(text: &str) -> Vec<(String, String)> {
+pub(super) fn assignments(text: &str) -> Vec<(String, String)> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
     let pairs = text.lines().filter_map(|line| line.split_once('='));

@@ -1,0 +1,86 @@
+//! `state.toml`: what `setup` has done, and what it has learned from the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use callboard_client::error::CommandError;
+use serde::{Deserialize, Serialize};
+
+use crate::cli::setup::options::Options;
+
+pub const FILE: &str = "state.toml";
+const FORMAT: u32 = 1;
+
+/// How far the cluster is known to have come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// It has not been seen running.
+    New,
+    /// The directory is from release 0.6.0, which kept no record.
+    #[default]
+    Unknown,
+    /// It has run, but a founder may have yet to start.
+    Founded,
+    /// All founders have started, or the members have changed. No member founds a cluster.
+    Established,
+}
+
+/// The contents of the file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct State {
+    format: u32,
+    pub phase: Phase,
+    /// The cluster's ID, in hexadecimal.
+    pub cluster_id: String,
+    /// Whether `setup apply` looks after the hosts.
+    pub uses_ssh: bool,
+    /// The members whose hosts may lack the latest revocations.
+    pub awaiting_revocations: BTreeSet<String>,
+    /// The users that have files, but may not have been created in the cluster.
+    pub unfinished_users: BTreeSet<String>,
+    /// Present until the cluster is established.
+    pub founding: Option<Founding>,
+    /// The members as the cluster has last listed them, or else the founders.
+    pub members: BTreeMap<String, KnownMember>,
+    /// Each user's revoked passwords, which a restore can bring back.
+    pub revoked_passwords: BTreeMap<String, BTreeSet<String>>,
+    /// The serial number of each member's `server.crt`, whose names the description has accounted for.
+    pub server_certificates: BTreeMap<String, String>,
+    /// The options that were last written to each member's configuration file.
+    pub written: BTreeMap<String, Options>,
+}
+
+/// What the founders need to found the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Founding {
+    pub token: String,
+    pub root_password_hash: String,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct KnownMember {
+    pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
+    pub is_replica: bool,
+}
+
+impl State {
+    /// Parses the file. Errors name `path`.
+    pub fn parse(path: &str, text: &str) -> Result<State, CommandError> {
+        let hint = "restore the file from a backup, or use the release that has written it";
+        let invalid =
+            |reason: &str| CommandError::input(format!("{path}: {reason}")).with_hint(hint);
+        let state: State = toml::from_str(text).map_err(|error| invalid(error.message()))?;
+        if state.format == FORMAT { Ok(state) } else { Err(invalid("unknown format")) }
+    }
+
+    pub fn text(&mut self) -> String {
+        self.format = FORMAT;
+        let text = toml::to_string(self).expect("the state is plain data");
+        format!("# The records of `callboard setup`. Edit cluster.toml instead.\n\n{text}")
+    }
+}

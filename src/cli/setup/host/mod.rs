@@ -1,0 +1,82 @@
+//! `callboard setup host`: installs a member's directory for the service, and starts the service.
+//! `setup agent` does the same for `setup apply`.
+//!
+//! Every check precedes the first change. Neither command changes the data directory or
+//! `/etc/default/callboard`.
+
+pub(super) mod agent;
+mod checks;
+mod installation;
+mod installed;
+mod service;
+
+use std::path::PathBuf;
+
+use callboard_client::error::CommandError;
+
+use self::{installation::Installation, installed::INSTALLED_DIR, service::Progress};
+use super::{
+    console::{Console, listed},
+    files,
+    member_files::MemberFiles,
+    protocol::{Action, ServiceState},
+};
+use crate::config::PACKAGED_FILE;
+
+/// Install a member's directory on its host, and start the service
+///
+/// Use this as root where `setup apply` cannot reach the host. It does not wait for the other hosts.
+/// Repeating it installs what is new, and keeps your edits.
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  sudo callboard setup host n1")]
+pub(super) struct HostArgs {
+    /// A copy of the member's directory from `setup cluster` or `setup member`
+    #[arg(id = "DIR")]
+    dir: PathBuf,
+    /// Replace the options and files that were changed on this host
+    #[arg(long)]
+    overwrite: bool,
+}
+
+pub(super) fn run(args: &HostArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+    let files =
+        MemberFiles::collect(&args.dir, |name| files::read_if_exists(&args.dir.join(name)))?;
+    let installation = Installation::prepare(&files, args.overwrite);
+    let installation = installation.map_err(|error| error.with_hint("nothing was changed"))?;
+    let Installation { plan, config, config_change, changed_files, .. } = &installation;
+    let has_changes = !plan.changes.is_empty();
+    let keeps_running = plan.is_installed
+        && (plan.service == ServiceState::Active || (plan.service.is_running() && !has_changes));
+    installation.run(if keeps_running { Action::Reload } else { Action::Start })?;
+
+    let has_edits = !config_change.kept.is_empty();
+    if config_change.is_new {
+        console.print(format!("Wrote {PACKAGED_FILE}."));
+    } else if !has_edits {
+        console.print(format!("{PACKAGED_FILE} is up to date."));
+    }
+    console.print_all(has_edits.then(|| format!("Kept your edits in {PACKAGED_FILE}.")));
+    if !plan.overridden.is_empty() {
+        console.print(format!("That file now overrides {}.", listed(&plan.overridden)));
+    }
+    console.print(match &changed_files[..] {
+        [] => format!("{INSTALLED_DIR} is up to date."),
+        names => format!("Wrote {} in {INSTALLED_DIR}.", listed(names)),
+    });
+    console.print_all((keeps_running && has_changes).then_some("Reloaded the service."));
+    if keeps_running && !plan.restart_for.is_empty() {
+        let names = listed(&plan.restart_for);
+        console.print(format!("Run `systemctl restart callboard` to apply {names}."));
+    }
+    let name = &config.name;
+    console.print(match service::wait_for_start(config.listen_peer_urls.first())? {
+        Progress::Serving => format!("{name} is serving clients."),
+        Progress::WaitingForPeers => format!(
+            "{name} has started, and is waiting for the other members. Set up their hosts next.\n\
+             If they are running, `journalctl -u callboard` shows what is missing."
+        ),
+    });
+    let dir = args.dir.display();
+    console.print(format!("{dir} has private keys and is no longer needed here, so delete it."));
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! The messages between `setup apply` and `setup agent`, which it runs on a host through `ssh`.
+//!
+//! Each is one line of JSON. The two sides can be of different releases, so a new field needs a default.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::member_files::MemberFiles;
+
+/// A request. The response is a `Result` of the named type and an error message.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Request {
+    /// Compares the files with the host's, and changes nothing. Returns a [`Plan`].
+    Plan { files: MemberFiles, overwrite: bool },
+    /// Installs the files, provided that the plan still has these `changes`. Returns nothing.
+    Install { files: MemberFiles, overwrite: bool, changes: Vec<String>, action: Action },
+    /// Waits until the member is ready. Returns its [`DataIds`].
+    AwaitReady { seconds: u64 },
+}
+
+/// How much is installed, and what happens to the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Action {
+    /// Install only the TLS files, and reload the service if it is running.
+    Certificates,
+    /// Install all files, and reload the service if it is running.
+    Reload,
+    /// Install all files, and start or restart the service.
+    Start,
+}
+
+/// The state of the unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum ServiceState {
+    /// The member has reported that it serves clients.
+    Active,
+    /// The process runs, but has not reported that yet.
+    Starting,
+    /// The process has exited with an error.
+    Failed,
+    #[default]
+    Stopped,
+}
+
+impl ServiceState {
+    pub fn is_running(self) -> bool {
+        matches!(self, ServiceState::Active | ServiceState::Starting)
+    }
+}
+
+/// The cluster and the member to which a data directory belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DataIds {
+    pub cluster: u64,
+    pub member: u64,
+}
+
+/// What a host has in the member's data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum StoredData {
+    #[default]
+    Empty,
+    /// The files are corrupt, or not those of a Callboard member.
+    Unreadable,
+    Of(DataIds),
+}
+
+/// The state of a host, and what an installation would change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Plan {
+    pub service: ServiceState,
+    pub data: StoredData,
+    /// The commands that stop the service and move its data aside.
+    pub set_aside: String,
+    /// Whether this member has been installed on the host before.
+    pub is_installed: bool,
+    /// Whether the member replaces itself if it has lost its data.
+    pub has_auto_rejoin: bool,
+    /// Whether the member's next start would remove the other members.
+    pub has_force_new_cluster: bool,
+    /// The differences, as lines for the report.
+    pub changes: Vec<String>,
+    /// The TLS files among the differences.
+    pub changed_tls_files: BTreeSet<String>,
+    /// The TLS files that the configuration on the host does not name.
+    pub unused_tls_files: BTreeSet<String>,
+    /// The options and files that the running process has not applied, and cannot reload.
+    pub restart_for: BTreeSet<String>,
+    /// The options and variables that are set only on the host. They are kept.
+    pub local_options: BTreeSet<String>,
+    /// The flags and variables of the service that the new configuration begins to override.
+    pub overridden: Vec<String>,
+}

@@ -1,0 +1,131 @@
+//! `callboard setup revoke`: withdraws the credentials of a user or of a removed member.
+
+use callboard_client::{error::CommandError, rpc::api::etcdserverpb::AuthUserListRequest};
+
+use super::{
+    connection::Connection,
+    console::Console,
+    directory::{ClusterDir, DirectoryArgs, Owner, user_dir},
+    member_files::Port,
+    names::parse_name,
+    rollout::{Rollout, RolloutArgs},
+    running_cluster::RunningCluster,
+    users::withdraw_password,
+};
+use crate::storage::mvcc::auth::ROOT;
+
+/// Revoke the credentials of a user or of a removed member, and update the hosts
+///
+/// The user is deleted, and its role stays. The user root gets a new certificate and password
+/// instead. A removed member is dropped from the directory. For a member that has been replaced, the
+/// command revokes the certificates of its predecessor.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  callboard setup revoke web
+  callboard member remove n4 && callboard setup revoke n4")]
+pub(super) struct RevokeArgs {
+    /// The user or member. If both have this name, write users/NAME or members/NAME
+    name: String,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+    #[command(flatten)]
+    directory: DirectoryArgs,
+}
+
+pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+    let owner = find_owner(&dir, &args.name)?;
+    let mut rollout = Rollout::new(&args.rollout)?;
+    let cluster = RunningCluster::require(&mut dir, console.environment)?;
+    let ports: &[Port] = match &owner {
+        Owner::User(name) => {
+            revoke_user(&mut dir, &cluster, name, console)?;
+            &[Port::Client]
+        }
+        Owner::Member(name) | Owner::FormerMember(name) => {
+            revoke_member(&mut dir, name)?;
+            &Port::ALL
+        }
+    };
+    dir.save(console)?;
+    console.print_all(ports.iter().filter_map(|port| dir.unrecorded_warning(*port)));
+    rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
+    rollout.run(&mut dir, console)?;
+    console.print(if args.rollout.no_ssh {
+        "A member accepts the revoked certificates until it has loaded these files."
+    } else {
+        "All members reject the revoked certificates."
+    });
+    Ok(())
+}
+
+fn find_owner(dir: &ClusterDir, text: &str) -> Result<Owner, CommandError> {
+    let text = text.trim().trim_end_matches('/');
+    let (kind, name) = text.split_once('/').unwrap_or(("", text));
+    let name = parse_name(name)?;
+    let (user, member) = (Owner::User(name.clone()), Owner::Member(name.clone()));
+    let has_certificates = |owner| dir.authority(Port::Client).has_issued_to(owner);
+    let is_member = has_certificates(&member) || dir.description.member(&name).is_some();
+    match (kind, has_certificates(&user), is_member) {
+        ("", true, true) => Err(CommandError::input(format!("{name} is both a user and a member"))
+            .with_hint(format!("write users/{name} or members/{name}"))),
+        ("" | "users", true, _) => Ok(user),
+        ("" | "members", _, true) => Ok(member),
+        _ => Err(CommandError::input(format!(
+            "{} has issued no certificate to {text}",
+            dir.files.path.display()
+        ))
+        .with_hint("`callboard user delete` removes a user that has only a password")),
+    }
+}
+
+fn revoke_user(
+    dir: &mut ClusterDir,
+    cluster: &RunningCluster,
+    name: &str,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    dir.revoke(&Owner::User(name.to_owned()))?;
+    let password = (name == ROOT).then(|| dir.write_user(ROOT, None)).transpose()?;
+    if password.is_none() {
+        dir.files.remove(&user_dir(name));
+    }
+    dir.save(console)?;
+    let root = Connection::new(dir, ROOT, &cluster.endpoints)?;
+    if root.call(AuthUserListRequest {})?.users.iter().any(|user| user == name) {
+        withdraw_password(&root, name, password)?;
+    }
+    console.print(if name == ROOT {
+        format!(
+            "Revoked the credentials of root, and wrote new ones in {}.",
+            dir.files.shown(&user_dir(ROOT))
+        )
+    } else {
+        format!("Deleted the user {name}, and revoked its certificates.")
+    });
+    Ok(())
+}
+
+fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
+    let former = Owner::FormerMember(name.to_owned());
+    let count = dir.revoke(&former)?;
+    if !dir.state.members.contains_key(name) {
+        dir.revoke(&Owner::Member(name.to_owned()))?;
+        dir.remove_member(name);
+        dir.notes.push(format!(
+            "Revoked the certificates of {name}, and removed it from {}.",
+            dir.description_path()
+        ));
+    } else if count > 0
+        || (dir.authority(Port::Peer).has_issued_to(&former)
+            && !dir.state.awaiting_revocations.is_empty())
+    {
+        dir.notes.push(format!(
+            "Revoked the certificates of the former {name}. The current {name} keeps its own."
+        ));
+    } else {
+        return Err(CommandError::failure(format!("{name} is a member of the cluster"))
+            .with_hint(format!("first run `callboard member remove {name}`")));
+    }
+    Ok(())
+}
