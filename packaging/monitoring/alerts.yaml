@@ -373,20 +373,31 @@ groups:
   - name: callboard-security
     rules:
       - alert: CallboardCertificateExpires
-        expr: callboard_tls_certificate_not_after_seconds - time() < 14 * 86400
+        # Releases before 0.7.0 do not report when warnings begin.
+        expr: |
+          callboard_tls_certificate_not_after_seconds - time() < 14 * 86400
+            or (callboard_tls_certificate_not_after_seconds - time()
+              and ignoring (part, source) callboard_tls_certificate_warn_after_seconds < time())
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} ({{ $labels.of }})"
-          description: "A certificate expires in less than 14 days or has already expired."
-          command: "callboard cert member --dir DIR --name NAME --host ADDRESS --force"
+          description: "A member's certificate or its CA expires within 30 days or has expired. For a CA, run `callboard setup replace-ca client|peer`. For a cluster made by hand, `callboard doctor` has the command."
+          command: "callboard setup apply"
       - alert: CallboardCertificateExpires
         expr: callboard_tls_certificate_not_after_seconds - time() <= 0
         labels: {severity: critical}
         annotations:
           summary: "a certificate of {{ $labels.instance }} has expired ({{ $labels.of }})"
-          description: "A certificate expires in less than 14 days or has already expired."
-          command: "callboard cert member --dir DIR --name NAME --host ADDRESS --force"
+          description: "A member's certificate or its CA expires within 30 days or has expired. For a CA, run `callboard setup replace-ca client|peer`. For a cluster made by hand, `callboard doctor` has the command."
+          command: "callboard setup apply"
+      - alert: CallboardClientCertificateExpires
+        expr: min by (job, user) (callboard_tls_client_certificate_not_after_seconds) - time()
+        labels: {severity: warning}
+        annotations:
+          summary: "the certificate of a client of {{ $labels.job }} expires in {{ $value | humanizeDuration }}"
+          description: "An application uses a certificate that expires within 30 days. The members' logs and `callboard doctor` name the user and the command. Give the application its new files."
+          command: "callboard setup renew NAME"
       - alert: CallboardCertificateRefused
         # The number of successful reloads is the same as just before the last failure.
         expr: |

@@ -76,10 +76,10 @@ async fn handle(api: Api, credentials: Credentials, mut caller: HttpCaller) -> A
             return RestError::from(RpcError::from(error)).to_response();
         }
     }
-    respond(&api).await
+    respond(&api, api.settings.metrics_auth || api.authorize_root(&caller.context).is_ok()).await
 }
 
-async fn respond(api: &ApiContext) -> ApiResponse {
+async fn respond(api: &ApiContext, shows_users: bool) -> ApiResponse {
     let mut last = api.monitoring.cluster_state.lock().await;
     if last.as_ref().is_none_or(|(time, _)| time.elapsed() > FRESH) {
         let mut state = probe_cluster(api).await;
@@ -93,7 +93,12 @@ async fn respond(api: &ApiContext) -> ApiResponse {
         state.earlier_backup = last.as_ref().and_then(|(_, earlier)| earlier.backup());
         *last = Some((now(), state));
     }
-    let Some((_, state)) = &*last else { return response::not_found() };
+    let Some((_, state)) = &mut *last else { return response::not_found() };
+    state.add_loaded_certificates();
+    if !shows_users {
+        state.hide_user_names();
+    }
+    let state = &*state;
     let problems = diagnostics::find(state);
     let is_healthy = problems.iter().all(|problem| problem.severity == Severity::Advice);
     let mailboxes = state.members.iter().map(|it| (format!("{:x}", it.id), MailboxLoad::of(it)));
@@ -128,7 +133,6 @@ async fn probe_cluster(api: &ApiContext) -> ClusterState {
         is_auth_enabled: Some(published.auth().enabled()),
         ..ClusterState::default()
     };
-    state.add_loaded_certificates();
     state.add_snapshot_transfers();
     state
 }
@@ -153,7 +157,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
         described.read = Some(read.map(|()| started.elapsed()));
         described.version = Some(program(env!("CARGO_PKG_VERSION")));
         described.metrics_time = Some(now());
-        described.add_metrics(Page::samples(|page| scrape::write(page, api)));
+        described.add_metrics(Page::samples(|page| scrape::write(page, api, true)));
         return described;
     }
     match fetch_metrics(client, &member.peer_urls).await {

@@ -35,16 +35,16 @@ use crate::{
 };
 
 /// `GET /metrics`, in the Prometheus text format.
-pub fn metrics(api: &ApiContext) -> ApiResponse {
-    response::whole(StatusCode::OK, CONTENT_TYPE, text(api))
+pub fn metrics(api: &ApiContext, shows_users: bool) -> ApiResponse {
+    response::whole(StatusCode::OK, CONTENT_TYPE, text(api, shows_users))
 }
 
 /// The content type of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Renders all metrics in the Prometheus text format.
-pub fn text(api: &ApiContext) -> String {
-    Page::text(|page| write(page, api))
+/// Renders all metrics in the Prometheus text format. User names appear only with `shows_users`.
+pub fn text(api: &ApiContext, shows_users: bool) -> String {
+    Page::text(|page| write(page, api, shows_users))
 }
 
 /// Renders the metrics that are meaningful for a member without data. Others, such as a backup lag
@@ -60,7 +60,7 @@ pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]
 }
 
 /// Adds all metrics to `page`.
-pub(super) fn write(page: &mut Page, api: &ApiContext) {
+pub(super) fn write(page: &mut Page, api: &ApiContext, shows_users: bool) {
     for family in api.monitoring.metrics.families() {
         // The WAL is preallocated, so it may not have noticed yet.
         if family.name() == "callboard_disk_full" && api.published.obstacles.lacks_space() {
@@ -78,6 +78,7 @@ pub(super) fn write(page: &mut Page, api: &ApiContext) {
     services::write(page, api);
     mailboxes(page, &api.monitoring.metrics.mailboxes());
     certificates(page, api);
+    client_certificates(page, api, shows_users);
     limits(page, api);
     audit_log(page, api);
     process(page);
@@ -217,6 +218,14 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     let expiries = of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs());
     page.family(Gauge, "callboard_tls_certificate_not_after_seconds", help)
         .by("of", expiries.filter(|&(_, time)| time > 0)); // 0 stands for no certificate
+    let help = "The time at which warnings about the certificate's expiry begin, in Unix seconds.";
+    let mut family = page.family(Gauge, "callboard_tls_certificate_warn_after_seconds", help);
+    for (of, it) in used.clone().filter(|(_, it)| it.not_after.load(Ordering::Relaxed) > 0) {
+        let part = if it.expires_with_ca.load(Ordering::Relaxed) { "ca" } else { "certificate" };
+        let source = if it.is_from_setup.load(Ordering::Relaxed) { "setup" } else { "other" };
+        let time = it.warn_after.load(Ordering::Relaxed).max(0).unsigned_abs();
+        family.sample(&[("of", *of), ("part", part), ("source", source)], time);
+    }
     page.family(Counter, "callboard_tls_reloads_total", "Successful certificate reloads.")
         .by("of", of(|it| load(&it.reloads)));
     let help = "Failed certificate reloads. The previous certificates remain in use.";
@@ -228,6 +237,23 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     let help = "Whether the member's trusted CAs have stopped validating its own certificate.";
     page.family(Gauge, "callboard_tls_certificate_untrusted", help)
         .by("of", of(|it| it.is_untrusted.load(Ordering::Relaxed).into()));
+}
+
+/// Returns the common names and expiry times of the client certificates that expire soon.
+pub(super) fn expiring_clients(api: &ApiContext) -> Vec<(String, i64)> {
+    let port = api.monitoring.certificates.iter().find(|(of, _)| *of == "client");
+    port.map(|(_, metrics)| metrics.connections.expiring_clients()).unwrap_or_default()
+}
+
+fn client_certificates(page: &mut Page, api: &ApiContext, shows_users: bool) {
+    let mut clients = expiring_clients(api);
+    let Some(earliest) = clients.iter().map(|(_, time)| *time).min() else { return };
+    if !shows_users {
+        clients = vec![(String::new(), earliest)];
+    }
+    let help = "The expiry time of a client certificate that expires soon, in Unix seconds.";
+    page.family(Gauge, "callboard_tls_client_certificate_not_after_seconds", help)
+        .by("user", clients.iter().map(|(name, time)| (name.as_str(), time.unsigned_abs())));
 }
 
 fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {

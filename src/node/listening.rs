@@ -20,7 +20,7 @@ use crate::{
     net::{BoundSocket, bind_all, reserve_port},
     tls::{
         CertificateMetrics, CertificateReloader, Dialer, PortCertificates, SettingError, TlsError,
-        port_certificates, watch_certificates,
+        port_certificates, warn_of_expiry, watch_certificates,
     },
 };
 
@@ -119,11 +119,12 @@ impl Certificates {
         metrics
     }
 
-    /// Starts the task that reloads changed certificates, including those of `dialer`.
+    /// Starts the tasks that reload certificates and warn of their expiry, also for `dialer`.
     pub fn watch(&self, dialer: &Arc<Dialer>, hangup: Signal) {
         let mut reloaders = self.reloaders.clone();
         reloaders.push(Arc::<Dialer>::clone(dialer));
         actix::spawn(watch_certificates(reloaders, hangup));
+        actix::spawn(warn_of_expiry(self.metrics(dialer)));
     }
 }
 

@@ -230,9 +230,12 @@ impl<'a> RunningMember<'a> {
 
 /// Enables the routes of the peer port that need the APIs' context.
 fn connect_peer_port(config: &Config, runtime: &MemberRuntime, api: &Arc<ApiContext>) {
-    if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
+    let has_peer_auth = config.peer_tls.port.serving.client_cert_auth;
+    if !config.metrics_auth || has_peer_auth {
+        let shows_users =
+            has_peer_auth && config.listen_peer_urls.iter().all(|url| url.scheme().is_tls());
         let api = Arc::clone(api);
-        runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api)));
+        runtime.peering.show_metrics(Arc::new(move || http::scrape::text(&api, shows_users)));
     }
     runtime.peering.connect_api(api);
 }

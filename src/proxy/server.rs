@@ -56,7 +56,7 @@ use crate::{
     },
     net::{BoundSocket, bind_all},
     tls::{
-        CertificateReloader, Dialer, PortCertificates, TlsError, port_certificates,
+        CertificateReloader, Dialer, PortCertificates, TlsError, port_certificates, warn_of_expiry,
         watch_certificates,
     },
 };
@@ -117,6 +117,9 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     reloaders.extend(port.iter().flat_map(|port| port.reloaders.clone()));
     let tls = port.map(|port| port.certificates);
     actix::spawn(watch_certificates(reloaders, hangup));
+    let client = tls.as_ref().map_or(&proxy.endpoints_tls.metrics, |tls| &tls.metrics);
+    let ports = [("client", client), ("peer-calls", &proxy.peers_tls.metrics)];
+    actix::spawn(warn_of_expiry(ports.map(|(of, metrics)| (of, Arc::clone(metrics))).to_vec()));
     if let MemberSource::Endpoints(urls) = &source {
         proxy.director.replace(urls); // before the first request arrives
     }

@@ -245,6 +245,11 @@ impl Credentials {
         confirm_denial(api, Confirm::Briefly, check).await.map(drop)
     }
 
+    /// Whether the caller is a user with the `root` role, according to this member's own data.
+    pub async fn is_root(&self, api: &ApiContext) -> bool {
+        matches!(self.check_root(api, Accepted::PasswordOrToken).await, Ok(Some(_)))
+    }
+
     async fn check_root(
         &self,
         api: &ApiContext,

@@ -1,4 +1,4 @@
-//! Credentials that are withdrawn while their connections are open.
+//! Credentials that are withdrawn or expire while their connections are open.
 
 use std::{
     io::{ErrorKind, Read, Write as _},
@@ -6,8 +6,10 @@ use std::{
     path::Path,
 };
 
+use callboard::tls::ca;
 use test_support::{
     certs::{self, CertificateSpec, TestCa, VALID, write_file},
+    clock::unix_seconds,
     grpc::Grpc,
     http::{Client, Request},
     server::{Server, free_addrs},
@@ -134,4 +136,51 @@ fn a_poll_loop_ends_with_its_password_or_user() {
     assert_eq!(statuses(), [401, 200], "a certificate does not depend on the password");
     auth("user/delete", r#"{"name":"web"}"#);
     assert_eq!(statuses(), [401, 401]);
+}
+
+#[test]
+fn expiring_certificates_are_announced_and_only_root_sees_the_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, mut flags) = (dir.path(), tls_flags(&TestCa::new("replaced"), dir.path()));
+    flags.extend(["--client-cert-auth", "--bcrypt-cost=4"].map(str::to_owned));
+    let left =
+        |days: u32| ca::Validity { now: unix_seconds() as u64 - 365 * 86_400, days: 365 + days };
+    let issuer = ca::create(left(999)).unwrap();
+    write_file(dir, "ca.crt", &issuer.certificate);
+    write_file(dir, "cluster-id", "1");
+    for (file, pair) in [
+        ("server", ca::issue_member(&issuer, "member n1", &["127.0.0.1".to_owned()], left(25))),
+        ("root", ca::issue_client(&issuer, "root", left(99))),
+        ("old", ca::issue_client(&issuer, "billing", left(25))),
+        ("renewed", ca::issue_client(&issuer, "billing", left(99))),
+    ] {
+        let pair = pair.unwrap();
+        write_file(dir, &format!("{file}.crt"), &pair.certificate);
+        write_file(dir, &format!("{file}.key"), &pair.key);
+    }
+    let (server, tls) = Server::start_with_tls(flags);
+    let client = |name| Client::new(tls).tls(certs::client_tls_config(dir, "ca", Some(name)));
+    for (method, body) in [
+        ("user/add", r#"{"name":"root","password":"pw"}"#),
+        ("user/add", r#"{"name":"billing","password":"pw"}"#),
+        ("user/grant", r#"{"user":"root","role":"root"}"#),
+        ("enable", "{}"),
+    ] {
+        let request = Request::new("POST", &format!("/v3/auth/{method}")).body(body);
+        assert_eq!(client("old").send(&request).unwrap().status(), 200);
+    }
+    for (mut client, target, expected) in [
+        (Client::new(server.client_addr()), "/metrics", r#"not_after_seconds{user=""}"#),
+        (client("renewed"), "/metrics", r#"not_after_seconds{user=""}"#),
+        (client("root"), "/metrics", r#"not_after_seconds{user="billing"}"#),
+        (client("renewed"), "/cluster", "callboard setup renew USER"),
+        (client("root"), "/cluster", "callboard setup renew billing"),
+        (client("renewed"), "/cluster", r#""callboard setup apply""#),
+    ] {
+        let text = client.get(target).unwrap().text();
+        assert!(text.contains(expected), "{expected} is missing from {target}");
+        assert_eq!(text.contains("billing"), expected.contains("billing"), "{target}");
+    }
+    server.wait_for_log("callboard setup apply");
+    server.wait_for_log("callboard setup renew billing");
 }

@@ -51,6 +51,8 @@ fn pods_form_a_cluster_that_can_be_monitored() {
     // Only clusters with read replicas have these. The tests of replicas read them.
     page.push_str("callboard_replica_data_age_seconds 0\n");
     page.push_str("callboard_replica_lag_seconds{Remote=\"1\",name=\"r\"} 0\n");
+    // This one exists only while a certificate is due.
+    page.push_str("callboard_tls_client_certificate_not_after_seconds{user=\"\"} 0\n");
     let metrics = queries::Metrics::parse(&page);
     let mut queries: Vec<String> = rules().iter().map(|rule| text(&rule["expr"]).into()).collect();
     let dashboard: Value =

@@ -118,13 +118,14 @@ function backupAge(backup) {
 
 /** Renders the certificates. The server sorts them by expiry. */
 function certificates(list) {
-  const line = ({ place, expires }) => {
+  const line = ({ place, expires, warn_after }) => {
     const seconds = expires - Date.now() / 1000;
     const text =
       seconds > 0
         ? `expires in ${formatDuration(seconds)}`
         : `expired ${formatDuration(-seconds)} ago`;
-    const level = seconds < 7 * 86400 ? "bad" : seconds < 30 * 86400 ? "warning" : "";
+    const isDue = Date.now() / 1000 > warn_after;
+    const level = seconds < 7 * 86400 ? "bad" : isDue ? "warning" : "";
     return [
       h("span", { class: level, title: formatTime(new Date(expires * 1000)) }, text),
       h("span", { class: "muted" }, ` (${place})`),

@@ -1,28 +1,67 @@
 //! Certificate expiry: covers the certificates that servers present, those in the client's files,
-//! and those that members have loaded.
+//! and those that members have loaded or seen.
 
 use std::{fs, path::Path};
 
 use jiff::Timestamp;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::MemberState;
-use crate::tls::pem;
+use super::{ClusterState, MemberState};
+use crate::tls::{Holder, Lifetime, SETUP_MEMBER_PREFIX, identity_of, pem};
 
 const SECONDS_A_DAY: f64 = 86_400.0;
+const WARN_AFTER: &str = "callboard_tls_certificate_warn_after_seconds";
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Where it is used, for example `client port of n1`.
     pub place: String,
-    /// The name of the member that uses it, or `None` if the client does.
+    /// The name of the member that uses it, or `None` if a client does.
     pub member: Option<String>,
     /// The Unix time at which it expires.
     pub not_after: i64,
+    /// The Unix time after which it should have been renewed.
+    pub warn_after: i64,
+    pub holder: Holder,
+    /// Whether `callboard setup` issued it, or `None` if its source does not say.
+    pub is_from_setup: Option<bool>,
+}
+
+impl MemberState {
+    /// Whether `callboard setup` manages the member. Releases before 0.7.0 do not report this.
+    pub fn is_from_setup(&self) -> bool {
+        self.metrics.labelled(WARN_AFTER, "source", "setup").is_some()
+    }
+}
+
+impl ClusterState {
+    /// Whether `callboard setup` manages the cluster.
+    pub fn is_from_setup(&self) -> bool {
+        self.members.iter().any(MemberState::is_from_setup)
+    }
+
+    /// Removes the names from the certificates of clients.
+    pub fn hide_user_names(&mut self) {
+        let hidden = self.certificates.drain(..).map(|certificate| match certificate.holder {
+            Holder::Client(_) => of_application("", certificate.not_after),
+            _ => certificate,
+        });
+        self.certificates = sorted(hidden.collect());
+    }
 }
 
 impl Certificate {
+    pub fn new(
+        place: String,
+        member: Option<String>,
+        holder: Holder,
+        lifetime: Lifetime,
+    ) -> Certificate {
+        let (not_after, warn_after) = (lifetime.not_after, lifetime.warn_after());
+        Certificate { place, member, not_after, warn_after, holder, is_from_setup: None }
+    }
+
     /// Returns the days until it expires. Negative if it has expired.
     pub fn days_left(&self, now: i64) -> f64 {
         (self.not_after - now) as f64 / SECONDS_A_DAY
@@ -42,35 +81,39 @@ pub fn format_time(time: i64) -> String {
 
 /// Reads the client's certificate files. An invalid file would already have failed the command.
 pub fn of_client(cert: Option<&Path>, cacert: Option<&Path>) -> Vec<Certificate> {
-    let read = |path: &Path| -> Vec<i64> {
-        let certificates = fs::read(path).ok().and_then(|bytes| pem::certificates(&bytes).ok());
-        let certificates = certificates.unwrap_or_default();
-        certificates.iter().filter_map(|certificate| not_after(certificate)).collect()
-    };
-    let certificate = |option, path: &Path, not_after| Certificate {
-        place: format!("{option} {}", path.display()),
-        member: None,
-        not_after,
-    };
-    let own = cert.and_then(|path| Some(certificate("--cert", path, earliest(read(path))?)));
+    let read = |path: &Path| pem::certificates(&fs::read(path).ok()?).ok();
+    let own = cert.and_then(|path| {
+        let (place, chain) = (format!("--cert {}", path.display()), read(path)?);
+        let name = identity_of(chain.first()?)?.common_name.unwrap_or_default();
+        let holder = if name.starts_with(SETUP_MEMBER_PREFIX) {
+            Holder::Member
+        } else {
+            Holder::Client(name)
+        };
+        Some(Certificate::new(place, None, holder, lifetimes(&chain).min()?))
+    });
     // A CA bundle may still contain old certificates.
-    let authorities =
-        cacert.and_then(|path| Some(certificate("--cacert", path, read(path).into_iter().max()?)));
+    let authorities = cacert.and_then(|path| {
+        let (place, bundle) = (format!("--cacert {}", path.display()), read(path)?);
+        Some(Certificate::new(place, None, Holder::ClientCa, lifetimes(&bundle).max()?))
+    });
     own.into_iter().chain(authorities).collect()
 }
 
-/// Returns the certificate that a member presented to this client, taking its chain into account.
+/// Returns the certificate that a member presented to this client, taking its chain into account,
+/// unless the member's metrics describe it.
 pub fn of_connection(member: &MemberState, chain: &[impl AsRef<[u8]>]) -> Option<Certificate> {
-    let times = chain.iter().filter_map(|certificate| not_after(certificate.as_ref()));
-    let not_after = earliest(times.collect())?;
-    let name = member.label();
-    Some(Certificate { place: format!("client port of {name}"), member: Some(name), not_after })
+    let (name, lifetime) = (member.label(), lifetimes(chain).min()?);
+    let place = format!("client port of {name}");
+    let is_same = |it: &Certificate| it.place == place && it.not_after == lifetime.not_after;
+    let is_known = of_metrics(member).iter().any(is_same);
+    (!is_known).then(|| Certificate::new(place, Some(name), Holder::Member, lifetime))
 }
 
-/// Returns the certificates that a member has loaded, according to its metrics.
+/// Returns the certificates that a member has loaded, and those of its clients that expire soon.
 pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
-    let name = member.label();
-    let loaded = member.metrics.by_label("callboard_tls_certificate_not_after_seconds", "of");
+    let (name, metrics) = (member.label(), &member.metrics);
+    let loaded = metrics.by_label("callboard_tls_certificate_not_after_seconds", "of");
     // Releases before 0.4.0 report 0 where there is no certificate.
     let certificates = loaded.filter(|(_, time)| *time > 0.0).map(|(of, time)| {
         let place = match of {
@@ -78,10 +121,34 @@ pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
             "peer" => "peer port",
             _ => "connections to peers",
         };
-        let place = format!("{place} of {name}");
-        Certificate { place, member: Some(name.clone()), not_after: time as i64 }
+        // Releases before 0.7.0 report only the end, and get the shortest warning period.
+        let lifetime = Lifetime { not_after: time as i64, not_before: time as i64 };
+        let mut certificate = Certificate::new(
+            format!("{place} of {name}"),
+            Some(name.clone()),
+            Holder::Member,
+            lifetime,
+        );
+        let mut details = metrics.by_labels(WARN_AFTER, ["of", "part", "source"]);
+        if let Some(([_, part, source], time)) = details.find(|([port, ..], _)| *port == of) {
+            certificate.warn_after = time as i64;
+            certificate.holder = Holder::of_port(of, part == "ca");
+            certificate.is_from_setup = Some(source == "setup");
+        }
+        certificate
     });
-    certificates.collect()
+    let clients = metrics.by_label("callboard_tls_client_certificate_not_after_seconds", "user");
+    certificates.chain(clients.map(|(user, time)| of_application(user, time as i64))).collect()
+}
+
+/// Describes a client's certificate. A member reports one only when it is due.
+fn of_application(user: &str, not_after: i64) -> Certificate {
+    let place = match user {
+        "" => "a client that the members' logs name".to_owned(),
+        user => format!("client {}", user.escape_debug()),
+    };
+    let holder = Holder::Client(user.to_owned());
+    Certificate { place, member: None, not_after, warn_after: 0, holder, is_from_setup: None }
 }
 
 /// Sorts certificates by expiry and removes duplicates. If a member uses a certificate for several
@@ -89,18 +156,16 @@ pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
 pub fn sorted(mut certificates: Vec<Certificate>) -> Vec<Certificate> {
     certificates.sort_by(|a, b| (a.not_after, &a.place).cmp(&(b.not_after, &b.place)));
     certificates.dedup_by(|next, first| {
-        next.member.is_some() && (&next.member, next.not_after) == (&first.member, first.not_after)
+        (&next.member, &next.holder, next.not_after)
+            == (&first.member, &first.holder, first.not_after)
     });
     certificates
 }
 
-fn earliest(times: Vec<i64>) -> Option<i64> {
-    times.into_iter().min()
-}
-
-fn not_after(certificate: &[u8]) -> Option<i64> {
-    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    Some(certificate.validity().not_after.timestamp())
+fn lifetimes(certificates: &[impl AsRef<[u8]>]) -> impl Iterator<Item = Lifetime> {
+    certificates
+        .iter()
+        .filter_map(|der| Some(Lifetime::of(&X509Certificate::from_der(der.as_ref()).ok()?.1)))
 }
 
 #[cfg(test)]

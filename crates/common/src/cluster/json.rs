@@ -84,6 +84,7 @@ struct AlarmJson<'a> {
 struct CertificateJson<'a> {
     place: &'a str,
     expires: i64,
+    warn_after: i64,
 }
 
 impl<'a, P: Serialize> ClusterJson<'a, P> {
@@ -107,6 +108,7 @@ impl<'a, P: Serialize> ClusterJson<'a, P> {
                 .map(|certificate| CertificateJson {
                     place: &certificate.place,
                     expires: certificate.not_after,
+                    warn_after: certificate.warn_after,
                 })
                 .collect(),
             backup: backup(state),

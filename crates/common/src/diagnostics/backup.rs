@@ -143,6 +143,9 @@ fn unconfigured(state: &ClusterState) -> Option<Problem> {
     let message = format!("backup-to is not set on {}", names(&members));
     let problem = Problem::new(Severity::Warning, "backup", message)
         .because("Nothing is backed up while such a member is the leader");
+    if members.iter().any(|member| member.is_from_setup()) {
+        return Some(problem.setting(members, "backup-to", "DESTINATION"));
+    }
     Some(problem.on_each(members, |member| options::show(member, "backup")))
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Problem, RepairStep, Severity};
 use crate::cluster::{EndpointState, ProbeError};
+use crate::tls::SETUP_MEMBER_PREFIX;
 
 /// The remedy for a connection error.
 pub struct Remedy {
@@ -55,15 +56,41 @@ const REMEDIES: [Remedy; 8] = [
     },
 ];
 
+/// The remedies that take precedence if the rejected certificate is from `callboard setup`.
+const SETUP_REMEDIES: [Remedy; 3] = [
+    Remedy {
+        error: " expired at ",
+        explanation: "Renew the members' certificates from the workstation. If the CA has expired, \
+                      run `callboard setup replace-ca client` instead",
+        command: "setup apply",
+    },
+    Remedy {
+        error: "not valid for ",
+        explanation: "On the workstation, first add the name to `names = [...]` in cluster.toml",
+        command: "setup apply",
+    },
+    Remedy {
+        error: " was rejected: ",
+        explanation: "Specify the cluster's current CA, and check this machine's clock. If the member \
+                      has outdated files, run `callboard setup apply` on the workstation",
+        command: "status --cacert FILE",
+    },
+];
+
 /// Returns the remedy for an error, unless the error means that the server is down.
 pub fn remedy(error: &str) -> Option<&'static Remedy> {
-    REMEDIES.iter().find(|remedy| error.contains(remedy.error))
+    let is_from_setup = error.contains(&format!("certificate \"CN={SETUP_MEMBER_PREFIX}"));
+    SETUP_REMEDIES
+        .iter()
+        .filter(|_| is_from_setup)
+        .chain(&REMEDIES)
+        .find(|remedy| error.contains(remedy.error))
 }
 
 impl Remedy {
     pub fn add_to(&self, mut problem: Problem, prefix: &str) -> Problem {
         // Certificate commands need no connection.
-        let is_client = !self.command.starts_with("cert ");
+        let is_client = !["cert ", "setup "].iter().any(|it| self.command.starts_with(it));
         let command = format!("callboard {}", self.command);
         problem.steps.push(RepairStep { on: Vec::new(), command, is_client });
         problem.because(format!("{prefix}{}", self.explanation))

@@ -81,7 +81,8 @@ pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
                 && problem.steps.iter().all(|step| !step.command.is_empty())
         });
         for problem in problems {
-            let discards = ["callboard member replace", "callboard member remove"];
+            let discards =
+                ["callboard member replace", "callboard member remove", "callboard setup member"];
             problem.steps.retain(|step| !discards.iter().any(|it| step.command.starts_with(it)));
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count, names,
-    replicas, service,
+    replicas, service, setup,
 };
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
@@ -104,7 +104,7 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
             None => problem
                 .because(format!("{danger}Restart it, or replace it if its host or data is lost"))
                 .on(down.iter().copied(), restart_command(state))
-                .client(format!("member replace {}", down[0].label())),
+                .replace_member(state, &down[0].label()),
         });
     }
     for member in hidden.into_iter().filter(|member| member.unavailable.is_none()) {
@@ -113,10 +113,17 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
             format!("The other members are connected to it. It advertises {url} to clients"),
         );
-        let example = example_url(client_urls(member), 2379);
-        problems.push(problem.setting([member], "advertise-client-urls", example));
+        problems.push(change_client_url(problem, state, member));
     }
     problems
+}
+
+fn change_client_url(problem: Problem, state: &ClusterState, member: &MemberState) -> Problem {
+    let example = example_url(client_urls(member), 2379);
+    if state.is_from_setup() {
+        return problem.on([], setup::set_client_url(member, &example));
+    }
+    problem.setting([member], "advertise-client-urls", example)
 }
 
 /// A member that is down does not say how it is run, so this assumes that all are run alike.
@@ -159,6 +166,11 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
 /// Added members must be started, because even a member without data counts toward the quorum size.
 pub fn never_started(state: &ClusterState) -> Vec<Problem> {
     let new = state.members.iter().filter(|member| member.role == Role::NotStarted);
+    let means = if state.is_from_setup() {
+        "`callboard setup apply`"
+    } else {
+        "the options that `member add` printed"
+    };
     let problems = new.map(|member| {
         let (id, url) = (member.label(), member.peer_urls.join(","));
         let message = format!("the member for {url} was added, but never started");
@@ -169,7 +181,7 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
         };
         Problem::new(severity, "never-started", message)
             .because(format!(
-                "{effect}Start it with the options that `member add` printed, or remove it. \
+                "{effect}Start it with {means}, or remove it. \
                  That needs a quorum; without one, see \"Loss of quorum\" in troubleshooting.md"
             ))
             .client(format!("member remove {id}"))
@@ -218,8 +230,7 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
                 format!("{name} advertises an unusable client URL, {}: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Advice, "advertised-address", message)
                 .because("Clients that discover endpoints from the member list cannot reach it");
-            let example = example_url(client_urls(member), 2379);
-            problems.push(problem.setting([member], "advertise-client-urls", example));
+            problems.push(change_client_url(problem, state, member));
         }
     }
     problems
@@ -250,7 +261,11 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
                  and allow both serverAuth and clientAuth. If it has moved, update the URL",
             );
             let example = example_url(member.peer_urls.iter().map(String::as_str), 2380);
-            problems.push(problem.client(format!("member update {name} --peer-urls={example}")));
+            let mut problem = problem.client(format!("member update {name} --peer-urls={example}"));
+            if state.is_from_setup() {
+                problem = problem.on([], "callboard setup apply  # on the workstation");
+            }
+            problems.push(problem);
         }
     }
     for (index, member) in up().enumerate() {
@@ -336,6 +351,9 @@ pub fn few_voters(state: &ClusterState) -> Vec<Problem> {
         ),
     };
     let problem = Problem::new(Severity::Advice, "number-of-members", message).because(effect);
+    if state.is_from_setup() {
+        return vec![problem.on([], setup::add_member("NAME"))];
+    }
     let peer_urls = state.members.iter().flat_map(|member| &member.peer_urls);
     let example = example_url(peer_urls.map(String::as_str), 2380);
     vec![problem.client(format!("member add NAME --learner --peer-urls={example}"))]

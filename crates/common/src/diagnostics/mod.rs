@@ -20,6 +20,7 @@ mod replicas;
 mod security;
 mod separate_stores;
 mod services;
+mod setup;
 #[cfg(test)]
 mod snapshot_tests;
 mod storage;
@@ -200,6 +201,9 @@ impl Problem {
         activation: Activation,
     ) -> Problem {
         let members: Vec<&MemberState> = members.into_iter().collect();
+        if members.iter().any(|member| member.is_from_setup()) {
+            return self.on([], setup::set_option(setting));
+        }
         let service = service(&members);
         self.on_each(members, |member| options::change(member, service, setting, activation))
     }

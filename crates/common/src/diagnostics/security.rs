@@ -3,53 +3,59 @@
 use std::net::IpAddr;
 
 use super::{Problem, Severity, count, names, uptime};
-use crate::cluster::{Certificate, ClusterState, MemberState, format_time, host_of};
-
-/// How many days before expiry a certificate should be renewed.
-const DAYS_MIN: f64 = 14.0;
+use crate::{
+    cluster::{Certificate, ClusterState, MemberState, format_time, host_of},
+    tls::Holder,
+};
 
 /// Certificates must be renewed before they expire.
 pub fn certificates(state: &ClusterState) -> Vec<Problem> {
-    let soon = state
-        .certificates
-        .iter()
-        .filter(|certificate| certificate.days_left(state.time) < DAYS_MIN);
-    let problems = soon.map(|certificate| {
-        let days = certificate.days_left(state.time);
-        let Certificate { place, member, not_after } = certificate;
-        let time = format_time(*not_after);
-        let (severity, message) = if days <= 0.0 {
-            (Severity::Error, format!("a certificate has expired: {place}, on {time}"))
+    let mut problems: Vec<Problem> = Vec::new();
+    for certificate in state.certificates.iter().filter(|it| state.time > it.warn_after) {
+        let is_from_setup = certificate.is_from_setup.unwrap_or_else(|| state.is_from_setup());
+        let problem = expiring(state, certificate, is_from_setup);
+        // One `setup` command renews many certificates, so it is shown for the earliest.
+        if !is_from_setup || problems.iter().all(|other| other.steps != problem.steps) {
+            problems.push(problem);
+        }
+    }
+    problems
+}
+
+fn expiring(state: &ClusterState, certificate: &Certificate, is_from_setup: bool) -> Problem {
+    let Certificate { place, member, not_after, holder, .. } = certificate;
+    let (days, time) = (certificate.days_left(state.time), format_time(*not_after));
+    let (severity, message) = if days <= 0.0 {
+        // An application's open connection still works, and its next may have a new certificate.
+        let is_application = member.is_none() && !place.starts_with("--");
+        let severity = if is_application { Severity::Warning } else { Severity::Error };
+        (severity, format!("a certificate has expired: {place}, on {time}"))
+    } else {
+        let left = if days < 2.0 {
+            count((days * 24.0) as usize, "hour")
         } else {
-            let left = if days < 2.0 {
-                count((days * 24.0) as usize, "hour")
-            } else {
-                count(days as usize, "day")
-            };
-            (Severity::Warning, format!("a certificate expires in {left}: {place}, on {time}"))
+            count(days as usize, "day")
         };
-        let problem = Problem::new(severity, "certificate", message);
-        let command = match member {
-            Some(name) => {
-                let member = state.members.iter().find(|member| member.label() == *name);
-                let host =
-                    member.and_then(|member| host_of(member.endpoint())).unwrap_or("ADDRESS");
-                format!("callboard cert member --dir DIR --name {name} --host {host} --force")
-            }
-            None if place.starts_with("--cacert") => "callboard cert ca --dir NEW-DIR".to_owned(),
-            None => "callboard cert client --dir DIR --name USER --force".to_owned(),
-        };
-        let problem = problem.because(match member {
-            Some(_) => {
-                "DIR is the CA directory. Copy the new files to the member, which reloads them \
-                 immediately. If that is the CA's date, see \"Renewing certificates\" in security.md. \
-                 For a cluster from `callboard setup`, run `callboard setup renew` instead"
-            }
-            None => "DIR is the CA directory",
-        });
-        problem.on([], command)
-    });
-    problems.collect()
+        (Severity::Warning, format!("a certificate expires in {left}: {place}, on {time}"))
+    };
+    let (mut command, instructions) = holder.renewal(is_from_setup);
+    if let Some(name) = member {
+        let member = state.members.iter().find(|member| member.label() == *name);
+        let host = member.and_then(|member| host_of(member.endpoint())).unwrap_or("ADDRESS");
+        command = command.replace("NAME --host ADDRESS", &format!("{name} --host {host}"));
+    }
+    let remark = match holder {
+        Holder::ClientCa | Holder::PeerCa => ". The CA expires, so a renewal does not help",
+        Holder::Client(_) => ". Members report a certificate for 15 minutes after its last use",
+        Holder::Member if is_from_setup || certificate.is_from_setup.is_some() => "",
+        Holder::Member => {
+            ". If that is the CA's date, see renew-certificates.md. For a cluster from `callboard \
+             setup`, run `callboard setup apply` instead"
+        }
+    };
+    Problem::new(severity, "certificate", message)
+        .because(format!("{instructions}{remark}"))
+        .on([], command)
 }
 
 /// Members keep using their old certificates if the new files are invalid.

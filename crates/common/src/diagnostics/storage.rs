@@ -53,7 +53,7 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
         let problem = Problem::new(Severity::Error, "alarm-corrupt", message).because(
             "Keep its data directory for a bug report, replace the member, and clear the alarm if it remains",
         );
-        problems.push(problem.client(format!("member replace {name}")).client("alarm disarm"));
+        problems.push(problem.replace_member(state, &name).client("alarm disarm"));
     }
     problems
 }

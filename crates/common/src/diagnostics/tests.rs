@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cluster::{Alarm, Certificate, ClockOffset, EndpointState, Metrics, ProbeError, Role};
+use crate::tls::{Holder, Lifetime};
 
 const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
 const ETCD: &str = include_str!("recorded/etcd.metrics");
@@ -461,18 +462,18 @@ fn problems_are_detected_from_metrics() {
 
 #[test]
 fn certificates_are_reported_before_they_expire() {
-    let certificate = |place: &str, member: Option<&str>, days: i64| Certificate {
-        place: place.to_owned(),
-        member: member.map(str::to_owned),
-        not_after: TIME + days * 86_400,
+    let certificate = |place: &str, member: Option<&str>, days: i64| {
+        let holder = member.map_or(Holder::Client(String::new()), |_| Holder::Member);
+        let lifetime = Lifetime { not_after: TIME + days * 86_400, not_before: 0 };
+        Certificate::new(place.to_owned(), member.map(str::to_owned), holder, lifetime)
     };
     check(
         |state| {
             state.certificates = vec![
                 certificate("--cert root.crt", None, -1),
                 certificate("client port of n1", Some("n1"), 1),
-                certificate("peer port of n1", Some("n1"), 13),
-                certificate("client port of n2", Some("n2"), 15),
+                certificate("peer port of n1", Some("n1"), 29),
+                certificate("client port of n2", Some("n2"), 30),
             ];
         },
         &[
@@ -480,7 +481,7 @@ fn certificates_are_reported_before_they_expire() {
            callboard cert client --dir DIR --name USER --force",
             "warning: a certificate expires in 24 hours: client port of n1, on 2026-12-24 01:54 UTC; \
            callboard cert member --dir DIR --name n1 --host 10.0.0.1 --force",
-            "warning: a certificate expires in 13 days: peer port of n1, on 2027-01-05 01:54 UTC; \
+            "warning: a certificate expires in 29 days: peer port of n1, on 2027-01-21 01:54 UTC; \
            callboard cert member --dir DIR --name n1 --host 10.0.0.1 --force",
         ],
     );

@@ -17,6 +17,7 @@ use std::{
 
 use aws_lc_rs::digest;
 use futures_util::task::AtomicWaker;
+use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
@@ -25,6 +26,7 @@ use tracing::info;
 use super::{
     der::parse_certificate,
     error::with_reason,
+    expiry::{ExpiringClients, Lifetime},
     identity_of,
     revocation::{CertificateId, RevocationList},
 };
@@ -47,6 +49,7 @@ struct Registry {
     crls: Vec<RevocationList>,
     chains: BTreeMap<Fingerprint, (Arc<PresentedChain>, Readers)>,
     last_id: u64,
+    expiring: ExpiringClients,
 }
 
 /// A certificate chain, shared by all connections that presented it.
@@ -54,6 +57,7 @@ struct Registry {
 struct PresentedChain {
     fingerprint: Fingerprint,
     common_name: String,
+    lifetime: Option<Lifetime>,
     ids: Vec<CertificateId>,
     is_revoked: AtomicBool,
 }
@@ -71,8 +75,15 @@ impl PresentedChain {
         PresentedChain {
             fingerprint,
             common_name: name.unwrap_or_default().chars().take(NAME_CHARS_MAX).collect(),
+            lifetime: parsed.first().map(Lifetime::of),
             ids: parsed.iter().map(CertificateId::of).collect(),
             is_revoked: AtomicBool::new(false),
+        }
+    }
+
+    fn record_use(&self, expiring: &mut ExpiringClients, now: i64) {
+        if let Some(lifetime) = self.lifetime {
+            expiring.record(&self.common_name, lifetime, now);
         }
     }
 
@@ -97,6 +108,7 @@ impl OpenConnections {
         if chain.is_listed_in(&registry.crls) {
             return Err(revoked());
         }
+        chain.record_use(&mut registry.expiring, Timestamp::now().as_second());
         registry.last_id += 1;
         let (id, reader) = (registry.last_id, Arc::default());
         let entry = registry.chains.entry(chain.fingerprint);
@@ -105,6 +117,24 @@ impl OpenConnections {
         let chain = Arc::clone(chain);
         let registration = Some(Registration { connections: Arc::clone(self), chain, id, reader });
         Ok(TrackedTlsStream { registration, stream })
+    }
+
+    /// Returns the common names and expiry times of the certificates in use that expire soon.
+    pub fn expiring_clients(&self) -> Vec<(String, i64)> {
+        self.lock().expiring.list()
+    }
+
+    /// Checks the certificates of open connections, whose handshakes may have been months ago.
+    pub(super) fn update_expiring_clients(&self, now: i64) {
+        let Registry { chains, expiring, .. } = &mut *self.lock();
+        expiring.remove_unused(now);
+        for (chain, _) in chains.values() {
+            chain.record_use(expiring, now);
+        }
+    }
+
+    pub(super) fn set_from_setup(&self, is_from_setup: bool) {
+        self.lock().expiring.is_from_setup = is_from_setup;
     }
 
     /// Replaces the revocation lists, and closes the connections of the certificates in them.
@@ -224,5 +254,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TrackedTlsStream<S> {
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_connection_is_reported_when_its_certificate_becomes_due() {
+        let certificate = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert;
+        let chain = Arc::new(PresentedChain::parse(&[certificate.into()]));
+        let (connections, end) =
+            (Arc::<OpenConnections>::default(), chain.lifetime.unwrap().not_after);
+        connections.lock().chains.insert(chain.fingerprint, (Arc::clone(&chain), Readers::new()));
+        let open = Registration {
+            connections: Arc::clone(&connections),
+            chain,
+            id: 0,
+            reader: Arc::default(),
+        };
+        let reported = |days_left: i64| {
+            connections.update_expiring_clients(end - days_left * 86_400);
+            connections.expiring_clients().len()
+        };
+        assert_eq!([31, 29, 28].map(reported), [0, 1, 1]);
+        drop(open);
+        assert_eq!(reported(27), 0);
     }
 }

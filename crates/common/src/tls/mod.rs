@@ -13,6 +13,8 @@ mod connections;
 mod der;
 mod dialer;
 mod error;
+mod expiry;
+mod expiry_log;
 mod files;
 mod identity;
 mod key_files;
@@ -38,6 +40,8 @@ pub use dialer::{Destination, Dialer, PeerAddress, is_plain_text};
 pub use error::{
     CipherSuiteError, ContentError, SettingError, TlsError, handshake_failure, is_tls_error,
 };
+pub use expiry::{Holder, Lifetime, SETUP_MEMBER_PREFIX};
+pub use expiry_log::warn_of_expiry;
 pub use identity::{CertificateIdentity, days_left, identity_of};
 pub use key_files::{KeyFileError, KeyPairFiles};
 pub use origin::is_valid_for_address;

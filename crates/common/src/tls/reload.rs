@@ -17,7 +17,11 @@ use x509_parser::prelude::*;
 
 use super::{
     FileSetting, OpenConnections, Purpose, TlsConfig, TlsError, check_own_certificate,
-    client_config, files, revocation::RevocationList, server_config,
+    client_config,
+    expiry::{DAY_SECONDS, Lifetime, SETUP_MEMBER_PREFIX},
+    files, identity_of,
+    revocation::RevocationList,
+    server_config,
 };
 
 /// A rustls server or client configuration that can be built from a [`TlsConfig`].
@@ -68,6 +72,12 @@ pub struct CertificateMetrics {
     pub is_untrusted: AtomicBool,
     /// When the certificate or its CA expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
+    /// When warnings about the expiry begin, in Unix seconds.
+    pub warn_after: AtomicI64,
+    /// Whether a renewal would not help, because the CA expires too.
+    pub expires_with_ca: AtomicBool,
+    /// Whether `callboard setup` issued the certificate.
+    pub is_from_setup: AtomicBool,
     /// Whether a TLS configuration exists. The metrics are exported only if it does.
     pub is_used: AtomicBool,
     /// The connections that were opened with any version of the files.
@@ -208,31 +218,46 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
         }
     }
 
-    /// Sets the expiry metric.
+    /// Sets the expiry metrics.
     fn update_expiry(&self) {
         // A pipe can be read only once.
         let read = |file: &Option<FileSetting>| {
             let file = file.as_ref().filter(|file| file.path.is_file());
             file.and_then(|file| files::chain(file).ok()).unwrap_or_default()
         };
-        let time = expiry(&read(&self.settings.cert_file), &read(&self.settings.ca_file));
-        self.metrics.not_after.store(time.unwrap_or(0), Ordering::Relaxed);
+        let (chain, metrics) = (read(&self.settings.cert_file), &self.metrics);
+        let (lifetime, is_ca) = expiry(&chain, &read(&self.settings.ca_file)).unzip();
+        metrics.warn_after.store(lifetime.map_or(0, Lifetime::warn_after), Ordering::Relaxed);
+        metrics.not_after.store(lifetime.map_or(0, |it| it.not_after), Ordering::Relaxed);
+        metrics.expires_with_ca.store(is_ca == Some(true), Ordering::Relaxed);
+        let name = chain.first().and_then(identity_of).and_then(|it| it.common_name);
+        let has_cluster_id = |file: &FileSetting| file.path.with_file_name("cluster-id").exists();
+        let is_from_setup = name.is_some_and(|name| name.starts_with(SETUP_MEMBER_PREFIX))
+            && self.settings.cert_file.as_ref().is_some_and(has_cluster_id);
+        metrics.is_from_setup.store(is_from_setup, Ordering::Relaxed);
+        metrics.connections.set_from_setup(is_from_setup);
     }
 }
 
-/// Returns the Unix time at which a chain stops working: when one of its certificates expires, or
-/// the last trusted one that issued it. If it has another CA, all trusted certificates count.
-fn expiry(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Option<i64> {
+/// Returns the lifetime that limits a chain, and whether a CA ends with it. A chain stops working
+/// when one of its certificates expires, or the last trusted one that issued it. If it has another
+/// CA, all trusted certificates count.
+fn expiry(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<(Lifetime, bool)> {
     fn parse<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
         certificates.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect()
     }
-    let not_after =
-        |certificate: &X509Certificate<'_>| certificate.validity().not_after.timestamp();
     let (chain, trusted) = (parse(chain), parse(trusted));
     let is_issuer = |ca: &&X509Certificate<'_>| chain.iter().any(|it| it.issuer() == ca.subject());
-    let of_issuer = trusted.iter().filter(is_issuer).map(not_after).max();
-    let of_trusted = of_issuer.or_else(|| trusted.iter().map(not_after).max());
-    Some(chain.iter().map(not_after).min()?.min(of_trusted.unwrap_or(i64::MAX)))
+    let of_issuer = trusted.iter().filter(is_issuer).map(Lifetime::of).max();
+    let of_trusted = of_issuer.or_else(|| trusted.iter().map(Lifetime::of).max());
+    let leaf = Lifetime::of(chain.first()?);
+    let ca = chain.iter().skip(1).map(Lifetime::of).chain(of_trusted).min();
+    // A certificate that is cut to its CA's lifetime is rounded down to whole days.
+    let ca = ca.filter(|ca| ca.not_after <= leaf.not_after + DAY_SECONDS);
+    Some((ca.map_or(leaf, |ca| ca.min(leaf)), ca.is_some()))
 }
 
 /// Returns a stamp for each file that the configuration depends on, or `None` for one that is
@@ -276,7 +301,9 @@ mod tests {
             (vec![ca("a", 2030), ca("a", 2050)], 2040), // renewed
             (vec![ca("b", 2020), ca("c", 2035)], 2035),
         ] {
-            assert_eq!(expiry(&chain, &trusted), Some(date_time_ymd(year, 1, 1).unix_timestamp()));
+            let (lifetime, is_ca) = expiry(&chain, &trusted).unwrap();
+            assert_eq!(lifetime.not_after, date_time_ymd(year, 1, 1).unix_timestamp());
+            assert_eq!(is_ca, year < 2040);
         }
     }
 

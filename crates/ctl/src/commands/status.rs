@@ -43,7 +43,7 @@ JSON fields (null if the member does not report the value to this user):
     replica              only for a replica, whose role is learner: lag_seconds
   other_endpoints[]      entries of --endpoints that reach no member: url, error
   alarms[]               member, alarm
-  certificates[]         place, expires (Unix time)
+  certificates[]         place, expires, warn_after (Unix times)
   backup                 only if one is configured: age_seconds of the last good backup,
                          and uncertain if the responding members may not know the latest
   not_known[]            unavailable information, with the reason
