@@ -13,7 +13,9 @@ use std::{
 };
 
 use actix_web::dev::Service;
+use callboard_common::file_owner;
 use rustix::{
+    fs::{AtFlags, FileType, Mode, OFlags, Uid, chownat, fstat, open},
     io::Errno,
     net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with},
 };
@@ -60,6 +62,9 @@ impl SocketFile {
         }
         let listener = UnixListener::bind(&temporary)?;
         fs::set_permissions(&temporary, fs::Permissions::from_mode(MODE))?;
+        if let Some(owner) = file_owner::owner() {
+            _ = hand_over(&temporary, owner); // some file systems have no owners
+        }
         fs::rename(&temporary, path)?;
         let file_id = file_identity(path)?;
         Ok((listener, SocketFile { path: path.to_owned(), file_id }))
@@ -72,6 +77,18 @@ impl Drop for SocketFile {
             _ = fs::remove_file(&self.path); // on failure, the next startup replaces the file
         }
     }
+}
+
+/// Gives root's socket to the owner of the data directory, who could otherwise not tell after a
+/// crash that the socket is stale. The group stays, so nobody else gains access.
+fn hand_over(path: &Path, owner: u32) -> io::Result<()> {
+    // The user must not gain a file elsewhere by putting a link in this place.
+    let file = open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    let found = fstat(&file)?;
+    if FileType::from_raw_mode(found.st_mode).is_socket() && found.st_nlink == 1 {
+        chownat(&file, "", Some(Uid::from_raw(owner)), None, AtFlags::EMPTY_PATH)?;
+    }
+    Ok(())
 }
 
 fn file_identity(path: &Path) -> io::Result<(u64, u64)> {
@@ -95,6 +112,10 @@ fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
     let client = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match connect(&client, &address) {
         Err(Errno::CONNREFUSED) => Ok(None),
+        Err(Errno::ACCESS) => Ok(Some(
+            "permission to the existing socket is denied, as after a run as root; \
+             delete it if no process is listening on it",
+        )),
         _ => Ok(Some("another process is listening on the socket")),
     }
 }
