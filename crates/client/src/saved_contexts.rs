@@ -187,6 +187,12 @@ impl SavedContext {
         })
     }
 
+    /// Returns the directory from `callboard setup`, if this context is its administrator.
+    pub fn setup_directory(&self) -> Option<&Path> {
+        let cert = self.cert.as_ref().filter(|cert| cert.ends_with("admin/client.crt"))?;
+        cert.ancestors().nth(2).filter(|directory| directory.join("client-ca").is_dir())
+    }
+
     /// Fills in the options that the user has not set. Returns whether the context's password may
     /// also be used: a context's credentials are sent only to its own endpoints.
     pub fn complete(&self, global: &mut GlobalArgs) -> Result<bool, CommandError> {

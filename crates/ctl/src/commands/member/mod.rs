@@ -1,6 +1,7 @@
 //! `callboard member`: manages cluster membership.
 
 mod replace;
+mod saved_endpoints;
 
 use std::fmt::Write as _;
 
@@ -23,6 +24,7 @@ use callboard_client::{
 use prost::Message as _;
 use tonic::Code;
 
+use self::saved_endpoints::MemberChange;
 use crate::cluster::members;
 
 /// List, add, remove and replace members
@@ -99,11 +101,7 @@ pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError
         MemberCommand::Add { args, peer_urls, learner, replica } => {
             add(context, args, &peer_urls, learner, replica).await
         }
-        MemberCommand::Remove { args } => {
-            let id = id(context, args).await?;
-            let response = context.call(MemberRemoveRequest { id }).await?;
-            confirm(context, id, "removed from", response.header, response)
-        }
+        MemberCommand::Remove { args } => remove(context, id(context, args).await?).await,
         MemberCommand::Update { args, peer_urls } => {
             let id = id(context, args).await?;
             let peer_ur_ls = members::parse_peer_urls(&peer_urls)?;
@@ -135,6 +133,29 @@ fn confirm<R: prost::Message + serde::Serialize>(
     let cluster = header.map_or(0, |header| header.cluster_id);
     let message = format!("Member {id:16x} {change} cluster {cluster:16x}");
     context.print(&Confirmation { message, header: None, response })
+}
+
+async fn remove(context: &Context, id: u64) -> Result<(), CommandError> {
+    let members = match context.global.context {
+        Some(_) => context.call(MemberListRequest { linearizable: false }).await?.members,
+        None => Vec::new(),
+    };
+    let response = context.call(MemberRemoveRequest { id }).await?;
+    let printed = confirm(context, id, "removed from", response.header, response);
+    let removed = members.iter().find(|member| member.id == id);
+    let is_from_setup = saved_endpoints::is_from_setup(context, &members);
+    MemberChange { members: &members, removed, added: None }.update_context(context);
+    if let Some(member) = removed.filter(|_| is_from_setup) {
+        // A member has no name until it starts.
+        let name = if member.name.is_empty() { "NAME" } else { &member.name };
+        let role = if members::is_replica(member) { " --replica" } else { "" };
+        let flag = saved_endpoints::context_flag(context);
+        context.note(format_args!(
+            "`callboard setup revoke {name}{flag}` retires the host, or \
+             `callboard setup member {name}=HOST{role}{flag}` replaces it"
+        ));
+    }
+    printed
 }
 
 async fn add(

@@ -27,6 +27,7 @@ use callboard_common::cluster::{ClusterState, Role};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
+use super::saved_endpoints::{self, MemberChange};
 use crate::cluster::{MetricsClient, Scope, members, probe_cluster};
 
 /// The timeout for a single member's response.
@@ -88,9 +89,17 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
     let work = async {
         if let Some(old) = old {
             replacement.remove(old.id).await?;
+            // A run that resumes after an interruption no longer knows the old addresses.
+            if old.client_ur_ls != replacement.client_urls {
+                MemberChange { members: &members, removed: Some(old), added: None }
+                    .update_context(context);
+            }
         }
         let successor = replacement.add().await?;
-        replacement.promote(successor).await
+        let members = replacement.promote(successor).await?;
+        let added = members.iter().find(|member| member.id == successor);
+        MemberChange { members: &members, removed: old, added }.update_context(context);
+        Ok(())
     };
     tokio::select! {
         result = work => result,
@@ -383,22 +392,22 @@ impl Replacement<'_> {
         }
     }
 
-    /// Waits until the replacement has started and caught up, then promotes it.
-    async fn promote(&self, id: u64) -> Result<(), CommandError> {
+    /// Waits until the replacement has started and caught up, then promotes it. Returns the members.
+    async fn promote(&self, id: u64) -> Result<Vec<Member>, CommandError> {
         let Replacement { context, client, name, .. } = self;
         let progress = Progress::waiting(context, format!("waiting for {name} to start"));
         let mut is_start_shown = false;
-        loop {
+        let members = loop {
             let members = self.list().await?;
             let Some(successor) = members.iter().find(|member| member.id == id) else {
                 return Err(CommandError::failure(format!("{name} was removed again")));
             };
             if !successor.is_learner {
-                break;
+                break members;
             }
             if !successor.name.is_empty() {
                 if self.try_promote(id).await? {
-                    break;
+                    break members;
                 }
                 let request = StatusRequest {};
                 let leader = client.call(request, context.global.command_timeout()).await;
@@ -413,13 +422,21 @@ impl Replacement<'_> {
                 if self.peer_urls.iter().any(|url| url.starts_with("https")) {
                     eprintln!("\nAdd the same TLS options as on the other members.");
                 }
-                eprintln!("\nFor the systemd service, follow docs/replace-member.md instead.");
+                if saved_endpoints::is_from_setup(context, &members) {
+                    let flag = saved_endpoints::context_flag(context);
+                    eprintln!(
+                        "\nFor this cluster, run `callboard setup member {name}=HOST{flag}` and \
+                         `callboard setup apply{flag}` instead."
+                    );
+                } else {
+                    eprintln!("\nFor the systemd service, follow docs/replace-member.md instead.");
+                }
             }
             sleep(POLL_INTERVAL).await;
-        }
+        };
         drop(progress);
         eprintln!("{name} is now a voting member; the replacement is complete");
-        Ok(())
+        Ok(members)
     }
 
     /// Returns whether the replacement is now a voter.
