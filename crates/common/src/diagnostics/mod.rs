@@ -6,11 +6,13 @@
 mod adoption;
 mod availability;
 mod backup;
+mod certificate_access;
 mod cluster_version;
 mod connections;
 mod events;
 mod history;
 mod load;
+pub mod mailbox_sizes;
 mod members;
 mod options;
 pub mod overload;
@@ -114,6 +116,7 @@ const CHECKS: &[Check] = &[
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,
+    mailbox_sizes::check,
     load::failed_proposals,
     load::leader_changes,
     load::open_files,
@@ -126,6 +129,7 @@ const CHECKS: &[Check] = &[
     security::rejected_certificates,
     security::untrusted_certificates,
     security::authentication,
+    certificate_access::check,
     security::plain_text,
     security::any_origin,
 ];

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use callboard_client::output::without_control_characters;
 use callboard_common::{
     cluster::{ClusterState, MemberState, MetricsDelta},
-    diagnostics::overload,
+    diagnostics::{mailbox_sizes, overload},
     mailboxes::MailboxLoad,
 };
 
@@ -48,6 +48,12 @@ const MAILBOXES: &[Column] = &[
     column("Queue time", "waited_seconds", Unit::Seconds),
     column("Overflows", "overflows", Unit::Count),
     column("Rejected/s", "refused_per_second", Unit::Rate),
+];
+
+const MAILBOX_SIZES: &[Column] = &[
+    column("Mailbox", "mailbox", Unit::Text),
+    column("Capacity", "capacity", Unit::Count),
+    column("Members", "members", Unit::Text),
 ];
 
 const PROBLEMS: &[Column] = &[column("Problem", "message", Unit::Text)];
@@ -199,6 +205,23 @@ pub fn mailboxes(state: &ClusterState) -> MetricsTable {
     let rows = rows.collect();
     let note = "each on the member where it is busiest".to_owned();
     MetricsTable { name: "mailboxes", title: "Mailboxes", note, columns: MAILBOXES, rows }
+}
+
+/// Returns each capacity of the mailboxes whose size differs between members.
+pub fn differing_sizes(state: &ClusterState) -> MetricsTable {
+    let mut rows = Vec::new();
+    for (mailbox, sizes) in mailbox_sizes::differing(state) {
+        for (size, members) in sizes {
+            let names: Vec<_> = members.into_iter().map(MemberState::label).collect();
+            rows.push(vec![
+                mailbox.into(),
+                Value::Number(size as f64),
+                Value::Text(names.join(",")),
+            ]);
+        }
+    }
+    let (name, title) = ("mailbox_sizes", "Mailbox sizes that differ");
+    MetricsTable { name, title, note: String::new(), columns: MAILBOX_SIZES, rows }
 }
 
 /// Returns the key that ranks one mailbox across members, most significant figure first.

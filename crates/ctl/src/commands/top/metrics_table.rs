@@ -111,10 +111,11 @@ impl MetricsTable {
         });
     }
 
-    /// Whether the table is shown. etcd members have no mailboxes, and problems and watchers that
-    /// are behind are rare.
+    /// Whether the table is shown. etcd members have no mailboxes, and differing sizes, problems and
+    /// watchers that are behind are rare.
     pub fn is_shown(&self) -> bool {
-        !self.rows.is_empty() || !matches!(self.name, "mailboxes" | "problems" | "watchers")
+        !self.rows.is_empty()
+            || !matches!(self.name, "mailboxes" | "mailbox_sizes" | "problems" | "watchers")
     }
 
     /// Returns the table as text.

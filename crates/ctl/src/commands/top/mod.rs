@@ -65,6 +65,7 @@ JSON fields (durations are p99; null means no measurement):
   folders[]      folder, changes_per_second, bytes_per_second
   mailboxes[]    mailbox, member, and on that member: depth, peak (in the last 1 to 2 minutes),
                  capacity, waited_seconds, overflows (since startup), refused_per_second
+  mailbox_sizes[]  those that differ between members: mailbox, capacity, members
   clients[]      client, requests_per_second, bytes_per_second, connections, watches,
                  rejections_per_second, queued_reads_per_second
   prefixes[]     prefix, writes_per_second, keys, bytes, history_bytes
@@ -301,6 +302,7 @@ fn tables(
         load::requests(state),
         folders,
         load::mailboxes(state),
+        load::differing_sizes(state),
     ];
     tables.extend_from_slice(activity);
     tables
