@@ -1,4 +1,4 @@
-//! Offline access to member data for the `snapshot` and `log` client commands.
+//! Offline access to member data for the client commands.
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
@@ -7,9 +7,10 @@ use callboard_client::{
     local_data::{
         KeyspaceHash, LocalData, LocalDataError, PasswordHashes, RestoreRequest, SnapshotStatus,
     },
+    saved_contexts::SavedContext,
 };
 
-use super::{log_entry, snapshot_input};
+use super::{local_member, log_entry, snapshot_input};
 use crate::{
     clock,
     config::{InitialMember, Url, have_same_addresses, parse_members},
@@ -32,6 +33,10 @@ fn check_input(file: &Path) -> Result<(), LocalDataError> {
 pub(super) struct StoredData;
 
 impl LocalData for StoredData {
+    fn local_member(&self) -> Result<Option<SavedContext>, LocalDataError> {
+        local_member::find()
+    }
+
     fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError> {
         check_input(file)?;
         let status = etcd_db::status(&RealDisk, file).map_err(LocalDataError::storage)?;

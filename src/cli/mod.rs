@@ -12,6 +12,7 @@ mod data_owner;
 mod gateway;
 mod help;
 mod local_data;
+mod local_member;
 mod log_entry;
 #[cfg(test)]
 mod manual_tests;

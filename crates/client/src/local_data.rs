@@ -7,10 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::error::CommandError;
+use crate::{error::CommandError, saved_contexts::SavedContext};
 
-/// Reads and writes the data of stopped members.
+/// Reads and writes the data of stopped members, and reads the configuration of this host's member.
 pub trait LocalData: Sync {
+    /// Returns the options that reach the member of this host's service, if there is one. The
+    /// endpoints are alternatives, and the files may be unreadable.
+    fn local_member(&self) -> Result<Option<SavedContext>, LocalDataError> {
+        Ok(None)
+    }
+
     /// Describes a snapshot file.
     fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError>;
 

@@ -124,6 +124,9 @@ pub struct GlobalArgs {
     /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     #[arg(skip)]
     pub is_etcdctl: bool,
+    /// Whether `cert` was taken from the configuration of this host's member.
+    #[arg(skip)]
+    pub has_member_certificate: bool,
     /// The agent of a command whose watches are not listed as watchers.
     #[arg(skip)]
     pub observer_agent: Option<&'static str>,

@@ -13,6 +13,7 @@ mod context_check;
 mod documents;
 mod flag_errors;
 pub mod keys;
+mod local_member;
 mod v2;
 
 use std::{
@@ -130,6 +131,10 @@ fn execute(
             runtime.block_on(async {
                 if uses_contexts && changes_data {
                     Box::pin(context_check::require_named_cluster(&mut context)).await?;
+                }
+                if uses_contexts && let AnyCommand::Client(command) = &command {
+                    Box::pin(local_member::complete(command, &mut context.global, local_data))
+                        .await?;
                 }
                 match command {
                     AnyCommand::Client(command) => commands::run(&context, command).await,

@@ -130,7 +130,10 @@ pub async fn probe_cluster(
     state.time = certificates::unix_now();
     state.has_client_certificate = context.global.cert.is_some();
     let (cert, cacert) = (context.global.cert.as_deref(), context.global.cacert.as_deref());
-    state.certificates.extend(certificates::of_client(cert, cacert));
+    // A member reports its own certificates, and they are renewed differently.
+    if !context.global.has_member_certificate {
+        state.certificates.extend(certificates::of_client(cert, cacert));
+    }
     state.certificates = certificates::sorted(state.certificates);
     Ok(state)
 }

@@ -39,6 +39,7 @@ Exits with status 1 if there are errors or warnings, and 0 otherwise.
 
 Examples:
   callboard doctor
+  sudo callboard doctor   # on a member's host
   callboard doctor --endpoints https://10.0.0.1:2379 --user root
   callboard doctor -w json | jq -r '.problems[] | select(.severity == \"error\") | .message'";
 
@@ -87,12 +88,23 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     }
     let mut problems = diagnostics::find(&state);
     name_contributors(&ActivityClient::new(context).await?, &mut problems).await;
+    let is_unprivileged = context.global.has_member_certificate
+        && context.global.user.is_none()
+        && state.is_auth_enabled != Some(false);
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
         if let Some(command) = step.command.strip_prefix("callboard ").filter(|_| step.is_client) {
-            step.command = context.command_line(command);
+            step.command = if is_unprivileged {
+                format!("callboard {command}  # on the administrator's workstation")
+            } else {
+                context.command_line(command)
+            };
         }
     }
-    let report = Diagnosis { problems, not_known: state.missing(), members: state.members.len() };
+    let mut not_known = state.missing();
+    if is_unprivileged && state.is_auth_enabled == Some(true) {
+        not_known.push("permissions of roles: only root may check them; use --user root".into());
+    }
+    let report = Diagnosis { problems, not_known, members: state.members.len() };
     context.print(&report)?;
     if report.problems.iter().any(|problem| problem.severity != Severity::Advice) {
         return Err(CommandError::failure(""));

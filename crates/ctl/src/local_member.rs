@@ -1,0 +1,81 @@
+//! Directs `status`, `doctor` and `top` to this host's member if the user has named no cluster.
+//!
+//! They present the member's own certificate, which only root and the service can read. In a cluster
+//! from `callboard setup`, it names no user, and so gives no access to keys.
+
+use std::{io, path::Path};
+
+use callboard_client::{
+    error::{CommandError, ExitStatus},
+    local_data::LocalData,
+    rpc::{RpcError, api::etcdserverpb::StatusRequest, client::Client},
+    settings::{DEFAULT_ENDPOINT, GlobalArgs},
+};
+use rustix::{
+    fs::{Access, access},
+    process::geteuid,
+};
+
+use crate::commands::Command;
+
+/// Fills in the options that reach this host's member, unless the default endpoint responds.
+pub async fn complete(
+    command: &Command,
+    global: &mut GlobalArgs,
+    local_data: &dyn LocalData,
+) -> Result<(), CommandError> {
+    let status = match command {
+        Command::Doctor(_) | Command::Status(_) => ExitStatus::Error,
+        Command::Top(_) => ExitStatus::BadConnection,
+        _ => return Ok(()),
+    };
+    let is_given = |option| global.given.contains(option);
+    if global.context.is_some() || is_given("endpoints") || is_given("discovery-srv") {
+        return Ok(());
+    }
+    let Some(member) = local_data.local_member().transpose() else { return Ok(()) };
+    let is_default = |url: &String| {
+        matches!(url.strip_prefix("http://"), Some(DEFAULT_ENDPOINT | "localhost:2379"))
+    };
+    if member.as_ref().is_ok_and(|member| member.endpoints.iter().all(is_default))
+        || responds(global, DEFAULT_ENDPOINT).await
+    {
+        return Ok(());
+    }
+    let mut member = member.map_err(|error| not_checked(status, &error.to_string()))?;
+    let files = [&member.cacert, &member.cert, &member.key];
+    let unreadable = files.into_iter().flatten().find_map(|path| read_error(path));
+    if let Some(cause) = unreadable {
+        if !is_given("cacert") && !global.insecure_skip_tls_verify {
+            return Err(not_checked(status, &cause));
+        }
+        (member.cacert, member.cert, member.key) = (None, None, None);
+    }
+    member.complete(global)?;
+    global.has_member_certificate = member.cert.is_some() && global.cert == member.cert;
+    global.endpoints.truncate(1);
+    for endpoint in member.endpoints {
+        if responds(global, &endpoint).await {
+            global.endpoints = vec![endpoint];
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn responds(global: &GlobalArgs, endpoint: &str) -> bool {
+    let Ok(client) = Client::new(global, vec![endpoint.to_owned()], None) else { return false };
+    let response = client.call_endpoint(endpoint, StatusRequest {}, global.dial_timeout).await;
+    matches!(response, Ok(_) | Err(RpcError::Rejected { .. }))
+}
+
+fn read_error(path: &Path) -> Option<String> {
+    let error = io::Error::from(access(path, Access::READ_OK).err()?);
+    Some(format!("{}: {error}", path.display()))
+}
+
+fn not_checked(status: ExitStatus, cause: &str) -> CommandError {
+    let remedy = if geteuid().is_root() { "correct that" } else { "run this command with sudo" };
+    CommandError::new(status, format!("cannot check the member on this host: {cause}"))
+        .with_hint(format!("{remedy}, or name the cluster with --context or --endpoints"))
+}
