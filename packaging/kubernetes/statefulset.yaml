@@ -95,7 +95,8 @@ spec:
             # the volume to five times this size plus 1 GiB.
             - {name: ETCD_QUOTA_BACKEND_BYTES, value: "1073741824"}
 
-            # For `kubectl exec callboard-0 -- callboard status`.
+            # For `kubectl exec callboard-0 -- callboard status`. This certificate names no user, so
+            # it has no access to keys once you enable authentication. See docs/kubernetes.md.
             - {name: ETCDCTL_ENDPOINTS, value: "https://localhost:2379"}
             - {name: ETCDCTL_CACERT, value: /etc/callboard/clients/ca.crt}
             - {name: ETCDCTL_CERT, value: /etc/callboard/clients/tls.crt}

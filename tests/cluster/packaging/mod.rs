@@ -1,6 +1,7 @@
 //! Tests the files in `packaging/`: the `StatefulSet`'s pods form a cluster with TLS and export
 //! every metric that the dashboard and the alerting rules use.
 
+mod authentication;
 mod lost_volume;
 mod pods;
 mod queries;
