@@ -13,6 +13,7 @@ mod examples;
 mod gateway;
 mod independence;
 mod memory;
+mod operator_commands;
 mod proxy;
 mod proxy_recipes;
 mod released_data_dirs;
