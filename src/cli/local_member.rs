@@ -2,24 +2,16 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::OsString,
     fs, io,
     net::IpAddr,
-    os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
 };
 
-use callboard_client::{
-    input::quoting::split_words, local_data::LocalDataError, saved_contexts::SavedContext,
-};
+use callboard_client::{local_data::LocalDataError, saved_contexts::SavedContext};
 use callboard_common::tls::{CertificateDefect, FileSetting, Purpose, check_own_certificate};
 
-use crate::config::{
-    self, Config, PACKAGED_FILE, Url,
-    env::Variables,
-    flags::{self, ParsedArgs},
-    unquoted,
-};
+use super::unit_environment::{assignments, inputs};
+use crate::config::{self, Config, PACKAGED_FILE, Url};
 
 const ENVIRONMENT_FILE: &str = "/etc/default/callboard";
 const WORKING_DIRECTORY: &str = "/var/lib/callboard";
@@ -60,21 +52,13 @@ fn service_config() -> Result<Option<Config>, LocalDataError> {
         Err(_) if is_from_setup => String::new(),
         Err(_) => return Ok(None),
     };
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-    let pairs = text.lines().filter_map(|line| line.split_once('='));
-    let mut variables: BTreeMap<_, _> =
-        pairs.map(|(name, value)| (name.trim(), unquoted(value))).collect();
+    let mut variables = BTreeMap::from_iter(assignments(&text));
     if is_from_setup {
-        variables.entry("ETCD_CONFIG_FILE").or_insert(PACKAGED_FILE);
+        variables.entry("ETCD_CONFIG_FILE".into()).or_insert(PACKAGED_FILE.into());
     }
-    let args = split_words(variables.remove("DAEMON_ARGS").unwrap_or_default().as_bytes())
-        .map_err(|_| LocalDataError::read(path, "DAEMON_ARGS has invalid quotes"))?;
-    let args = flags::parse(args.into_iter().map(OsString::from_vec).collect::<Vec<_>>());
-    let ParsedArgs::Run(flags) = args.map_err(LocalDataError::storage)? else { return Ok(None) };
-    let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-    let loaded = Variables::new(variables).and_then(|variables| config::load(&flags, &variables));
-    Ok(Some(loaded.map_err(LocalDataError::storage)?.config))
+    let (flags, variables) =
+        inputs(variables, &[]).map_err(|it| LocalDataError::read(path, it.message))?;
+    Ok(Some(config::load(&flags, &variables).map_err(LocalDataError::storage)?.config))
 }
 
 fn path_of(file: &FileSetting) -> PathBuf {

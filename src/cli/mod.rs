@@ -25,6 +25,7 @@ mod serve;
 mod setup;
 mod snapshot_input;
 mod startup;
+mod unit_environment;
 
 use std::error::Error;
 use std::ffi::{OsStr, OsString};

@@ -106,8 +106,6 @@ new_host() {
 
 setup_cluster() {
     hosts && callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod "$@" || return
-    seq 3 | xargs --max-procs=3 -I% sh -c \
-        'scp -r prod/n% 10.0.0.%: && ssh 10.0.0.% "sudo callboard setup host n% && rm -r n%"' || return
-    eventually callboard endpoint health
+    callboard setup apply || return
     eventually callboard move-leader n1
 }

@@ -10,7 +10,7 @@ use callboard_client::{
 
 use super::{
     console::Console,
-    directory::{ClusterDir, Founding, Renewal, ValidityArgs, directory_of, random_word},
+    directory::{ClusterDir, Founding, Renewal, ValidityArgs, random_word},
     files::resolved,
     member_files::CONFIG,
     names::{MemberAddress, normalized_host},
@@ -96,7 +96,7 @@ fn context_name(dir: &Path, saved: &SavedContexts) -> Result<String, CommandErro
     let dir = resolved(dir)?;
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     match saved.contexts.get(&name) {
-        Some(context) if directory_of(context) != Some(&dir) => {
+        Some(context) if context.cert != Some(dir.join("admin/client.crt")) => {
             Err(CommandError::failure(format!("the context {name} belongs to another cluster"))
                 .with_hint(format!(
                     "choose a directory with another name, or run `callboard context delete {}`",

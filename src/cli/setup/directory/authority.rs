@@ -13,6 +13,7 @@ use crate::{
     },
     clock::unix_seconds,
     tls::{
+        SETUP_MEMBER_PREFIX,
         ca::{self, APPLE_DAYS_MAX, CaError, CertificateAndKey, DAYS_MAX, Validity},
         summary::{CertificateSummary, Revocations, parse_revocations},
     },
@@ -225,7 +226,7 @@ impl Authority {
             Owner::User(name) => ca::issue_client(ca, name, validity),
             // The client port accepts this certificate too, so it must not have a user's name.
             Owner::Member(name) | Owner::FormerMember(name) => {
-                ca::issue_member(ca, &format!("member {name}"), hosts, validity)
+                ca::issue_member(ca, &format!("{SETUP_MEMBER_PREFIX}{name}"), hosts, validity)
             }
         };
         let pair = pair.map_err(not_signed)?;

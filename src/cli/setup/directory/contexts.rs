@@ -1,11 +1,6 @@
 //! Finds a cluster's directory through a saved context, and keeps that context's endpoints current.
 
-use std::{
-    collections::BTreeMap,
-    env,
-    ffi::OsStr,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, env, ffi::OsStr, path::PathBuf};
 
 use callboard_client::{
     error::CommandError,
@@ -14,10 +9,7 @@ use callboard_client::{
 };
 
 use super::{ClusterDir, certificates::user_dir, state::KnownMember};
-use crate::{
-    cli::setup::files::{quoted, resolved},
-    storage::mvcc::auth::ROOT,
-};
+use crate::cli::setup::files::{quoted, resolved};
 
 /// The flags that select an existing cluster's directory.
 #[derive(Default, clap::Args)]
@@ -45,7 +37,7 @@ impl DirectoryArgs {
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             return Err(CommandError::failure("no context is in use").with_hint(hint));
         };
-        let path = directory_of(saved.get(name)?).ok_or_else(|| {
+        let path = saved.get(name)?.setup_directory().ok_or_else(|| {
             CommandError::failure(format!("the context {name} is not from `setup cluster`"))
                 .with_hint(hint)
         })?;
@@ -88,7 +80,8 @@ impl ClusterDir {
 
     /// Returns whether a saved context is this cluster's administrator.
     fn is_own(&self, context: &SavedContext) -> bool {
-        directory_of(context)
+        context
+            .setup_directory()
             .is_some_and(|dir| resolved(&self.files.path).is_ok_and(|own| own == dir))
     }
 
@@ -149,11 +142,4 @@ impl ClusterDir {
         self.notes.extend(notes);
         Ok(())
     }
-}
-
-/// Returns the cluster's directory, if `context` uses the certificate of its administrator.
-pub fn directory_of(context: &SavedContext) -> Option<&Path> {
-    let cert = context.cert.as_ref()?;
-    let is_from_setup = cert.ends_with(Path::new(&user_dir(ROOT)).join("client.crt"));
-    cert.ancestors().nth(2).filter(|_| is_from_setup)
 }

@@ -30,7 +30,7 @@ use self::{authority::Authority, description::Description, staged::StagedDir, st
 pub(super) use self::{
     authority::{DAY_SECONDS, Owner, ReplacementStep},
     certificates::{Renewal, ValidityArgs, random_word, user_dir},
-    contexts::{DirectoryArgs, directory_of},
+    contexts::DirectoryArgs,
     state::{Founding, KnownMember, Phase},
 };
 use super::{

@@ -6,7 +6,7 @@ use callboard_client::error::CommandError;
 
 use super::{
     installed::{INSTALLED_DIR, installed_path},
-    service::{Service, assignments},
+    service::Service,
 };
 use crate::{
     cli::{
@@ -18,6 +18,7 @@ use crate::{
             options::{self, OptionsFile},
             protocol::{DataIds, StoredData},
         },
+        unit_environment::assignments,
     },
     config::{self, Config, LoadedConfig, PACKAGED_FILE},
     identity::cluster_id,

@@ -4,21 +4,20 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     net::{TcpStream, ToSocketAddrs as _},
-    os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
     process::Command,
     thread,
     time::{Duration, Instant},
 };
 
-use callboard_client::{error::CommandError, input::quoting::split_words};
+use callboard_client::error::CommandError;
 
-use crate::cli::setup::{files, protocol::ServiceState};
-use crate::config::{
-    ConfigError, Url,
-    env::Variables,
-    flags::{self, Flags, ParsedArgs},
-    unquoted,
+use crate::{
+    cli::{
+        setup::{files, protocol::ServiceState},
+        unit_environment::{self, assignments, words},
+    },
+    config::{Url, env::Variables, flags::Flags},
 };
 
 const UNIT: &str = "callboard.service";
@@ -129,14 +128,7 @@ impl Service {
             let text = files::read_if_exists(path)?.unwrap_or_default();
             variables.extend(assignments(&text));
         }
-        let mut args = words(variables.get("DAEMON_ARGS").map_or("", String::as_str))?;
-        args.extend_from_slice(extra);
-        let invalid = |error: ConfigError| CommandError::input(format!("{UNIT}: {error}"));
-        let ParsedArgs::Run(flags) = flags::parse(args).map_err(invalid)? else {
-            return Err(CommandError::input("DAEMON_ARGS does not start a member"));
-        };
-        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        Ok((flags, Variables::new(variables).map_err(invalid)?))
+        unit_environment::inputs(variables, extra)
     }
 }
 
@@ -188,31 +180,4 @@ fn output_of(program: &str, args: &[&str]) -> Result<String, CommandError> {
     }
     let error = String::from_utf8_lossy(&output.stderr);
     Err(CommandError::failure(format!("{program} {} failed: {}", args[0], error.trim())))
-}
-
-fn words(text: &str) -> Result<Vec<OsString>, CommandError> {
-    let words = split_words(text.as_bytes())
-        .map_err(|_| CommandError::input(format!("a variable of {UNIT} has invalid quotes")))?;
-    Ok(words.into_iter().map(OsString::from_vec).collect())
-}
-
-/// Returns the variables in the text of an environment file.
-pub(super) fn assignments(text: &str) -> Vec<(String, String)> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-    let pairs = text.lines().filter_map(|line| line.split_once('='));
-    pairs.map(|(name, value)| (name.trim().to_owned(), unquoted(value).to_owned())).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn environment_files_are_read_as_systemd_reads_them() {
-        let text = "# A=0\r\n; A=0\n A = 1\r\n\nB=\"--x=2 \\\n  --y\"\nC=\n";
-        let found = assignments(text);
-        let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        assert_eq!(found, ["A=1", "B=--x=2  --y", "C="]);
-    }
 }
