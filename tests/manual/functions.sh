@@ -58,7 +58,7 @@ cluster() {
     done
 }
 
-# The operations guides run member nN at 10.0.0.N. Their commands run on the host of n1.
+# A cluster made by hand has member nN at 10.0.0.N. The page's commands run on the host of n1.
 start_host() {
     local url=http://10.0.0 loopback=
     [ "$1" != 1 ] || loopback=,http://127.0.0.1:2379
@@ -104,8 +104,27 @@ new_host() {
     lose_host "$1" && rm -rf "${HOSTS:?}/$1" && ssh -n "$1" true
 }
 
+# The source tree or the binary may be below /mnt, so its other directories stay visible.
+shared_storage() {
+    local dir new=${OUTPUTS%/*}/mnt
+    for dir in /mnt/*/; do
+        [ ! -d "$dir" ] || { mkdir -p "$new${dir#/mnt}" && mount --rbind "$dir" "$new${dir#/mnt}"; }
+    done
+    mkdir -p "$new/backup" && mount -t tmpfs none "$new/backup" && mount --rbind "$new" /mnt
+}
+
+describe() {
+    local line
+    grep --quiet --line-regexp "\[$1\]" prod/cluster.toml || echo "[$1]" >> prod/cluster.toml
+    for line in "${@:2}"; do sed -i "/^\[$1\]/a $line" prod/cluster.toml || return; done
+}
+
+setup_single() {
+    hosts && callboard setup cluster n1=10.0.0.1 --dir prod && describe options "$@" &&
+        eventually callboard setup apply
+}
+
 setup_cluster() {
-    hosts && callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod "$@" || return
-    callboard setup apply || return
-    eventually callboard move-leader n1
+    hosts && callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod &&
+        describe options "$@" && eventually callboard setup apply && eventually callboard move-leader n1
 }
