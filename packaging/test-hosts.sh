@@ -53,6 +53,7 @@ new_hosts() {
             ip link add "host$n" master lan up type veth peer name eth0 netns "host$n"
             ip -n "host$n" address add "10.0.0.$n/24" dev eth0
             ip -n "host$n" link set eth0 up
+            ip -n "host$n" link set lo up
         fi
         (
             # Each systemd needs a separate cgroup.

@@ -164,9 +164,9 @@ fn the_documented_procedure_recovers_every_acknowledged_change() {
         let mut script = restore
             .replace("/var/lib/callboard.recovered", recovered.to_str().unwrap())
             .replace("--name n1", &format!("--name n{n}"))
-            .replace("urls http://10.0.0.1:2380", &format!("urls {}", member.peer_url()));
+            .replace("urls https://10.0.0.1:2380", &format!("urls {}", member.peer_url()));
         for (at, peer) in cluster.iter().enumerate() {
-            let documented = format!("n{0}=http://10.0.0.{0}:2380", at + 1);
+            let documented = format!("n{0}=https://10.0.0.{0}:2380", at + 1);
             script = script.replace(&documented, &format!("n{at}={}", peer.peer_url()));
         }
         assert!(!script.contains("10.0.0."), "{script}");

@@ -97,3 +97,15 @@ pub(super) struct Plan {
     /// The flags and variables of the service that the new configuration begins to override.
     pub overridden: Vec<String>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let text = include_str!("../../../tests/golden/formats/setup-v1/plan.json");
+        let parsed: Plan = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&parsed).unwrap(), text.trim());
+    }
+}

@@ -373,4 +373,11 @@ mod tests {
             assert_eq!((not_after - not_before) / DAY_SECONDS, days - 1);
         }
     }
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let text = include_str!("../../../../tests/golden/formats/setup-v1/issued.toml");
+        let parsed: Records = toml::from_str(text).unwrap();
+        assert_eq!(toml::to_string(&parsed).unwrap(), text);
+    }
 }

@@ -84,3 +84,15 @@ impl State {
         format!("# The records of `callboard setup`. Edit cluster.toml instead.\n\n{text}")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let text = include_str!("../../../../tests/golden/formats/setup-v1/state.toml");
+        let parsed: State = toml::from_str(text).unwrap();
+        assert_eq!(toml::to_string(&parsed).unwrap(), text);
+    }
+}

@@ -236,4 +236,11 @@ mod tests {
             assert_eq!(Vec::from_iter(change.restart_for), ["backup-to"]);
         }
     }
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let text = include_str!("../../../../tests/golden/formats/setup-v1/installed.toml");
+        let parsed: Record = toml::from_str(text).unwrap();
+        assert_eq!(toml::to_string(&parsed).unwrap(), text);
+    }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// How long a member that has not been restarted may take to be ready, as during an election.
-const SHORT_WAIT: Duration = Duration::from_secs(5);
+const SHORT_WAIT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a command may do on the hosts, and what it needs from them.
@@ -353,7 +353,7 @@ impl<'a> Pass<'a> {
         let Host { plan, .. } = host;
         let reasons = if plan.is_installed { listed(&plan.restart_for) } else { String::new() };
         let step = match action {
-            Action::Certificates if plan.changes.is_empty() => None,
+            Action::Certificates if plan.changed_tls_files.is_empty() => None,
             Action::Certificates => Some(("install", " only the certificates".to_owned())),
             Action::Reload if plan.changes.is_empty() => None,
             Action::Reload if plan.service.is_running() => Some(("reload", String::new())),
