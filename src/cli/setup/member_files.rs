@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, path::Path};
 
 use callboard_client::error::CommandError;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::options::{OptionsFile, relative_files};
+use crate::tls::summary::hexadecimal;
 
 pub(super) const CONFIG: &str = "callboard.toml";
 /// The ID of the member's cluster, by which a host recognizes its data.
@@ -14,6 +16,8 @@ pub(super) const CLUSTER_ID: &str = "cluster-id";
 pub(super) const ROOT_HASH: &str = "root-password-hash";
 /// A founder's `founded-file`, which the member writes too.
 pub(super) const FOUNDED: &str = "founded";
+/// The versions of the directory that have been rolled out, one per line, ending with the latest.
+pub(super) const VERSIONS: &str = "versions";
 /// Optional variables for the service.
 pub(super) const ENVIRONMENT: &str = "environment";
 
@@ -71,12 +75,19 @@ pub(super) fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !name.starts_with('.') && !name.contains(".toml")
 }
 
+/// Returns the SHA-256 of a text.
+pub(super) fn checksum(text: &str) -> String {
+    hexadecimal(&Sha256::digest(text))
+}
+
 /// The contents of a member's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberFiles {
     pub config: String,
     /// The other files, by name.
     pub others: BTreeMap<String, String>,
+    /// The lines of [`VERSIONS`]. A copy of the directory that lacks a host's version is outdated.
+    pub versions: Vec<String>,
 }
 
 impl MemberFiles {
@@ -113,7 +124,8 @@ impl MemberFiles {
             };
             others.insert(name.to_owned(), text.ok_or_else(missing)?);
         }
-        Ok(MemberFiles { config, others })
+        let versions = read(VERSIONS)?.unwrap_or_default().lines().map(str::to_owned).collect();
+        Ok(MemberFiles { config, others, versions })
     }
 
     pub fn cluster_id(&self) -> &str {

@@ -6,13 +6,17 @@ use std::{collections::BTreeMap, thread};
 
 use callboard_client::{
     error::CommandError,
-    rpc::api::etcdserverpb::{Member, MemberListRequest},
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{Member, MemberListRequest},
+    },
     settings::Environment,
 };
 use callboard_common::replica;
 
 use super::{
     connection::Connection,
+    console::listed,
     directory::{ClusterDir, KnownMember, Phase},
     names::MemberAddress,
 };
@@ -29,7 +33,7 @@ pub(super) struct RunningCluster {
 /// The result of asking all endpoints.
 pub(super) enum Observation {
     Running(RunningCluster),
-    /// No endpoint has confirmed a quorum. This is the error of the first.
+    /// No endpoint has confirmed a quorum. The error has the cause for each.
     NoQuorum(CommandError),
 }
 
@@ -49,17 +53,32 @@ impl RunningCluster {
         environment: &Environment,
     ) -> Result<Observation, CommandError> {
         let endpoints = dir.endpoints(environment);
-        let ask = |endpoint: &String| -> Result<_, CommandError> {
-            let connection = Connection::new(dir, ROOT, std::slice::from_ref(endpoint))?;
-            Ok(connection.call_once(MemberListRequest { linearizable: true })?)
+        let ask = |endpoint: &String| -> Result<_, String> {
+            let connection = Connection::new(dir, ROOT, std::slice::from_ref(endpoint))
+                .map_err(|it| it.message)?;
+            connection.call_once(MemberListRequest { linearizable: true }).map_err(|error| {
+                match error {
+                    RpcError::Timeout { attempts, .. } => {
+                        listed(attempts.into_iter().map(|it| it.1))
+                    }
+                    error => error.to_string(),
+                }
+            })
         };
         let responses: Vec<_> = thread::scope(|scope| {
             let threads: Vec<_> = endpoints.iter().map(|it| scope.spawn(move || ask(it))).collect();
             threads.into_iter().map(|it| it.join().expect("a request does not panic")).collect()
         });
-        let (mut found, mut error) = (None, None);
+        let mut error = CommandError::failure("this machine reaches no quorum of the cluster");
+        let mut found = None;
         for (endpoint, response) in endpoints.into_iter().zip(responses) {
-            let Ok(response) = response.map_err(|it| _ = error.get_or_insert(it)) else { continue };
+            let response = match response {
+                Ok(response) => response,
+                Err(cause) => {
+                    error = error.with_hint(format!("{endpoint}: {cause}"));
+                    continue;
+                }
+            };
             let header = response.header.unwrap_or_default();
             let (first, cluster) = found.get_or_insert_with(|| {
                 let (id, members) = (header.cluster_id, response.members.clone());
@@ -77,9 +96,7 @@ impl RunningCluster {
             }
         }
         let Some((_, cluster)) = found else {
-            return Ok(Observation::NoQuorum(
-                error.unwrap_or_else(|| CommandError::input("the directory has no members")),
-            ));
+            return Ok(Observation::NoQuorum(error));
         };
         cluster.record(dir);
         Ok(Observation::Running(cluster))

@@ -38,8 +38,11 @@ impl DirectoryArgs {
             return Err(CommandError::failure("no context is in use").with_hint(hint));
         };
         let path = saved.get(name)?.setup_directory().ok_or_else(|| {
-            CommandError::failure(format!("the context {name} is not from `setup cluster`"))
-                .with_hint(hint)
+            CommandError::failure(format!(
+                "the context {name} is not from `setup cluster`, or its directory has moved"
+            ))
+            .with_hint(hint)
+            .with_hint("`callboard context save` changes the paths of a context's certificates")
         })?;
         let relative = env::current_dir().ok().and_then(|here| path.strip_prefix(here).ok());
         Ok(relative.filter(|it| !it.as_os_str().is_empty()).unwrap_or(path).to_owned())

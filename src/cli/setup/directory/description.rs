@@ -135,7 +135,7 @@ impl Description {
             let Some(destination) = destination else { return };
             match destination.trim_start_matches("ssh://").rsplit_once('@') {
                 Some((user, _)) => {
-                    set_value(table, "ssh", format!("{user}@{}", member.host).into())
+                    set_value(table, "ssh", format!("{user}@{}", member.host).into());
                 }
                 None => _ = table.remove("ssh"),
             }

@@ -20,8 +20,8 @@ use crate::{
     cli::setup::{
         files::{PRIVATE, PUBLIC, quoted},
         member_files::{
-            CLUSTER_ID, CONFIG, ENVIRONMENT, FOUNDED, MemberFiles, Port, ROOT_HASH, is_generated,
-            is_plain_name,
+            CLUSTER_ID, CONFIG, ENVIRONMENT, FOUNDED, MemberFiles, Port, ROOT_HASH, VERSIONS,
+            checksum, is_generated, is_plain_name,
         },
         names::{MemberAddress, bracketed, normalized_host},
         options::{Options, OptionsFile, is_for_bootstrap, relative_files},
@@ -203,6 +203,7 @@ impl ClusterDir {
         self.state
             .server_certificates
             .extend(certificate.map(|it| (member.name.clone(), it.serial)));
+        self.write_versions(member);
         self.state.written.insert(member.name.clone(), described);
         Ok(())
     }
@@ -271,6 +272,30 @@ impl ClusterDir {
         MemberFiles::collect(&self.files.path.join(name), |file| {
             self.files.read(&format!("{name}/{file}"))
         })
+    }
+
+    /// Records a new version if the files of the members have changed since the last rollout.
+    pub fn record_version(&mut self, members: &[MemberAddress]) -> Result<(), CommandError> {
+        let mut contents = String::new();
+        for member in members {
+            let MemberFiles { config, others, .. } = self.member_files(&member.name)?;
+            contents.extend(others.into_values().chain([config]));
+        }
+        let (sum, versions) = (&checksum(&contents)[..8], &mut self.state.versions);
+        if !versions.last().is_some_and(|last| last.ends_with(sum)) {
+            versions.push(format!("{}-{sum}", versions.len() + 1));
+        }
+        for member in members {
+            self.write_versions(member);
+        }
+        Ok(())
+    }
+
+    fn write_versions(&mut self, member: &MemberAddress) {
+        if !self.state.versions.is_empty() {
+            let text = self.state.versions.join("\n") + "\n";
+            self.files.write(&format!("{}/{VERSIONS}", member.name), &text, PUBLIC);
+        }
     }
 
     /// Adds a member to the description, or moves it. Its own options keep no former address.

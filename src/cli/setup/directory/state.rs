@@ -35,6 +35,8 @@ pub struct State {
     pub cluster_id: String,
     /// Whether `setup apply` looks after the hosts.
     pub uses_ssh: bool,
+    /// The versions of the members' files that have been rolled out, oldest first.
+    pub versions: Vec<String>,
     /// The members whose hosts may lack the latest revocations.
     pub awaiting_revocations: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.

@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use super::{
     checks,
     installed::{
-        CONFIG_COPY, ConfigChange, INSTALLED_DIR, RECORD, Record, check_revocations, checksum,
+        CONFIG_COPY, ConfigChange, INSTALLED_DIR, RECORD, Record, check_revocations,
         installed_path, read_installed,
     },
     service::{self, Service, systemctl},
@@ -22,8 +22,8 @@ use crate::{
         console::date,
         files::{self, NewFile, PUBLIC, failed},
         member_files::{
-            CLUSTER_ID, ENVIRONMENT, FOUNDED, MemberFiles, ROOT_HASH, is_generated, is_plain_name,
-            is_tls_file,
+            CLUSTER_ID, ENVIRONMENT, FOUNDED, MemberFiles, ROOT_HASH, checksum, is_generated,
+            is_plain_name, is_tls_file,
         },
         options::{self, OptionsFile, relative_files},
         protocol::{Action, Plan, ServiceState, StoredData},
@@ -101,6 +101,9 @@ impl<'a> Installation<'a> {
         }
         if is_same_cluster {
             check_revocations(files)?;
+            if !overwrite {
+                record.check_version(files)?;
+            }
         }
         checks::check_unit(&service, files)?;
         checks::check_addresses(&config, service.state() != ServiceState::Stopped)?;
@@ -252,6 +255,7 @@ impl<'a> Installation<'a> {
             new_files.extend(is_new.then(|| public_file(Path::new(PACKAGED_FILE), text)));
             new_files.push(public_file(&installed_path(CONFIG_COPY), &self.config_copy));
         }
+        record.version = self.files.versions.last().cloned();
         let record = record_text(&record);
         new_files.push(public_file(&installed_path(RECORD), &record));
         files::write_all(&new_files)?;

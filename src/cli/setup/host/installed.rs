@@ -8,19 +8,18 @@ use std::{
 
 use callboard_client::error::CommandError;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::{
     cli::setup::{
         console::explained,
         files,
-        member_files::{FOUNDED, MemberFiles, Port},
+        member_files::{FOUNDED, MemberFiles, Port, checksum},
         options::{
             self, Options, OptionsFile, differences, is_for_bootstrap, needs_restart, shown,
         },
     },
     config::{self, PACKAGED_FILE},
-    tls::summary::{hexadecimal, parse_revocations},
+    tls::summary::parse_revocations,
 };
 
 /// The directory for all files but the configuration. The service's group may read them.
@@ -40,14 +39,12 @@ pub(super) fn read_installed(name: &str) -> Result<Option<String>, CommandError>
     files::read_if_exists(&installed_path(name))
 }
 
-pub(super) fn checksum(text: &str) -> String {
-    hexadecimal(&Sha256::digest(text))
-}
-
 /// The contents of [`RECORD`]. Release 0.6.0 has written none.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct Record {
+    /// The version of the directory that the files are from.
+    pub version: Option<String>,
     /// The run of the service that has not applied `restart_for`.
     pub invocation: String,
     pub restart_for: BTreeSet<String>,
@@ -60,6 +57,19 @@ impl Record {
         toml::from_str(&read_installed(RECORD)?.unwrap_or_default()).map_err(|_| {
             CommandError::failure(format!("{INSTALLED_DIR}/{RECORD} is malformed; delete it"))
         })
+    }
+
+    /// Fails if the files are from a copy of the directory that has missed a change.
+    pub fn check_version(&self, files: &MemberFiles) -> Result<(), CommandError> {
+        if self.version.as_ref().is_none_or(|version| files.versions.contains(version)) {
+            return Ok(());
+        }
+        Err(CommandError::failure(
+            "these files are outdated: the host has been updated from a later copy",
+        )
+        .with_hint(
+            "use the latest copy of the cluster's directory; if that is lost, pass --overwrite",
+        ))
     }
 
     /// Returns whether an installed file with this text is as `setup` has written it.

@@ -75,6 +75,7 @@ impl Rollout {
             return self.save(dir, console).and(reconciled);
         };
 
+        let is_founding = dir.state.phase == Phase::New;
         let mut pass = Pass::new(ssh, &self.policy);
         pass.run(dir, &observation, console);
         let is_settled =
@@ -83,7 +84,8 @@ impl Rollout {
             // The cluster has just been founded or repaired, which changes the members' files.
             dir.state.phase = dir.state.phase.max(Phase::Founded);
             observation = self.refresh_members(dir, console)?;
-            pass.repeat(dir, &observation, console);
+            pass.is_quiet = is_founding;
+            pass.run(dir, &observation, console);
             reconciled = reconciled.and_then(|()| self.reconcile_users(dir, &observation, console));
         }
         self.save(dir, console)?;
@@ -95,10 +97,7 @@ impl Rollout {
         if let Observation::NoQuorum(error) = observation
             && dir.state.phase >= Phase::Founded
         {
-            failures.push(format!(
-                "this machine reaches no quorum of the cluster: {}",
-                explained(error)
-            ));
+            failures.push(explained(error));
         }
         failures.extend(
             [reconciled, dir.check(|_| true)].into_iter().filter_map(Result::err).map(explained),
@@ -146,7 +145,7 @@ impl Rollout {
         let members = dir.listed_members();
         dir.refresh_members(&members, Renewal::IfNeeded);
         dir.check(|subdir| members.iter().any(|member| member.name == subdir))?;
-        members.iter().try_for_each(|member| dir.member_files(&member.name).map(drop))?;
+        dir.record_version(&members)?;
         self.save(dir, console)?;
         Ok(observation)
     }

@@ -60,8 +60,8 @@ pub(super) struct Pass<'a> {
     ready: Vec<String>,
     /// A member that has not become ready with its new options. No other member then gets them.
     failed_member: Option<String>,
-    /// Whether the hosts' differences have been reported before.
-    is_repeated: bool,
+    /// Whether only errors are reported, as when the founders lose their options for the founding.
+    pub is_quiet: bool,
 }
 
 fn label(member: &MemberAddress) -> String {
@@ -76,7 +76,7 @@ impl<'a> Pass<'a> {
             unfinished: BTreeMap::new(),
             ready: Vec::new(),
             failed_member: None,
-            is_repeated: false,
+            is_quiet: false,
         }
     }
 
@@ -84,17 +84,7 @@ impl<'a> Pass<'a> {
         !self.ready.is_empty()
     }
 
-    /// Visits the finished hosts again.
-    pub fn repeat(
-        &mut self,
-        dir: &mut ClusterDir,
-        observation: &Observation,
-        console: &mut Console<'_>,
-    ) {
-        self.is_repeated = true;
-        self.run(dir, observation, console);
-    }
-
+    /// Visits all hosts, except those that an earlier run could not finish.
     pub fn run(
         &mut self,
         dir: &mut ClusterDir,
@@ -123,7 +113,7 @@ impl<'a> Pass<'a> {
             self.print_plan(host, console);
             match self.update(host, dir, cluster, console) {
                 Ok(()) => awaited.push(host),
-                Err(error) => self.fail(&host.member, error, self.is_repeated, console),
+                Err(error) => self.fail(&host.member, error, self.is_quiet, console),
             }
         }
         let voters = dir.state.members.values().filter(|member| !member.is_replica).count();
@@ -218,7 +208,7 @@ impl<'a> Pass<'a> {
     }
 
     fn print_plan(&self, Host { member, plan, .. }: &Host, console: &mut Console<'_>) {
-        if self.is_repeated {
+        if self.is_quiet {
             return;
         }
         let is_current = plan.changes.is_empty() && plan.restart_for.is_empty();
@@ -264,7 +254,7 @@ impl<'a> Pass<'a> {
         let mut result = self.install(host, action, dir, console);
         if self.policy.is_dry_run && action == Action::Start {
             self.ready.push(member.name.clone());
-        } else if cluster.is_some() && !(self.is_repeated && action != Action::Start) {
+        } else if cluster.is_some() && !(self.is_quiet && action != Action::Start) {
             let is_starting = action == Action::Start || plan.service == ServiceState::Starting;
             let wait =
                 if is_starting && !self.policy.is_dry_run { self.policy.wait } else { SHORT_WAIT };
@@ -316,31 +306,38 @@ impl<'a> Pass<'a> {
             return Err(CommandError::failure("not restarted, because no quorum responds")
                 .with_hint("pass --allow-downtime to restart it nevertheless"));
         };
-        // A learner that has become ready during this command has been promoted.
+        self.check_others(ids, dir, cluster).map(|()| action)
+    }
+
+    /// Fails unless the cluster keeps its quorum without the member `ids`.
+    fn check_others(
+        &self,
+        ids: DataIds,
+        dir: &ClusterDir,
+        cluster: &RunningCluster,
+    ) -> Result<(), CommandError> {
         let described = |entry: &Member| {
             dir.description.members().into_iter().find(|it| cluster.entry(dir, it) == Some(entry))
         };
-        let (mut voters, mut unready) = (0, Vec::new());
-        for entry in &cluster.members {
-            let member = described(entry);
-            let was_ready = member.as_ref().is_some_and(|it| self.ready.contains(&it.name));
-            match (entry.id == ids.member, is_replica(entry) || (entry.is_learner && !was_ready)) {
-                (true, true) => return Ok(action),
-                (false, true) => continue,
-                (true, false) => {}
-                (false, false) if self.policy.is_dry_run && was_ready => {}
-                (false, false) => {
-                    let request = Request::AwaitReady { seconds: SHORT_WAIT.as_secs() };
-                    let ask =
-                        |it| self.ssh.send(&dir.description.ssh_destination(&it), &request).ok();
-                    if member.and_then(ask) != Some(DataIds { member: entry.id, ..ids }) {
-                        unready.push(entry.name.clone());
-                    }
-                }
-            }
-            voters += 1;
+        let was_ready =
+            |entry: &Member| described(entry).is_some_and(|it| self.ready.contains(&it.name));
+        let is_ready = |entry: &Member| {
+            let request = Request::AwaitReady { seconds: SHORT_WAIT.as_secs() };
+            let ask = |it| self.ssh.send(&dir.description.ssh_destination(&it), &request).ok();
+            (self.policy.is_dry_run && was_ready(entry))
+                || described(entry).and_then(ask) == Some(DataIds { member: entry.id, ..ids })
+        };
+        // A learner that has become ready during this command has been promoted.
+        let voters = cluster
+            .members
+            .iter()
+            .filter(|it| !is_replica(it) && (!it.is_learner || was_ready(it)));
+        let (own, others): (Vec<_>, Vec<_>) = voters.partition(|it| it.id == ids.member);
+        if own.is_empty() {
+            return Ok(());
         }
-        check_quorum(voters, &unready).map(|()| action)
+        let unready = others.iter().filter(|it| !is_ready(it)).map(|it| it.name.clone());
+        check_quorum(others.len() + 1, &unready.collect::<Vec<_>>())
     }
 
     fn install(
@@ -367,7 +364,7 @@ impl<'a> Pass<'a> {
             return Ok(());
         }
         console.print_all(
-            step.filter(|_| !self.is_repeated).map(|(verb, rest)| format!("  {verb}ing{rest}")),
+            step.filter(|_| !self.is_quiet).map(|(verb, rest)| format!("  {verb}ing{rest}")),
         );
         let (files, changes) = (host.files.clone(), plan.changes.clone());
         let request = Request::Install { files, overwrite: self.policy.overwrite, changes, action };
