@@ -368,7 +368,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no continuous backup, and no snapshot has been saved for two days"
           description: "Continuous backup is not configured, and no snapshot has been saved for two days."
-          command: "callboard snapshot save FILE"
+          command: "callboard snapshot save FILE --endpoints MEMBER"
 
   - name: callboard-security
     rules:

@@ -161,7 +161,8 @@ fn summary(source: &str, RestoredMember { cluster, member, state }: &RestoredMem
          authentication {}\n\
          new cluster {cluster:x} with one member {:x}: name {}, peer URLs {}\n\
          start it with the same --name and --initial-advertise-peer-urls; to add other members, use `callboard member add`, \
-         and start them with an empty data directory and --initial-cluster-state=existing\n",
+         and start them with an empty data directory and --initial-cluster-state=existing; in a \
+         cluster from `setup`, run `callboard setup apply` and `callboard setup member` instead\n",
         state.revision,
         state.compacted,
         state.key_count(),

@@ -57,7 +57,8 @@ pub(super) fn write_data_dir(
     Ok(format!(
         "restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
          restore the others with --position {position} and their own --name, check that they print \
-         the same cluster ID, and start them all\n",
+         the same cluster ID, and start them all; in a cluster from `setup`, then run `callboard \
+         setup apply`\n",
         member.name, member.id,
     ))
 }

@@ -56,6 +56,8 @@ pub enum ServerErrorKind {
     TooManyOperations,
     /// The member is overloaded.
     TooManyRequests,
+    /// A change of membership could cost the cluster its quorum.
+    UnhealthyCluster,
     /// The member cannot write to its disk, and has not proposed the request.
     Unwritable,
 }
@@ -90,6 +92,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("too many learner members", ServerErrorKind::TooManyLearners),
     ("too many operations in txn request", ServerErrorKind::TooManyOperations),
     ("too many requests", ServerErrorKind::TooManyRequests),
+    ("etcdserver: unhealthy cluster", ServerErrorKind::UnhealthyCluster),
     ("this member cannot write to its disk", ServerErrorKind::Unwritable),
 ];
 

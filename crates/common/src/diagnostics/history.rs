@@ -67,7 +67,7 @@ pub fn conflict(state: &ClusterState) -> Vec<Problem> {
     let sides = [Some(first), state.members.iter().find(|member| member.id == other)];
     // A member that does not serve has no snapshot to offer.
     for member in sides.into_iter().flatten().filter(|member| member.applied_index.is_some()) {
-        problem = problem.on([member], format!("callboard snapshot save {:x}.db", member.id));
+        problem = problem.save_snapshot(member, &format!("{:x}.db", member.id));
     }
     vec![problem]
 }

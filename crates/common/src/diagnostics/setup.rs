@@ -28,6 +28,15 @@ pub(super) fn add_member(name: &str) -> String {
 }
 
 impl Problem {
+    /// Adds the command that saves a member's snapshot. A host from `setup` has no credentials for it.
+    pub(super) fn save_snapshot(self, member: &MemberState, file: &str) -> Problem {
+        if member.is_from_setup() {
+            self.client(format!("--endpoints {} snapshot save {file}", member.endpoint()))
+        } else {
+            self.on([member], format!("callboard snapshot save {file}"))
+        }
+    }
+
     /// Adds the commands that replace a member, in any kind of cluster.
     pub(super) fn replace_member(self, state: &ClusterState, name: &str) -> Problem {
         if state.is_from_setup() {

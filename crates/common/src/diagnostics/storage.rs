@@ -256,7 +256,7 @@ pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
             "It rejects writes, and its memory may hold the only copy of the data. Do not restart it \
              before you have put the directory back or saved a snapshot",
         );
-        problem.on([member], "callboard snapshot save rescue.db")
+        problem.save_snapshot(member, "rescue.db")
     });
     problems.collect()
 }

@@ -102,7 +102,8 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     }
     let mut not_known = state.missing();
     if is_unprivileged && state.is_auth_enabled == Some(true) {
-        not_known.push("permissions of roles: only root may check them; use --user root".into());
+        not_known
+            .push("permissions of roles: an administrator must run doctor to check them".into());
     }
     let report = Diagnosis { problems, not_known, members: state.members.len() };
     context.print(&report)?;

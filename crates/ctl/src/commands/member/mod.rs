@@ -18,7 +18,7 @@ use callboard_client::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
         MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     },
-    rpc::{RpcError, api::callboardpb::AddReplicaRequest},
+    rpc::{RpcError, api::callboardpb::AddReplicaRequest, server_error::ServerErrorKind},
     settings::Format,
 };
 use prost::Message as _;
@@ -140,7 +140,12 @@ async fn remove(context: &Context, id: u64) -> Result<(), CommandError> {
         Some(_) => context.call(MemberListRequest { linearizable: false }).await?.members,
         None => Vec::new(),
     };
-    let response = context.call(MemberRemoveRequest { id }).await?;
+    let response = context.call(MemberRemoveRequest { id }).await.map_err(|error| {
+        if error.server_error != Some(ServerErrorKind::UnhealthyCluster) {
+            return error;
+        }
+        error.with_hint("a quorum of the other members must have been connected for five seconds")
+    })?;
     let printed = confirm(context, id, "removed from", response.header, response);
     let removed = members.iter().find(|member| member.id == id);
     let is_from_setup = saved_endpoints::is_from_setup(context, &members);

@@ -429,7 +429,7 @@ impl Replacement<'_> {
                          `callboard setup apply{flag}` instead."
                     );
                 } else {
-                    eprintln!("\nFor the systemd service, follow docs/replace-member.md instead.");
+                    eprintln!("\nFor the systemd service, follow docs/cluster-by-hand.md instead.");
                 }
             }
             sleep(POLL_INTERVAL).await;
