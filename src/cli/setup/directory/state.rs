@@ -39,6 +39,8 @@ pub struct State {
     pub versions: Vec<String>,
     /// The members whose hosts may lack the latest revocations.
     pub awaiting_revocations: BTreeSet<String>,
+    /// The members that have stopped serving this machine after an update.
+    pub locked_out_of: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.
     pub unfinished_users: BTreeSet<String>,
     /// Present until the cluster is established.

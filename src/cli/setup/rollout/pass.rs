@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
+use callboard_client::{
+    error::CommandError,
+    rpc::api::etcdserverpb::{Member, MemberListRequest},
+};
 
 use super::{
     decision::{Standing, certificates_fit, check_quorum, choose_action},
@@ -14,6 +17,7 @@ use super::{
 };
 use crate::{
     cli::setup::{
+        connection::Connection,
         console::{Console, explained, listed},
         directory::{ClusterDir, Phase},
         member_files::{MemberFiles, Port},
@@ -22,6 +26,7 @@ use crate::{
         running_cluster::{Observation, RunningCluster, has_started, is_replica},
     },
     config::Url,
+    storage::mvcc::auth::ROOT,
 };
 
 /// How long a member that has not been restarted may take to be ready, as during an election.
@@ -106,7 +111,10 @@ impl<'a> Pass<'a> {
             }
         }
         // Members that are down come first, because the others' restarts may need them.
-        hosts.sort_by_key(|host| host.plan.service == ServiceState::Active);
+        hosts.sort_by_key(|host| {
+            host.plan.service == ServiceState::Active
+                && !dir.state.locked_out_of.contains(&host.member.name)
+        });
 
         let mut awaited = Vec::new();
         for host in &hosts {
@@ -260,7 +268,12 @@ impl<'a> Pass<'a> {
                 if is_starting && !self.policy.is_dry_run { self.policy.wait } else { SHORT_WAIT };
             result = result.and_then(|()| self.await_ready(host, wait));
         }
-        if result.is_err() && action == Action::Start {
+        if let Some(cluster) = cluster.filter(|_| !self.policy.is_dry_run) {
+            result = result.and_then(|()| self.check_access(member, dir, cluster));
+        }
+        if result.is_err()
+            && (action == Action::Start || dir.state.locked_out_of.contains(&member.name))
+        {
             self.failed_member = Some(member.name.clone());
         }
         result?;
@@ -270,6 +283,34 @@ impl<'a> Pass<'a> {
                 .with_hint("remove the option that names another file")),
             None => Ok(()),
         }
+    }
+
+    /// Fails if `root` could use a member from this machine before its update, and cannot now. The
+    /// member's own readiness does not show that.
+    fn check_access(
+        &self,
+        member: &MemberAddress,
+        dir: &mut ClusterDir,
+        cluster: &RunningCluster,
+    ) -> Result<(), CommandError> {
+        let urls = dir.client_urls(member);
+        let earlier = cluster.entry(dir, member).into_iter().flat_map(|it| &it.client_ur_ls);
+        let had_access = earlier.chain(&urls).any(|url| cluster.endpoints.contains(url));
+        let was_locked_out =
+            dir.state.locked_out_of.remove(&member.name) && !self.policy.allow_downtime;
+        if (had_access || was_locked_out)
+            && let Err(error) =
+                Connection::new(dir, ROOT, &urls)?.call(MemberListRequest { linearizable: true })
+        {
+            dir.state.locked_out_of.insert(member.name.clone());
+            let message = format!(
+                "the member runs, but no longer serves this machine at {}: {error}",
+                listed(urls)
+            );
+            return Err(CommandError::failure(message)
+                .with_hint("correct its options, or repeat the command with --allow-downtime"));
+        }
+        Ok(())
     }
 
     /// Restricts an action to what the flags and the state of the other members allow.
