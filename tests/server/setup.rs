@@ -229,6 +229,7 @@ fn a_directory_of_the_previous_release_keeps_its_edits() {
     let _members = ["n1", "n2"].map(|name| station.serve(name));
     let report = station.ok("callboard setup member n3=$NET.13");
     assert!(report.contains("only for other members: cors, max-connections"), "{report}");
+    assert!(station.ok("callboard setup client web --read /").contains("if release 0.6.0 has"));
     assert!(station.read("prod/n3/callboard.toml").contains("raft-node = 9000"));
     assert!(["n1", "n3"].iter().all(|name| station.hosts(name).contains(&"kv.example".into())));
 
@@ -260,6 +261,9 @@ fn files_that_do_not_fit_together_are_not_written() {
         station.fails("callboard setup renew", reason);
         station.ok("diff -r before prod && rm -r before prod && cp -r good prod");
     }
+    station.ok("cp other/admin/ca.crt prod/admin");
+    station.ok("! callboard setup apply --no-ssh > report && ! grep scp report");
+    station.ok("cp good/admin/ca.crt prod/admin");
     station.ok("callboard setup renew && callboard setup renew n2 --days 7");
     for (file, days) in [("n1/peer.crt", 90), ("admin/client.crt", 90), ("n2/server.crt", 7)] {
         let CertificateSummary { not_before, not_after, .. } = station.certificate(file);

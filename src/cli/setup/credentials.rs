@@ -92,6 +92,7 @@ impl PreparedUser {
             warnings.extend(has_role.then(|| {
                 format!("The role has kept its permissions; see `callboard role get {name}`.")
             }));
+            warnings.extend(dir.unrecorded_warning(Port::Client));
             dir.state.unfinished_users.insert(name.clone());
             dir.write_user(&name, args.validity.days)?
         };
@@ -137,7 +138,7 @@ impl PreparedUser {
 /// Returns warnings where `setup` cannot know that.
 fn withdraw_earlier(dir: &mut ClusterDir, name: &str) -> Result<Vec<String>, CommandError> {
     let is_newly_revoked = dir.revoke(&Owner::User(name.to_owned()))? > 0;
-    let mut warnings = Vec::from_iter(dir.unrecorded_warning(Port::Client));
+    let mut warnings = Vec::new();
     let error =
         CommandError::failure(format!("the earlier certificates of {name} would work again"));
     if !dir.state.uses_ssh {

@@ -43,6 +43,7 @@ pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(),
         .with_hint("to begin or continue one, run the command without --finish"));
     }
     let mut rollout = Rollout::new(&args.rollout)?;
+    rollout.policy.prefers_certificates_only = true;
     rollout.policy.required_files = port.file_names().to_vec();
     let is_paused = |step| step == Some(Users) && !args.finish;
     // Without ssh, the user's repetition of the command says that the hosts have the last step.

@@ -49,6 +49,8 @@ pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), Co
     };
     dir.save(console)?;
     console.print_all(ports.iter().filter_map(|port| dir.unrecorded_warning(*port)));
+    // A member's removal also changes the others' `initial-cluster`.
+    rollout.policy.prefers_certificates_only = matches!(owner, Owner::User(_));
     rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
     rollout.run(&mut dir, console)?;
     console.print(if args.rollout.no_ssh {
@@ -124,8 +126,12 @@ fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
             "Revoked the certificates of the former {name}. The current {name} keeps its own."
         ));
     } else {
-        return Err(CommandError::failure(format!("{name} is a member of the cluster"))
-            .with_hint(format!("first run `callboard member remove {name}`")));
+        return Err(CommandError::failure(format!(
+            "{name} is a member of the cluster, and has no predecessor left to revoke"
+        ))
+        .with_hint(format!(
+            "only to retire the current {name}, first remove it from the cluster"
+        )));
     }
     Ok(())
 }

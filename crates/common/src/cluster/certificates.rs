@@ -97,7 +97,10 @@ pub fn of_client(cert: Option<&Path>, cacert: Option<&Path>) -> Vec<Certificate>
         let (place, bundle) = (format!("--cacert {}", path.display()), read(path)?);
         Some(Certificate::new(place, None, Holder::ClientCa, lifetimes(&bundle).max()?))
     });
-    own.into_iter().chain(authorities).collect()
+    // Once these have expired, no member responds that could say where they are from.
+    let is_beside = |name| cacert.is_some_and(|path| path.with_file_name(name).exists());
+    let is_from_setup = (is_beside("cluster-id") || is_beside("../cluster.toml")).then_some(true);
+    own.into_iter().chain(authorities).map(|it| Certificate { is_from_setup, ..it }).collect()
 }
 
 /// Returns the certificate that a member presented to this client, taking its chain into account,

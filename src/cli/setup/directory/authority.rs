@@ -247,6 +247,11 @@ impl Authority {
         true
     }
 
+    /// Returns the serial numbers of the certificates on record.
+    pub fn serials(&self) -> impl Iterator<Item = &str> {
+        self.records.certificates.keys().map(String::as_str)
+    }
+
     pub fn is_recorded(&self, certificate: &CertificateSummary) -> bool {
         self.records.certificates.contains_key(&certificate.serial)
     }

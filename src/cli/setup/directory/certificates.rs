@@ -213,8 +213,8 @@ impl ClusterDir {
         let until =
             self.authority(port).unrecorded_until().filter(|until| *until > unix_seconds())?;
         Some(format!(
-            "Warning: earlier certificates that release 0.6.0 has renewed are not on record, and can \
-             be valid until {}. Only `callboard setup replace-ca {}` withdraws them.",
+            "Warning: if release 0.6.0 has issued an earlier certificate for this name, that can \
+             be valid until {}. Only `callboard setup replace-ca {}` withdraws it.",
             date(until),
             port.name()
         ))

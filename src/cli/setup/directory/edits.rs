@@ -8,7 +8,7 @@ use toml::Value;
 
 use super::{
     ClusterDir,
-    authority::Owner,
+    authority::{DAY_SECONDS, Owner},
     description::can_describe,
     members::{PEER_URLS, address_options, standard_options, urls},
     state::Phase,
@@ -20,7 +20,7 @@ use crate::{
         names::{MemberAddress, normalized_host, parse_name},
         options::{self, Options, relative_files},
     },
-    storage::mvcc::auth::ROOT,
+    clock::unix_seconds,
 };
 
 /// The edited options by name, each with the members that have a new value for it.
@@ -33,13 +33,9 @@ impl ClusterDir {
         if self.users()?.len() > 1 {
             self.state.phase = Phase::Founded;
         }
-        // That release wrote this certificate together with the CAs, and again with every renewal.
-        if let Some(root) = self.certificate(&Owner::User(ROOT.to_owned()), Port::Client)
-            && root.not_before > self.authority(Port::Client).certificate().not_before + 1
-        {
-            for authority in &mut self.authorities {
-                authority.set_unrecorded_until(root.not_after);
-            }
+        // That release's certificates last a year. It has overwritten those that it renewed.
+        for authority in &mut self.authorities {
+            authority.set_unrecorded_until(unix_seconds() + 365 * DAY_SECONDS);
         }
         Ok(())
     }

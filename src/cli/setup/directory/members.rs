@@ -276,7 +276,8 @@ impl ClusterDir {
 
     /// Records a new version if the files of the members have changed since the last rollout.
     pub fn record_version(&mut self, members: &[MemberAddress]) -> Result<(), CommandError> {
-        let mut contents = String::new();
+        // A user's new certificate counts too, because only this copy can revoke it.
+        let mut contents: String = self.authority(Port::Client).serials().collect();
         for member in members {
             let MemberFiles { config, others, .. } = self.member_files(&member.name)?;
             contents.extend(others.into_values().chain([config]));

@@ -130,12 +130,17 @@ pub(super) fn check_unit(service: &Service, files: &MemberFiles) -> Result<(), C
 
 /// Returns the names of the variables that were added to the host's own environment files.
 pub(super) fn local_variables(service: &Service) -> Result<BTreeSet<String>, CommandError> {
+    let is_added = |(name, value): &(String, String)| {
+        !matches!(
+            (name.as_str(), value.as_str()),
+            (_, "") | ("ETCD_CONFIG_FILE", _) | ("ETCD_CORS", "none")
+        )
+    };
     let mut names = BTreeSet::new();
     for path in service.environment_files().filter(|path| *path != installed_path(ENVIRONMENT)) {
         let variables = assignments(&files::read_if_exists(path)?.unwrap_or_default());
-        names.extend(variables.into_iter().filter(|(_, value)| !value.is_empty()).map(|it| it.0));
+        names.extend(variables.into_iter().filter(is_added).map(|it| it.0));
     }
-    names.retain(|name| !["ETCD_CONFIG_FILE", "ETCD_CORS"].contains(&name.as_str()));
     Ok(names)
 }
 

@@ -84,6 +84,11 @@ impl<'a> Installation<'a> {
         let name_in = |text: &str| Some(config::load_text(path, text).ok()?.config.name);
         let installed_name = installed.as_deref().and_then(name_in).filter(|_| is_same_cluster);
         let is_installed = installed_name.is_some() && installed_name == name_in(&config_copy);
+        let mut local_variables = checks::local_variables(&service)?;
+        // The package's own values are meant to be overridden.
+        let is_packaged = |name: &str| ["ETCD_CORS", "ETCD_DATA_DIR"].contains(&name);
+        overridden.retain(|name| !is_packaged(name) || local_variables.contains(name));
+        local_variables.retain(|name| !overridden.contains(name));
         if is_installed {
             if let Ok(old) = checks::load(&service, path) {
                 checks::check_data_location(&old.config, &config)?;
@@ -98,6 +103,14 @@ impl<'a> Installation<'a> {
                 ))
                 .with_hint("remove them from /etc/default/callboard"));
             }
+        }
+        if let Some(name) = overridden.iter().find(|name| name.to_lowercase().contains("crl")) {
+            return Err(CommandError::failure(format!(
+                "the revocation list in {name} would no longer apply"
+            ))
+            .with_hint(
+                "append it to revoked.crl next to the CA, and remove the option from the host",
+            ));
         }
         if is_same_cluster {
             check_revocations(files)?;
@@ -125,7 +138,7 @@ impl<'a> Installation<'a> {
             is_installed,
             has_auto_rejoin: config.auto_rejoin,
             has_force_new_cluster: config.force_new_cluster,
-            local_options: &checks::local_variables(&service)? | &config_change.kept,
+            local_options: &local_variables | &config_change.kept,
             overridden,
             ..Plan::default()
         };
@@ -161,6 +174,15 @@ impl<'a> Installation<'a> {
             plan.changes.extend(
                 changed_files.iter().map(|it| format!("{it}: {}", summary(it, &files.others[it]))),
             );
+            let hosts =
+                |text: &str| CertificateSummary::parse(text).map(|it| it.hosts).unwrap_or_default();
+            for (line, name) in plan.changes.iter_mut().rev().zip(changed_files.iter().rev()) {
+                let mut lost = hosts(&read_installed(name)?.unwrap_or_default());
+                lost.retain(|host| !hosts(&files.others[name]).contains(host));
+                line.extend(
+                    (!lost.is_empty()).then(|| format!("; no longer for {}", lost.join(", "))),
+                );
+            }
             plan.changes.extend(removed_files.iter().map(|name| format!("{name}: removed")));
         } else {
             plan.changes.push("new configuration and certificates".to_owned());
@@ -173,8 +195,8 @@ impl<'a> Installation<'a> {
         };
         plan.unused_tls_files =
             files.others.keys().filter(|it| is_tls_file(it) && !is_used(it)).cloned().collect();
+        plan.restart_for.clone_from(&config_change.restart_for);
         if plan.service.is_running() {
-            plan.restart_for.clone_from(&config_change.restart_for);
             let names =
                 changed_files.iter().map(String::as_str).chain(removed_files.iter().copied());
             plan.restart_for.extend(names.filter(|name| !is_generated(name)).map(str::to_owned));

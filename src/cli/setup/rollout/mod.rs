@@ -15,7 +15,7 @@ use self::{
 use super::{
     connection::Connection,
     console::{Console, date, explained, listed},
-    directory::{ClusterDir, DAY_SECONDS, Phase, Renewal},
+    directory::{ClusterDir, DAY_SECONDS, Phase, Renewal, user_dir},
     member_files::Port,
     names::MemberAddress,
     running_cluster::{Observation, RunningCluster},
@@ -117,6 +117,8 @@ impl Rollout {
     ) -> Result<(), CommandError> {
         let mut renewed = dir.users()?;
         renewed.retain(|name| dir.refresh_user(name, Renewal::IfNeeded) && name != ROOT);
+        // If root trusts another CA, the directory's may be one that was retired by hand.
+        dir.check(|subdir| subdir == user_dir(ROOT))?;
         if !renewed.is_empty() {
             let (names, users) = (listed(renewed), dir.files.shown("users"));
             dir.notes.push(format!(

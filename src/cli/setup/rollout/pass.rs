@@ -39,6 +39,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Policy {
     pub is_dry_run: bool,
     pub is_certificates_only: bool,
+    /// Whether a host gets more than its TLS files only if it cannot use them otherwise.
+    pub prefers_certificates_only: bool,
     pub overwrite: bool,
     pub allow_downtime: bool,
     pub wait: Duration,
@@ -227,7 +229,7 @@ impl<'a> Pass<'a> {
         ));
         console.print_all(plan.changes.iter().map(|line| format!("  {line}")));
         for (names, text) in [
-            (listed(&plan.overridden), "overridden from now on"),
+            (listed(&plan.overridden), "overridden by the new options"),
             (
                 listed(&plan.local_options),
                 "kept, but set only on this host and not in cluster.toml",
@@ -321,6 +323,10 @@ impl<'a> Pass<'a> {
         dir: &ClusterDir,
         cluster: Option<&RunningCluster>,
     ) -> Result<Action, CommandError> {
+        let lacks_lists = host.plan.restart_for.iter().any(|name| name.ends_with("-crl-file"));
+        if self.policy.prefers_certificates_only && certificates_fit(&host.plan) && !lacks_lists {
+            return Ok(Action::Certificates);
+        }
         if self.policy.is_certificates_only {
             let error = || {
                 CommandError::failure(
@@ -328,6 +334,12 @@ impl<'a> Pass<'a> {
                 )
             };
             return certificates_fit(&host.plan).then_some(Action::Certificates).ok_or_else(error);
+        }
+        if !host.plan.overridden.is_empty() && !self.policy.overwrite {
+            let message =
+                format!("the service has other values for {}", listed(&host.plan.overridden));
+            return Err(CommandError::failure(message)
+                .with_hint("remove them from /etc/default/callboard, or pass --overwrite"));
         }
         if action != Action::Start
             || !host.plan.service.is_running()
