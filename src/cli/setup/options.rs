@@ -17,7 +17,7 @@ use crate::config::{
 /// Options by their current names, without sections: `mailbox-store` for `store` in `[mailbox]`.
 pub(super) type Options = BTreeMap<String, Value>;
 
-/// A configuration file.
+/// A configuration file whose options can be rewritten without losing its comments.
 #[derive(Clone, Default)]
 pub(super) struct OptionsFile {
     document: DocumentMut,

@@ -12,7 +12,7 @@ use super::{identity::identity_of, pem};
 /// The serial numbers of revoked certificates, in hexadecimal, with the Unix time of each revocation.
 pub type Revocations = BTreeMap<String, i64>;
 
-/// A parsed certificate.
+/// The fields of a certificate that decide its renewal and revocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateSummary {
     /// The serial number, in hexadecimal.

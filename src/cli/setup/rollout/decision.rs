@@ -8,7 +8,7 @@ use crate::cli::setup::{
     protocol::{Action, DataIds, Plan, ServiceState, StoredData},
 };
 
-/// What is known about a member's place in the cluster.
+/// A member's status in the cluster, as far as a quorum confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     /// The cluster has never run.
