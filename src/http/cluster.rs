@@ -41,6 +41,8 @@ use crate::{
 
 /// Timeout for another member's response.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The round trips that a new connection and the metrics take, which are added to that timeout.
+const ROUND_TRIPS: u32 = 8;
 /// How long a result is cached before the members are queried again.
 const FRESH: Duration = Duration::from_secs(1);
 /// How old a result may be for the growth of counters since then to count as current.
@@ -160,7 +162,9 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
         described.add_metrics(Page::samples(|page| scrape::write(page, api, true)));
         return described;
     }
-    match fetch_metrics(client, &member.peer_urls).await {
+    let round_trip = api.published.peers.load().get(&member.id).map(|it| it.round_trips().current);
+    let limit = TIMEOUT + (ROUND_TRIPS * round_trip.unwrap_or_default()).min(2 * TIMEOUT);
+    match fetch_metrics(client, &member.peer_urls, limit).await {
         Ok(page) => {
             let metrics = Metrics::parse(&page);
             let version = metrics.info("callboard_build_info", "version");
@@ -195,11 +199,15 @@ fn program(version: &str) -> String {
 }
 
 /// Fetches another member's metrics from the first peer URL that responds.
-async fn fetch_metrics(client: &HttpClient, urls: &[String]) -> Result<String, ProbeError> {
+async fn fetch_metrics(
+    client: &HttpClient,
+    urls: &[String],
+    limit: Duration,
+) -> Result<String, ProbeError> {
     let mut error = ProbeError::NoPeerUrl;
     for url in urls {
         let Some(address) = PeerAddress::parse(url) else { continue };
-        let response = tokio::time::timeout(TIMEOUT, client.get(&address, "/metrics")).await;
+        let response = tokio::time::timeout(limit, client.get(&address, "/metrics")).await;
         error = match response {
             Ok(Ok(response)) if response.status() == StatusCode::OK.as_u16() => {
                 return Ok(String::from_utf8_lossy(response.body()).into_owned());

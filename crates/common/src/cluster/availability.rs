@@ -72,6 +72,17 @@ impl Unavailable {
         Self::ALL.into_iter().find(|reason| reason.name() == name)
     }
 
+    /// Returns what the operator of a replica should do.
+    pub fn next_step_for_replica(self) -> &'static str {
+        match self {
+            Self::NoLeader => {
+                "Check that the voters have a quorum, and that they and this replica reach each \
+                 other's peer URLs. Behind NAT, a replica needs a tunnel"
+            }
+            reason => reason.next_step(),
+        }
+    }
+
     /// Returns what the operator should do.
     pub fn next_step(self) -> &'static str {
         match self {

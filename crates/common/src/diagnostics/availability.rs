@@ -37,7 +37,10 @@ pub fn check(state: &ClusterState) -> Vec<Problem> {
             && members.iter().all(|member| member.is_learner);
         let severity = if is_expected { Severity::Advice } else { Severity::Error };
         let message = format!("{} cannot serve: {reason}", names(&members));
-        let problem = Problem::new(severity, "unavailable", message).because(reason.next_step());
+        let are_replicas = members.iter().all(|member| member.is_replica());
+        let next_step =
+            if are_replicas { reason.next_step_for_replica() } else { reason.next_step() };
+        let problem = Problem::new(severity, "unavailable", message).because(next_step);
         (!members.is_empty()).then(|| problem.log(members, "-n 20"))
     });
     problems.collect()

@@ -22,7 +22,7 @@ fn is_quorum_running(state: &ClusterState) -> bool {
     };
     // The receiver of a snapshot confirms reads, but not writes.
     let has_receiver = state.voters().any(|member| member.snapshot.is_some());
-    up > all / 2 || (!has_receiver && state.voters().any(has_quorum))
+    up > all / 2 || (!has_receiver && state.members.iter().any(has_quorum))
 }
 
 /// A quorum of voters must respond and agree on a leader.
@@ -35,6 +35,9 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     if up < needed {
         if is_quorum_running(state) {
             return Vec::new(); // `members_down` reports those that do not respond
+        }
+        if let Some(problem) = replicas::isolated_site(state) {
+            return vec![problem];
         }
         let absent = state.voters().filter(|member| !member.is_up());
         let (receiving, down): (Vec<&MemberState>, Vec<&MemberState>) =
@@ -172,6 +175,9 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
         "the options that `member add` printed"
     };
     let problems = new.map(|member| {
+        if member.is_replica() {
+            return replicas::not_joined(state, member, means);
+        }
         let (id, url) = (member.label(), member.peer_urls.join(","));
         let message = format!("the member for {url} was added, but never started");
         let (severity, effect) = if member.is_learner {
@@ -256,9 +262,10 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
             let (callers, urls) = (names(&callers), member.peer_urls.join(","));
             let message = format!("{callers} cannot reach {name} at its peer URL, {urls}");
             let problem = Problem::new(Severity::Warning, "peer-connection", message).because(
-                "It works over its own connections, but cannot receive snapshots. The callers' \
-                 logs have the cause. Check its firewall, and that all peer certificates are trusted \
-                 and allow both serverAuth and clientAuth. If it has moved, update the URL",
+                "It works over its own connections, but cannot receive snapshots. Behind NAT, it needs \
+                 a tunnel. The callers' logs have the cause. Check its firewall, and that all peer \
+                 certificates are trusted and allow both serverAuth and clientAuth. \
+                 If it has moved, update the URL",
             );
             let example = example_url(member.peer_urls.iter().map(String::as_str), 2380);
             let mut problem = problem.client(format!("member update {name} --peer-urls={example}"));

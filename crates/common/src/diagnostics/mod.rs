@@ -15,6 +15,7 @@ mod load;
 pub mod mailbox_sizes;
 mod members;
 mod options;
+mod orphans;
 pub mod overload;
 #[cfg(test)]
 mod overload_tests;
@@ -97,6 +98,7 @@ const CHECKS: &[Check] = &[
     members::peer_connections,
     members::lag,
     replicas::lag,
+    orphans::check,
     members::learners,
     members::few_voters,
     members::versions,
@@ -140,6 +142,7 @@ pub fn find(state: &ClusterState) -> Vec<Problem> {
     separate_stores::withhold_other_advice(&mut problems);
     history::withhold_other_advice(&mut problems);
     adoption::withhold_other_advice(&mut problems);
+    orphans::withhold_other_advice(state, &mut problems);
     problems.sort_by_key(|problem| problem.severity);
     problems
 }

@@ -19,6 +19,7 @@ use callboard_client::{
 use callboard_common::{
     cluster::{ClockOffset, Metrics, ProbeError, Unavailable},
     http1::HttpClient,
+    replica::is_replica,
     services::SkippedKey,
     tls::{Destination, Dialer, PeerAddress},
 };
@@ -156,7 +157,7 @@ impl MetricsClient {
     }
 
     /// Fetches the member list through the v2 API, which needs no authentication but does not
-    /// identify learners.
+    /// identify learners. A member with a replica's ID is taken for one.
     pub(super) async fn members(
         &self,
         address: &PeerAddress,
@@ -168,7 +169,7 @@ impl MetricsClient {
             let id = u64::from_str_radix(&member.id, 16).ok()?;
             let V2Member { name, peer_urls, client_urls, .. } = member;
             let (peer_ur_ls, client_ur_ls) = (peer_urls, client_urls);
-            Some(Member { id, name, peer_ur_ls, client_ur_ls, is_learner: false })
+            Some(Member { id, name, peer_ur_ls, client_ur_ls, is_learner: is_replica(id, true) })
         });
         members.collect()
     }

@@ -72,7 +72,7 @@ pub async fn probe_cluster(
         anonymous: Client::new(&context.global, client.endpoints().to_vec(), None)?,
         metrics,
         scope,
-        deadline: Instant::now() + limit,
+        limit,
     };
     let mut probed: Vec<PeerAddress> = Vec::new();
     let events: Events<'_> = FuturesUnordered::new();
@@ -209,38 +209,50 @@ struct ClusterProbe<'a> {
     anonymous: Client,
     metrics: &'a MetricsClient,
     scope: Scope,
-    deadline: Instant,
+    /// The timeout of each request. A distant member needs longer than that for all of them.
+    limit: Duration,
 }
 
 impl ClusterProbe<'_> {
     /// Requests the member list, avoiding the need for a leader or authentication where possible.
     async fn list_members(&self, endpoint: String, address: PeerAddress) -> Event {
         let request = MemberListRequest { linearizable: false };
-        let response = self.anonymous.call_endpoint(&endpoint, request, self.time_left()).await;
+        let response = self.anonymous.call_endpoint(&endpoint, request, self.limit).await;
         if !matches!(response, Err(RpcError::Rejected { .. })) {
             return Event::Members(endpoint, response.ok());
         }
-        if let Some(members) = self.metrics.members(&address, self.time_left()).await {
-            return Event::Members(endpoint, Some(MemberListResponse { header: None, members }));
+        let members = self.metrics.members(&address, self.limit).await;
+        let of_v2 = members.map(|members| MemberListResponse { header: None, members });
+        // Only v3 shows the URLs of replicas, and whether one has become a voter.
+        if of_v2.as_ref().is_some_and(|list| !list.members.iter().any(|member| member.is_learner)) {
+            return Event::Members(endpoint, of_v2);
         }
         let response = self.call(&endpoint, request).await;
-        Event::Members(endpoint, response.ok())
+        Event::Members(endpoint, response.ok().or(of_v2))
     }
 
     async fn probe_endpoint(&self, endpoint: String, address: PeerAddress) -> Event {
-        let limit = self.time_left();
+        let (limit, started) = (self.limit, Instant::now());
         let http = async {
             // The second request reuses the connection of the first.
             let version = self.metrics.version(&address, limit).await;
-            let page = self.metrics.metrics_page(&address, self.time_left()).await;
-            (version, page.map(|page| (page, Instant::now())))
+            let latency = started.elapsed();
+            let limit =
+                if version.is_some() { limit + latency } else { limit.saturating_sub(latency) };
+            let page = self.metrics.metrics_page(&address, limit).await;
+            (version, latency, page.map(|page| (page, Instant::now())))
         };
-        let (report, (version, metrics_page), certificates, ip) = tokio::join!(
+        let (mut report, (version, latency, metrics_page), certificates, ip) = tokio::join!(
             self.probe_status(endpoint, address.clone()),
             http,
             self.metrics.certificates(&address, limit),
             MetricsClient::ip(&address, limit)
         );
+        // On a long link, the handshakes and the login can use up the time of the first request.
+        let is_distant = version.is_some() && latency > limit / 4;
+        if is_distant && matches!(report.status, Err(RpcError::Timeout { .. })) {
+            report = Box::pin(self.probe_status(report.endpoint, address)).await;
+        }
         let certificates = certificates.unwrap_or_default();
         let metrics_time = metrics_page.as_ref().ok().map(|(_, time)| *time);
         let metrics_page = metrics_page.map(|(page, _)| page);
@@ -280,7 +292,7 @@ impl ClusterProbe<'_> {
             }
         };
         report.read = Some(read.await);
-        if self.scope == Scope::Members {
+        if self.scope == Scope::Members || report.read == Some(Err(ProbeError::Deadline)) {
             return report;
         }
         let (leases, auth) = tokio::join!(
@@ -293,10 +305,6 @@ impl ClusterProbe<'_> {
     }
 
     async fn call<R: Rpc>(&self, endpoint: &str, request: R) -> Result<R::Response, RpcError> {
-        self.client.call_endpoint(endpoint, request, self.time_left()).await
-    }
-
-    fn time_left(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.client.call_endpoint(endpoint, request, self.limit).await
     }
 }

@@ -213,7 +213,11 @@ fn add_report(member: &mut MemberState, report: &EndpointReport) {
         Ok(metrics) => member.add_metrics(metrics.clone()),
         Err(error) => member.metrics_error = Some(error.to_string()),
     }
-    member.is_learner |= member.role == Role::Learner;
+    member.is_learner = match member.role {
+        Role::Learner => true,
+        Role::Leader | Role::Follower => false,
+        _ => member.is_learner,
+    };
     member.metrics_time = report.metrics_time;
     member.ip = report.ip;
     member.read.clone_from(&report.read);
