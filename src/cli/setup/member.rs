@@ -53,6 +53,9 @@ pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), Co
     let mut cluster = RunningCluster::require(&mut dir, console.environment)?;
     let earlier = dir.state.members.get(name).map(|it| it.peer_urls.clone()).unwrap_or_default();
     let was_described = dir.description.member(name).is_some();
+    let may_be_running = args.replica
+        && dir.state.former_replicas.contains(name)
+        && dir.description.members().contains(&new);
     dir.place_member(&new);
     let peer_urls = dir.peer_urls(&new);
     let existing =
@@ -81,7 +84,13 @@ pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), Co
     dir.save(console)?;
 
     print_missing_options(&dir, name, console);
-    console.print(format!("\nInstall Callboard on the host, and start the {role}:"));
+    console.print(if may_be_running {
+        format!(
+            "\nIf {name} is still running, it now rejoins by itself. Then install its new files:"
+        )
+    } else {
+        format!("\nInstall Callboard on the host, and start the {role}:")
+    });
     console.print_all(dir.installation_commands(std::slice::from_ref(&new), console.environment));
     if was_described && is_new {
         let flag = dir.selecting_flag(console.environment);

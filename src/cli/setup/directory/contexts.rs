@@ -114,6 +114,11 @@ impl ClusterDir {
     pub fn set_known_members(&mut self, members: BTreeMap<String, KnownMember>) {
         let earlier = self.voter_endpoints();
         self.earlier_endpoints.get_or_insert_default().extend(earlier);
+        let replicas = self.state.members.iter().filter(|(_, member)| member.is_replica);
+        self.state.former_replicas.extend(replicas.map(|(name, _)| name.clone()));
+        self.state
+            .former_replicas
+            .retain(|name| !members.contains_key(name) && self.description.member(name).is_some());
         self.state.members = members;
     }
 

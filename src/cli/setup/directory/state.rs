@@ -43,6 +43,9 @@ pub struct State {
     pub locked_out_of: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.
     pub unfinished_users: BTreeSet<String>,
+    /// The replicas that the cluster no longer lists.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_replicas: BTreeSet<String>,
     /// Present until the cluster is established.
     pub founding: Option<Founding>,
     /// The members as the cluster has last listed them, or else the founders.

@@ -1,6 +1,7 @@
 //! Decides what happens on one host, without I/O.
 
 use callboard_client::error::CommandError;
+use callboard_common::replica::is_replica;
 
 use crate::cli::setup::{
     console::listed,
@@ -56,13 +57,14 @@ fn check_data(
     plan: &Plan,
 ) -> Result<(), CommandError> {
     let MemberAddress { name, host } = member;
+    let flag = if is_replica(ids.member, true) { " --replica" } else { "" };
     match plan.data {
         StoredData::Of(found) if found == ids => Ok(()),
         StoredData::Empty | StoredData::Unreadable if has_started && plan.has_auto_rejoin => Ok(()),
         StoredData::Empty if !has_started => Ok(()),
         StoredData::Empty | StoredData::Unreadable if has_started => {
             Err(CommandError::failure("the member's data is missing or corrupt").with_hint(format!(
-                "to replace the member, run `callboard member remove {name}` and `callboard setup member {name}={host}`"
+                "to replace the member, run `callboard member remove {name}` and `callboard setup member {name}={host}{flag}`"
             )))
         }
         _ => Err(CommandError::failure("the host has the data of a former member")

@@ -189,9 +189,11 @@ impl Rollout {
         let shared = dir.description.options(None);
         for MemberAddress { name, host } in dir.description.members() {
             if !dir.state.members.contains_key(&name) {
+                let flag =
+                    if dir.state.former_replicas.contains(&name) { " --replica" } else { "" };
                 console.print(format!(
                     "Warning: skipping {name}, which is not in the cluster. Add it with `callboard \
-                     setup member {name}={host}`, or retire it with `callboard setup revoke {name}`."
+                     setup member {name}={host}{flag}`, or retire it with `callboard setup revoke {name}`."
                 ));
             }
             let mut own = dir.description.options(Some(&name));

@@ -175,12 +175,13 @@ impl<'a> Pass<'a> {
         {
             let url = known.peer_urls.first().and_then(|url| Url::parse(url).ok());
             let host = url.as_ref().map_or("HOST", Url::host).to_owned();
+            let flag = if known.is_replica { " --replica" } else { "" };
             let error = CommandError::failure(format!(
                 "the member is missing from {}",
                 dir.description_path()
             ))
             .with_hint(format!(
-                "run `callboard setup member {name}={host}`, or `callboard member remove {name}`"
+                "run `callboard setup member {name}={host}{flag}`, or `callboard member remove {name}`"
             ));
             self.fail(&MemberAddress { name: name.clone(), host }, error, true, console);
         }
