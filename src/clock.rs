@@ -5,7 +5,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use crate::types::UnixNanos;
+use crate::types::{Moment, UnixNanos};
 
 /// Returns the Unix time in seconds.
 pub fn unix_seconds() -> i64 {
@@ -24,4 +24,9 @@ pub fn wall_clock() -> UnixNanos {
 pub fn steady_clock() -> UnixNanos {
     static START: LazyLock<(UnixNanos, Instant)> = LazyLock::new(|| (wall_clock(), Instant::now()));
     UnixNanos(START.0.0 + START.1.elapsed().as_nanos() as u64)
+}
+
+/// Reads both clocks.
+pub fn moment() -> Moment {
+    Moment { wall: wall_clock(), steady: steady_clock() }
 }

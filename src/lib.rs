@@ -11,6 +11,7 @@ pub mod cli;
 pub mod clock;
 pub mod command;
 pub mod config;
+pub mod freshness;
 pub mod http;
 pub mod identity;
 pub mod metrics;

@@ -2,7 +2,7 @@
 //!
 //! The startup order is: listeners, data, Store, RaftNode, LeaseKeeper, peer port,
 //! WalWriter, Snapshotter. The member then publishes itself through the log. The APIs are served
-//! once that entry is applied, or after a long period without a leader.
+//! once that entry is applied, or after a few election timeouts.
 //!
 //! On shutdown, the APIs close long polls and streams, RaftNode completes the accepted proposals,
 //! and then Snapshotter and WalWriter exit. Every acknowledged write is on disk.
@@ -23,6 +23,7 @@ mod http_setup;
 mod listening;
 mod machine;
 mod member;
+mod orphan;
 mod peering;
 mod ports;
 mod publish;
@@ -235,7 +236,7 @@ async fn serve(
     let mut publishing = pin!(member.publish(founders, root_password));
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
-        () = member.stuck() => false,
+        () = member.wait_before_serving() => false,
         reason = member.wait_for_stop(&mut signals) => {
             member.abort_startup(reason).await?;
             return Ok(outcome_of(reason, &mut signals));
@@ -249,7 +250,7 @@ async fn serve(
         Err(error) = member.become_ready((!is_published).then_some(publishing)) => return Err(error),
         reason = member.wait_for_stop(&mut signals) => reason,
     };
-    member.shut_down(reason, clients).await;
+    member.shut_down(reason, clients).await?;
     Ok(outcome_of(reason, &mut signals))
 }
 

@@ -18,10 +18,10 @@ pub use self::{
     availability::{Availability, Obstacles, Unavailable},
     catalog::{CatalogError, SharedCatalog},
     disk::DiskStatus,
-    freshness::{Freshness, Moment},
+    freshness::FreshnessStatus,
     history::HistoryStatus,
-    leader_absence::LeaderAbsence,
     memory::MemoryStatus,
+    orphans::{Orphan, OrphanStatus},
     sessions::{Sessions, TokenSession},
 };
 
@@ -36,8 +36,8 @@ mod catalog;
 mod disk;
 mod freshness;
 mod history;
-mod leader_absence;
 pub mod memory;
+mod orphans;
 mod send_allowance;
 mod sessions;
 
@@ -62,13 +62,14 @@ pub struct PublishedState {
     /// clients' permissions.
     pub auth_stamp: watch::Sender<u64>,
     pub raft: RaftStatus,
-    /// When the state was last known to be current.
-    pub freshness: Freshness,
+    /// How current that state is.
+    pub freshness: FreshnessStatus,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
     pub memory: Arc<MemoryStatus>,
     /// This member's roster, and the peers with a different history.
     pub history: HistoryStatus,
+    pub orphans: OrphanStatus,
     /// Inputs of [`Self::availability`].
     pub obstacles: Obstacles,
     /// The status of the other members, as this one sees them.
@@ -91,10 +92,11 @@ impl PublishedState {
             auth_stamp: watch::Sender::new(state.auth().stamp()),
             state: ArcSwap::from_pointee(state),
             raft: RaftStatus::default(),
-            freshness: Freshness::default(),
+            freshness: FreshnessStatus::default(),
             disk: DiskStatus::default(),
             memory: Arc::default(),
             history,
+            orphans: OrphanStatus::default(),
             obstacles: Obstacles::default(),
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
@@ -142,8 +144,6 @@ pub struct RaftStatus {
     pub membership_change: AtomicU64,
     /// The leader's ID, or 0 if there is none.
     pub leader: AtomicU64,
-    /// How long there has been no leader.
-    pub leader_absence: LeaderAbsence,
     /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
     /// How often the leader appeared to have exited.

@@ -14,6 +14,8 @@ use std::{
 
 /// The process serves clients.
 pub const READY: &str = "READY=1\n";
+/// The startup may take another 90 seconds.
+pub const EXTEND_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=90000000\n";
 /// The process has begun to shut down.
 pub const STOPPING: &str = "STOPPING=1\n";
 

@@ -150,3 +150,19 @@ impl fmt::Display for ClusterVersion {
         })
     }
 }
+
+/// A reading of two clocks, because the wall clock can be set back, and the steady one stops while
+/// the machine is suspended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    pub wall: UnixNanos,
+    pub steady: UnixNanos,
+}
+
+impl Moment {
+    /// Returns the time since `earlier`, by the clock that has advanced further.
+    pub fn since(self, earlier: Moment) -> std::time::Duration {
+        let by_wall = self.wall.0.saturating_sub(earlier.wall.0);
+        std::time::Duration::from_nanos(by_wall.max(self.steady.0.saturating_sub(earlier.steady.0)))
+    }
+}

@@ -4,7 +4,7 @@
 use std::pin::Pin;
 
 use super::v3::error::RpcError;
-use crate::service::ApiContext;
+use crate::{freshness::RequestKind, service::ApiContext};
 
 /// Runs a read that may need the leader. Fails if it has to wait while the member is cut off. A read
 /// that `accepts_stale` data decides that itself.
@@ -16,7 +16,7 @@ pub async fn read<T, E: From<RpcError>>(
     tokio::select! {
         biased;
         result = read => result,
-        () = api.cut_off(), if !accepts_stale => Err(RpcError::NoLeader.into()),
+        () = api.gives_up(RequestKind::FailFast), if !accepts_stale => Err(RpcError::NoLeader.into()),
     }
 }
 
@@ -26,12 +26,10 @@ pub async fn write<T, E: From<RpcError>>(
     api: &ApiContext,
     write: Pin<&mut impl Future<Output = Result<T, E>>>,
 ) -> Result<T, E> {
-    if api.is_cut_off() {
-        return Err(RpcError::NoLeader.into());
-    }
+    api.admit(RequestKind::FailFast).map_err(RpcError::from)?;
     tokio::select! {
         biased;
         result = write => result,
-        () = api.cut_off() => Err(RpcError::TimeoutConnectionLost.into()),
+        () = api.gives_up(RequestKind::FailFast) => Err(RpcError::TimeoutConnectionLost.into()),
     }
 }

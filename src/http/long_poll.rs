@@ -15,10 +15,13 @@ use super::{
     response::{self, ApiResponse},
     v3::error::RpcError,
 };
-use crate::service::{
-    ApiContext,
-    limits::{RequestClass, ScopedPermit},
-    staleness::MaxStale,
+use crate::{
+    freshness::RequestKind,
+    service::{
+        ApiContext,
+        limits::{RequestClass, ScopedPermit},
+        staleness::MaxStale,
+    },
 };
 
 /// The header with the store's revision at the time of a response.
@@ -57,8 +60,8 @@ impl LongPoll {
         LongPoll { deadline: timeout.map(|timeout| Instant::now() + timeout) }
     }
 
-    /// Returns the result of `event`, or `None` at the timeout. Fails instead if the member then has
-    /// no leader, because it cannot tell whether anything has changed.
+    /// Returns the result of `event`, or `None` at the timeout. Fails instead if the member is then
+    /// not current, because it cannot tell whether anything has changed.
     ///
     /// A poll with `max_stale` fails only beyond that bound. It times out early when the member
     /// becomes stale or current, so that its client learns of that.
@@ -74,7 +77,7 @@ impl LongPoll {
                 let result = tokio::select! {
                     biased;
                     result = self.until_deadline(event) => result?,
-                    () = max_stale.changed(api, api.published.freshness.is_stale()) => None,
+                    () = max_stale.ends_poll(api, api.published.freshness.state()) => None,
                 };
                 max_stale.check(api)?;
                 Ok(result)
@@ -82,7 +85,7 @@ impl LongPoll {
             .await;
         }
         match self.until_deadline(event).await? {
-            None if api.has_no_leader() => Err(RpcError::NoLeader),
+            None => Ok(api.admit(RequestKind::PollTimeout).map(|()| None)?),
             result => Ok(result),
         }
     }

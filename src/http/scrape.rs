@@ -74,6 +74,7 @@ pub(super) fn write(page: &mut Page, api: &ApiContext, shows_users: bool) {
     peers::write_replicas(page, &api.published, api.settings.heartbeat_interval);
     peers::write_port(page, &api.published.peer_port);
     peers::write_conflicts(page, &api.published.history_conflicts());
+    peers::write_orphans(page, &api.published);
     store::write(page, api);
     services::write(page, api);
     mailboxes(page, &api.monitoring.metrics.mailboxes());

@@ -34,7 +34,7 @@ pub fn parse_max_stale(value: &[u8]) -> Result<Duration, InvalidMaxStale> {
 pub fn mark(api: &ApiContext, max_stale: Option<&MaxStale>, response: &mut ApiResponse) {
     let Some(age) = max_stale.and_then(MaxStale::served_age) else { return };
     response::set_number(response, &STALE, age);
-    if api.published.freshness.is_stale() && trace::connection_age() >= CONNECTION_AGE_MIN {
+    if api.published.freshness.state().is_stale() && trace::connection_age() >= CONNECTION_AGE_MIN {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
 }

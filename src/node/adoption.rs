@@ -414,7 +414,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 async fn extend_startup_timeout() -> Infallible {
     const INTERVAL: Duration = Duration::from_secs(10);
     loop {
-        systemd::notify(&format!("EXTEND_TIMEOUT_USEC={}\n", 9 * INTERVAL.as_micros()));
+        systemd::notify(systemd::EXTEND_TIMEOUT);
         tokio::time::sleep(INTERVAL).await;
     }
 }

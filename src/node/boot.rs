@@ -36,6 +36,7 @@ use crate::{
     clock::wall_clock,
     command::{PasswordHash, ProposalId},
     config::{AutoCompaction, Config, MemoryTable},
+    freshness::FreshnessEngine,
     metrics::{LoadGuard, Metrics, fatal_limit, memory_limit},
     published::{MemberIdentity, PublishedState},
     startup::InitialMembership,
@@ -227,7 +228,7 @@ pub fn open(
 }
 
 /// Writes the first snapshot and the WAL of a new member. Returns the IDs of the founders.
-fn write_initial_files(
+pub(super) fn write_initial_files(
     config: &Config,
     locked: &LockedDir,
     initial: InitialMembership,
@@ -318,6 +319,7 @@ fn force_single_member(
         // They may describe entries that are about to be discarded, or that only peers have.
         known_peers.record_fingerprints(&Fingerprints::default())?;
     }
+    known_peers.record_orphans(recovered.state.membership().replicas().filter(|&id| id != own))?;
     force_new_cluster::force(recovered, wal, own)?;
     // The disk may be full, and only a lone founder needs the record.
     if recovered.meta.voters == [own] {
@@ -421,12 +423,14 @@ pub fn raft_driver(
     published: &Arc<PublishedState>,
     wal_limiter: Arc<MailboxLimiter>,
     wal_status: Arc<WalStatus>,
+    freshness: FreshnessEngine,
 ) -> Result<RaftDriver, raft::Error> {
     let start = raft_start_state(config, published.identity.member_id, recovered);
     let driver_config = RaftDriverConfig {
         published: Arc::clone(published),
         wal_limiter,
         wal_status,
+        freshness,
         corruption_checker: corruption_checker(config),
         proposal_bytes_max: proposal_bytes_max(config),
         // Must not reuse an ID from an earlier run of this member.

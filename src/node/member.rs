@@ -10,7 +10,7 @@ use super::{
     backup::{self, BackupHandle},
     boot::{self, OpenedStorage},
     dns::{BoundDns, DnsHandle},
-    founded_file, founding, freshness, greeting, http_setup, machine,
+    founded_file, founding, greeting, http_setup, machine,
     ports::Ports,
     publish, reload, root_password,
     runtime::{MemberRuntime, PeerTransport},
@@ -109,6 +109,7 @@ impl<'a> RunningMember<'a> {
         let publishing =
             publish::publish(config, published, actors.raft_node.clone(), &actors.raft_limiter);
         actix::spawn(publish::log_availability(Arc::clone(published), config.election_timeout));
+        actix::spawn(publish::extend_start_timeout(Arc::clone(published)));
         async move {
             publishing.await?;
             founded_file::record(&api.settings, api.published.identity.cluster_id);
@@ -116,21 +117,23 @@ impl<'a> RunningMember<'a> {
                 root_password::set(&api, hash).await;
             }
             founding::set_cluster_version(&api, founders).await;
+            // The first clients would otherwise be told that the data is stale.
+            let current = api.published.freshness.until(|it| !it.state.is_stale());
+            _ = tokio::time::timeout(api.settings.election_timeout, current).await;
             Ok(())
         }
     }
 
-    /// Completes if the member cannot catch up. It then still serves the requests that need no
-    /// quorum, and tells other clients why it cannot serve them. Only a replica reports readiness.
-    pub(super) async fn stuck(&self) {
-        let timeouts = if self.api.published.is_replica() { 3 } else { 10 };
-        publish::stuck_for(timeouts * self.config.election_timeout, &self.runtime.published).await;
+    /// Completes when the member should serve its own copy, because it does not catch up quickly. Only
+    /// a replica then reports readiness.
+    pub(super) async fn wait_before_serving(&self) {
+        publish::wait_before_serving(self.config.election_timeout, &self.runtime.published).await;
     }
 
     /// Stops a member that has not served clients yet. Fails if it was removed from the cluster.
     pub(super) async fn abort_startup(self, reason: StopReason) -> Result<(), RunError> {
         reason.log();
-        self.runtime.stop().await;
+        self.runtime.stop(self.config).await?;
         if reason == StopReason::Removed { Err(RunError::Removed) } else { Ok(()) }
     }
 
@@ -155,8 +158,6 @@ impl<'a> RunningMember<'a> {
             api.monitoring.activity.watchers.record_restart();
         }
         warn_of_open_access(self.config, api);
-        let raft_node = runtime.actors.raft_node.clone();
-        client_arbiter.spawn(freshness::track(Arc::clone(api), raft_node, &runtime.locked));
         let (start, socket_files) = ports.into_client_ports().await;
         server
             .send(start)
@@ -188,6 +189,8 @@ impl<'a> RunningMember<'a> {
         if let Some(publishing) = publishing {
             if self.api.published.raft.leader().is_none() {
                 tracing::warn!("no quorum; serving only requests that do not need one");
+            } else {
+                tracing::warn!("catching up; serving only requests that accept this member's copy");
             }
             // Serving while it is cut off is a replica's purpose, so systemd must not restart it.
             if self.api.published.is_replica() && self.api.require_data().is_ok() {
@@ -209,7 +212,11 @@ impl<'a> RunningMember<'a> {
     }
 
     /// Flushes the backup, transfers leadership, closes the client connections and stops the actors.
-    pub(super) async fn shut_down(self, reason: StopReason, clients: ClientServer) {
+    pub(super) async fn shut_down(
+        self,
+        reason: StopReason,
+        clients: ClientServer,
+    ) -> Result<(), RunError> {
         reason.log();
         if !reason.is_restart() {
             systemd::notify(systemd::STOPPING);
@@ -220,11 +227,12 @@ impl<'a> RunningMember<'a> {
         self.runtime.transfer_leadership(self.config.election_timeout).await;
         drop(clients.socket_files); // so that no new clients connect
         _ = clients.server.send(http::server::Shutdown).await; // fails if it has already ended
-        self.runtime.stop().await;
+        self.runtime.stop(self.config).await?;
         if let Some(audit) = &self.api.monitoring.audit {
             audit.close();
         }
         tracing::info!("stopped");
+        Ok(())
     }
 }
 

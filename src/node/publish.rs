@@ -17,6 +17,7 @@ use crate::{
     command::Command,
     config::Config,
     published::{MemberIdentity, PublishedState, Unavailable},
+    systemd,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -60,15 +61,47 @@ pub(super) fn publish(
     }
 }
 
-/// Waits until the member has had no leader, or could not write to its disk, for `duration`. Otherwise
-/// it is still catching up, and should not serve data older than what its clients have already seen.
-pub(super) async fn stuck_for(duration: Duration, published: &PublishedState) {
-    let mut elapsed = Duration::ZERO;
-    while elapsed < duration {
+/// Waits until a member that has not caught up should serve clients nevertheless.
+///
+/// Connections wait briefly, so that the peers can report a removal, a rolled-back disk or another
+/// history first, and so that the clients of an ordinary restart see no older data than before it. A
+/// member without data, or with such a fault, serves only once it cannot catch up.
+pub(super) async fn wait_before_serving(election_timeout: Duration, published: &PublishedState) {
+    use Unavailable::{
+        ContradictsLeader, DifferentHistory, DiskUnwritable, LacksCommitted, NoData, NoLeader,
+    };
+    let (brief, long) = if published.is_replica() { (1, 3) } else { (3, 10) };
+    let availability = published.availability();
+    let has_data = !availability.is(NoData);
+    let (mut elapsed, mut stuck) = (Duration::ZERO, Duration::ZERO);
+    while stuck < long * election_timeout {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let reasons = [Unavailable::NoLeader, Unavailable::DiskUnwritable];
-        let can_catch_up = published.availability().first_of(&reasons).is_none();
-        elapsed = if can_catch_up { Duration::ZERO } else { elapsed + POLL_INTERVAL };
+        elapsed += POLL_INTERVAL;
+        let fault = availability.first_of(&[DifferentHistory, ContradictsLeader, LacksCommitted]);
+        if has_data && fault.is_none() && elapsed >= brief * election_timeout {
+            return;
+        }
+        let can_catch_up = availability.first_of(&[NoLeader, DiskUnwritable]).is_none();
+        stuck = if can_catch_up { Duration::ZERO } else { stuck + POLL_INTERVAL };
+    }
+}
+
+/// Keeps systemd from ending the startup while this member catches up with another. A restart would
+/// begin the transfer again.
+pub(super) async fn extend_start_timeout(published: Arc<PublishedState>) {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    let availability = published.availability();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        match availability.reason() {
+            None => return,
+            Some(Unavailable::NoData | Unavailable::CatchingUp | Unavailable::ReplacingVoter)
+                if !published.is_leader() =>
+            {
+                systemd::notify(systemd::EXTEND_TIMEOUT);
+            }
+            Some(_) => {}
+        }
     }
 }
 
@@ -92,7 +125,11 @@ pub(super) async fn log_availability(published: Arc<PublishedState>, election_ti
         }
         logged = current;
         if let Some(reason) = current {
-            let next_step = reason.next_step();
+            let next_step = if published.is_replica() {
+                reason.next_step_for_replica()
+            } else {
+                reason.next_step()
+            };
             tracing::warn!(
                 reason = reason.name(),
                 "this member cannot serve: {reason}. {next_step}"

@@ -12,7 +12,7 @@ use callboard_common::capacity::capacity;
 use super::{
     RunError,
     backup::BackupHandle,
-    boot, clocks, directory_watch, listening, peering, signals,
+    boot, clocks, directory_watch, listening, orphan, peering, signals,
     stop::{StopReason, StopSignal},
     system,
     timed_disk::TimedDisk,
@@ -86,6 +86,13 @@ impl MemberRuntime {
 
         let (stats, stop) = (Arc::default(), StopSignal::default());
         let PeerTransport { listeners, dialer } = peers;
+        if published.is_replica() {
+            actix::spawn(orphan::await_successor(
+                Arc::clone(&published),
+                Arc::clone(&dialer),
+                stop.clone(),
+            ));
+        }
         let received = TimedDisk::received_snapshots(&locked.shared_disk(), &snapshots, metrics);
         let peering =
             peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
@@ -242,7 +249,7 @@ impl MemberRuntime {
     }
 
     /// Stops the actors in order. Afterwards, every accepted write is on disk.
-    pub(super) async fn stop(self) {
+    pub(super) async fn stop(self, config: &Config) -> Result<(), RunError> {
         self.clocks.stop();
         // RaftNode replies when all accepted proposals are applied, which may never happen if the
         // disk is full.
@@ -250,7 +257,11 @@ impl MemberRuntime {
         self.actors.raft_node.do_send(StopAccepting(reply));
         // A member that its peers reject as removed never learns the outcome.
         let is_removed = self.published.obstacles.is_removed.load(Ordering::Acquire);
-        let can_apply = !is_removed && self.stop.reason() != Some(StopReason::LoadSnapshot);
+        let can_apply = !is_removed
+            && !matches!(
+                self.stop.reason(),
+                Some(StopReason::LoadSnapshot | StopReason::AddedAgain(..))
+            );
         if can_apply && tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
             tracing::warn!("shutting down with uncommitted proposals");
         }
@@ -273,5 +284,9 @@ impl MemberRuntime {
         });
         _ = joined.await;
         self.arbiter.stop();
+        if let Some(StopReason::AddedAgain(cluster, member)) = self.stop.reason() {
+            orphan::replace_files(config, &self.locked, &self.published, (cluster, member))?;
+        }
+        Ok(())
     }
 }

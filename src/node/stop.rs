@@ -2,6 +2,8 @@
 
 use tokio::sync::watch;
 
+use crate::types::{ClusterId, MemberId};
+
 /// Why a running member stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
@@ -13,12 +15,17 @@ pub(super) enum StopReason {
     Superseded,
     /// It has stored a snapshot from the leader that does not fit in memory next to its data.
     LoadSnapshot,
+    /// It is a replica that its cluster had left out, and has been added again under these IDs.
+    AddedAgain(ClusterId, MemberId),
 }
 
 impl StopReason {
     /// Returns whether the process starts again afterward.
     pub(super) fn is_restart(self) -> bool {
-        matches!(self, StopReason::Superseded | StopReason::LoadSnapshot)
+        matches!(
+            self,
+            StopReason::Superseded | StopReason::LoadSnapshot | StopReason::AddedAgain(..)
+        )
     }
 
     pub(super) fn log(self) {
@@ -31,6 +38,11 @@ impl StopReason {
             StopReason::LoadSnapshot => tracing::warn!(
                 "restarting to load the leader's snapshot, which does not fit in memory next to the \
                  current data"
+            ),
+            StopReason::AddedAgain(cluster, member) => tracing::warn!(
+                cluster = format!("{cluster:x}"),
+                member = format!("{member:x}"),
+                "this replica was added again; moving its files aside, and restarting under its new ID"
             ),
             StopReason::Superseded => {
                 tracing::error!("another cluster lists this member; no longer serving");

@@ -10,6 +10,7 @@ use actix::{Actor as _, Addr, Arbiter};
 use super::{
     RunError,
     boot::{self, LockedDir},
+    freshness,
     peering::PeerRuntime,
     stop::{StopReason, StopSignal},
     system,
@@ -125,8 +126,15 @@ impl Wiring<'_> {
             published.sessions.add(login.token, session, login.time);
         }
         let store_driver = boot::store_driver(config, published, self.stats, metrics);
-        let raft_driver =
-            boot::raft_driver(config, recovered, published, wal_limiter, Arc::clone(&status))?;
+        let freshness = freshness::start(config, self.locked, published);
+        let raft_driver = boot::raft_driver(
+            config,
+            recovered,
+            published,
+            wal_limiter,
+            Arc::clone(&status),
+            freshness,
+        )?;
         let arbiter = self.arbiter.handle();
         let store = Store::start_in_arbiter(&arbiter, move |_| Store::new(store_driver));
         let stop = self.stop.clone();

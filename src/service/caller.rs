@@ -10,6 +10,7 @@ use super::{
 use crate::{
     audit_log::{AuditEvent, AuditedOperation},
     clock::wall_clock,
+    types::Revision,
 };
 
 /// The audit log result for a request whose client disconnected before the response. The request
@@ -63,6 +64,11 @@ impl RequestContext {
     /// Returns the age in seconds, if the request was served stale data.
     pub fn stale_age(&self) -> Option<u64> {
         self.max_stale.as_ref()?.served_age()
+    }
+
+    /// Whether the state at `own` would take back what the client has seen at `known` on another member.
+    pub fn is_ahead_of(&self, own: Revision, known: Revision) -> bool {
+        self.max_stale.as_ref().is_some_and(|it| it.withholds(own, known))
     }
 
     /// Returns an audit event for this request, without the user and the result.

@@ -25,7 +25,8 @@ use crate::{
     },
     clock::wall_clock,
     command::{AuthChange, AuthInfo, Command, V3Command, V3Op},
-    published::{PublishedState, Unavailable},
+    freshness::RequestKind,
+    published::PublishedState,
     storage::apply::Applied,
     types::{MemberId, UnixNanos},
 };
@@ -44,10 +45,6 @@ thread_local! {
 /// The most reads that share a request. They are woken together, which the pacing of a herd counts
 /// as one task.
 const SHARING_READS_MAX: usize = 16;
-
-/// As in etcd, the leader is considered lost after this many consecutive election timeouts without
-/// one.
-const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 impl ApiContext {
     /// Proposes a command and waits until it is applied.
@@ -94,6 +91,7 @@ impl ApiContext {
         class: Option<RequestClass>,
         command: Command,
     ) -> Result<(ReplyReceiver<ProposeOutcome>, Option<ScopedPermit<'_>>), RequestError> {
+        self.admit(RequestKind::Consensus)?;
         let permit = class.map(|class| self.limits.acquire_scoped(class)).transpose()?;
         // A full mailbox sheds only writes.
         let response = if class == Some(RequestClass::Writes) {
@@ -106,6 +104,7 @@ impl ApiContext {
 
     /// Waits until the published state includes every previously acknowledged write.
     pub async fn read_index(&self) -> Result<(), RequestError> {
+        self.admit(RequestKind::Consensus)?;
         let _permit = self.limits.acquire_scoped(RequestClass::Reads)?;
         let started = Instant::now();
         let outcome = self.shared_read_index(started)?.await;
@@ -152,15 +151,6 @@ impl ApiContext {
         if matches!(error, RequestError::TimedOut(_)) { self.timed_out(started) } else { error }
     }
 
-    pub fn has_no_leader(&self) -> bool {
-        self.published.availability().is(Unavailable::NoLeader)
-    }
-
-    /// Whether the member has no leader, or its leader has not confirmed for a while that it is current.
-    pub fn may_be_stale(&self) -> bool {
-        self.has_no_leader() || self.published.freshness.is_stale()
-    }
-
     /// Completes when watches must end because this member will apply no further changes for now.
     /// Returns the error for their clients.
     pub async fn watches_interrupted(&self) -> RequestError {
@@ -168,30 +158,6 @@ impl ApiContext {
             biased;
             () = self.shutdown.triggered() => RequestError::Stopped,
             () = self.published.disk.unwritable() => RequestError::Unwritable,
-        }
-    }
-
-    /// Whether the member has had no leader for longer than an ordinary failover takes.
-    pub fn is_cut_off(&self) -> bool {
-        self.published.raft.leader_absence.duration() >= self.leaderless_max()
-    }
-
-    /// Completes when the member [is cut off](Self::is_cut_off), immediately if it already is.
-    pub async fn cut_off(&self) {
-        self.published.raft.leader_absence.exceeds(self.leaderless_max()).await;
-    }
-
-    /// Returns the time without a leader after which the member is cut off.
-    pub fn leaderless_max(&self) -> Duration {
-        LEADERLESS_TIMEOUTS_MAX * self.settings.election_timeout
-    }
-
-    /// Completes once there has been no leader for three election timeouts.
-    pub async fn leader_lost(&self) {
-        let mut leaderless_timeouts = 0;
-        while leaderless_timeouts < LEADERLESS_TIMEOUTS_MAX {
-            tokio::time::sleep(self.settings.election_timeout).await;
-            leaderless_timeouts = if self.has_no_leader() { leaderless_timeouts + 1 } else { 0 };
         }
     }
 }

@@ -160,6 +160,7 @@ fn check_safety<E: Display>(
         };
         let cluster = ClusterHealth { membership, own, peer_health: health_of };
         let safe = match change {
+            MemberChange::Add { id, learner: true, .. } if membership.is_replica(*id) => Ok(()),
             MemberChange::Add { learner, .. } => cluster.may_add(*learner),
             MemberChange::Remove { id } => cluster.may_remove(*id),
             MemberChange::Promote { .. } => cluster.may_promote(),

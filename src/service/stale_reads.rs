@@ -1,22 +1,44 @@
-//! Serves this member's own copy to callers that accept stale data, while it has no leader.
+//! Applies the rules of [`crate::freshness`] to requests.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use super::{ApiContext, access::Confirm, caller::RequestContext, error::RequestError};
+use crate::{
+    freshness::{CUT_OFF_TIMEOUTS, RequestKind, Rule},
+    published::Unavailable,
+};
 
 impl ApiContext {
-    /// Waits until the caller may read the published state: for a read index, or until there is no
-    /// leader if the caller accepts this member's copy.
-    pub async fn wait_until_readable(&self, caller: &RequestContext) -> Result<(), RequestError> {
-        if caller.max_stale.is_none() {
-            return self.read_index().await;
+    /// Fails if the member's state rejects requests of this kind.
+    pub fn admit(&self, kind: RequestKind) -> Result<(), RequestError> {
+        match kind.rule(self.published.freshness.state()) {
+            // The disk is then the reason why the member cannot catch up.
+            Rule::Reject if self.published.disk.is_unwritable() => Err(RequestError::Unwritable),
+            Rule::Reject => Err(RequestError::NoLeader),
+            Rule::Proceed | Rule::ServeCopy => Ok(()),
         }
+    }
+
+    /// Completes when a request of this kind must stop waiting for the leader, immediately if that is
+    /// already so.
+    pub async fn gives_up(&self, kind: RequestKind) {
+        self.published.freshness.until(|it| kind.rule(it.state) != Rule::Proceed).await;
+    }
+
+    /// Waits until the caller may read the published state: for a read index, or until the member is
+    /// not current if the caller accepts its copy.
+    pub async fn wait_until_readable(&self, caller: &RequestContext) -> Result<(), RequestError> {
+        let Some(max_stale) = &caller.max_stale else { return self.read_index().await };
         // Boxed, so that it does not enlarge the future of every read.
         Box::pin(async {
             tokio::select! {
                 biased;
                 result = self.fall_back(caller) => result,
-                result = self.read_index() => result,
+                result = self.read_index() => match result {
+                    // With a long election timeout, the request's ends before the member is behind.
+                    Err(RequestError::TimedOut(_)) => max_stale.accept_copy(self).or(result),
+                    result => result,
+                },
             }
         })
         .await
@@ -26,24 +48,24 @@ impl ApiContext {
     /// this member's copy is too old. Never completes for other requests.
     pub async fn fall_back(&self, caller: &RequestContext) -> Result<(), RequestError> {
         let Some(max_stale) = &caller.max_stale else { return std::future::pending().await };
-        if !self.may_be_stale() {
-            tokio::select! {
-                () = self.published.raft.leader_absence.exceeds(Duration::ZERO) => {}
-                () = self.published.freshness.changed(false) => {}
-            }
+        if caller.has_leader {
+            self.gives_up(RequestKind::WithinBound).await; // it does not wait through a failover
+        } else {
+            self.published.freshness.until(|it| max_stale.rule(it) != Rule::Proceed).await;
         }
-        if max_stale.acceptable(self).is_none() && !caller.has_leader {
-            self.cut_off().await; // like any request, it waits through an ordinary failover
-        }
-        max_stale.accept(self)
+        max_stale.accept_copy(self)
     }
 
-    /// Fails if the caller requires a leader, there is none, and it does not accept this member's copy.
+    /// Fails if the caller requires a leader, this member cannot use one, and the caller does not
+    /// accept its copy.
     pub fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
         match &caller.max_stale {
-            Some(max_stale) if caller.has_leader => max_stale.check(self),
-            None if caller.has_leader && self.has_no_leader() => Err(RequestError::NoLeader),
-            _ => Ok(()),
+            _ if !caller.has_leader => Ok(()),
+            Some(max_stale) => max_stale.check(self),
+            None if self.published.availability().is(Unavailable::NoLeader) => {
+                Err(RequestError::NoLeader)
+            }
+            None => self.admit(RequestKind::FailFast),
         }
     }
 
@@ -58,9 +80,11 @@ impl ApiContext {
             match max_stale {
                 Some(max_stale) if max_stale.is_implied => max_stale.exceeded(&api).await,
                 // Only its headers say that a stream is stale, so it ends even if a leader returns.
-                Some(_) if is_stale => tokio::time::sleep(api.leaderless_max()).await,
-                Some(_) => api.published.freshness.changed(false).await,
-                None => api.leader_lost().await,
+                Some(_) if is_stale => {
+                    tokio::time::sleep(CUT_OFF_TIMEOUTS * api.settings.election_timeout).await
+                }
+                Some(_) => api.published.freshness.until(|it| it.state.is_stale()).await,
+                None => api.gives_up(RequestKind::FailFast).await,
             }
         }
     }
@@ -68,7 +92,9 @@ impl ApiContext {
     /// Returns how the caller's denial is confirmed. A caller that accepts this member's copy of the
     /// keys accepts its copy of the users too.
     pub fn confirmation_for(&self, caller: &RequestContext) -> Confirm {
-        let acceptable = caller.max_stale.as_ref().and_then(|max_stale| max_stale.acceptable(self));
-        if acceptable.is_some() && self.may_be_stale() { Confirm::Briefly } else { Confirm::Always }
+        match caller.max_stale.as_ref().map(|it| it.rule(&self.published.freshness.get())) {
+            Some(Rule::ServeCopy) => Confirm::Briefly,
+            _ => Confirm::Always,
+        }
     }
 }

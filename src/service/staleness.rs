@@ -1,4 +1,4 @@
-//! A request's `max_stale`, and its comparison with the age of this member's copy.
+//! A request's `max_stale`: a [`BoundedRead`] with this member's clock and published state.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -8,82 +8,87 @@ use std::{
 use tokio::time::timeout;
 
 use super::{ApiContext, error::RequestError};
-use crate::published::Moment;
+use crate::{
+    clock::moment,
+    freshness::{BoundedRead, Freshness, FreshnessState, Rule, TooOld},
+    types::Revision,
+};
 
 /// A request's bound on the age of its data, and the age of what it was served.
 #[derive(Debug)]
 pub struct MaxStale {
-    bound: Duration,
+    read: Mutex<BoundedRead>,
     /// Whether the bound is `replica-max-stale`, so that the client does not know about it.
     pub is_implied: bool,
-    /// When the served data was current. `None` if it is not stale.
-    served: Mutex<Option<Moment>>,
 }
 
 impl MaxStale {
     pub fn new(bound: Duration) -> Arc<MaxStale> {
-        Arc::new(MaxStale { bound, is_implied: false, served: Mutex::default() })
+        Arc::new(MaxStale { read: BoundedRead::new(bound).into(), is_implied: false })
     }
 
     /// Returns the bound for the reads of etcd's clients, if this member is a replica that has one.
     pub fn of_replica(api: &ApiContext) -> Option<Arc<MaxStale>> {
         let bound = api.settings.replica_max_stale.filter(|_| api.published.is_replica())?;
-        Some(Arc::new(MaxStale { bound, is_implied: true, served: Mutex::default() }))
+        Some(Arc::new(MaxStale { read: BoundedRead::new(bound).into(), is_implied: true }))
     }
 
-    fn served(&self) -> MutexGuard<'_, Option<Moment>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> MutexGuard<'_, BoundedRead> {
+        self.read.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the age in seconds, if the request was served stale data.
     pub fn served_age(&self) -> Option<u64> {
-        self.served().map(Moment::age_seconds)
+        self.read().served().map(|it| it.age_seconds(moment()))
     }
 
-    /// Returns when the member's copy was current, if that is within the bound.
-    pub(super) fn acceptable(&self, api: &ApiContext) -> Option<Moment> {
-        api.published.freshness.confirmed().filter(|moment| moment.age() < self.bound)
+    pub(super) fn rule(&self, freshness: &Freshness) -> Rule {
+        self.read().rule(freshness, moment())
     }
 
-    /// Records that the member's copy is about to be served as stale. Fails if it is too old.
-    pub(super) fn accept(&self, api: &ApiContext) -> Result<(), RequestError> {
-        *self.served() = Some(self.acceptable(api).ok_or(RequestError::NoLeader)?);
-        Ok(())
+    pub(super) fn accept_copy(&self, api: &ApiContext) -> Result<(), RequestError> {
+        let freshness = api.published.freshness.get();
+        self.read().accept_copy(&freshness, moment()).map_err(|TooOld| RequestError::NoLeader)
     }
 
-    /// Precedes a read that does not wait for the leader. Fails if the member's copy is stale and
-    /// too old.
+    /// See [`BoundedRead::check`].
     pub fn check(&self, api: &ApiContext) -> Result<(), RequestError> {
-        if api.may_be_stale() {
-            return self.accept(api);
-        }
-        *self.served() = None;
-        Ok(())
+        let freshness = api.published.freshness.get();
+        self.read().check(&freshness, moment()).map_err(|TooOld| RequestError::NoLeader)
+    }
+
+    /// See [`BoundedRead::withholds`].
+    pub fn withholds(&self, own: Revision, known: Revision) -> bool {
+        self.read().withholds(own, known)
     }
 
     /// Completes when the member is stale beyond the bound.
-    pub(super) async fn exceeded(&self, api: &ApiContext) {
-        let freshness = &api.published.freshness;
-        while !freshness.is_stale() || self.acceptable(api).is_some() {
-            freshness.changed(false).await;
-            self.changed(api, true).await;
-        }
+    pub async fn exceeded(&self, api: &ApiContext) {
+        self.until(api, |it| it.state.is_stale() && self.time_left(it).is_none()).await;
     }
 
-    /// Completes when the member is no longer as `was_stale` says, or is stale beyond the bound.
-    pub async fn changed(&self, api: &ApiContext, was_stale: bool) {
-        let changed = || api.published.freshness.changed(was_stale);
-        if !was_stale {
-            // During a failover, the client may just have been told that the data is stale.
-            if api.has_no_leader() {
-                _ = timeout(api.leaderless_max(), changed()).await;
-            } else {
-                changed().await;
+    /// Completes when a poll [ends early](BoundedRead::ends_poll).
+    pub async fn ends_poll(&self, api: &ApiContext, from: FreshnessState) {
+        self.until(api, |it| self.read().ends_poll(from, it, moment())).await;
+    }
+
+    fn time_left(&self, freshness: &Freshness) -> Option<Duration> {
+        self.read().time_left(freshness, moment())
+    }
+
+    /// Completes when `is_met`, which is tested when the state changes or a stale copy reaches the bound.
+    async fn until(&self, api: &ApiContext, is_met: impl Fn(&Freshness) -> bool) {
+        loop {
+            let seen = api.published.freshness.get();
+            let time_left = self.time_left(&seen).filter(|_| seen.state.is_stale());
+            if is_met(&seen) {
+                return;
             }
-            return;
+            let changed = api.published.freshness.until(|it| it.state != seen.state);
+            match time_left {
+                Some(time_left) => _ = timeout(time_left, changed).await,
+                None => changed.await,
+            }
         }
-        while let Some(moment) = self.acceptable(api)
-            && timeout(self.bound.saturating_sub(moment.age()), changed()).await.is_err()
-        {}
     }
 }

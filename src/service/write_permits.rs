@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     actors::mailbox::MailboxPermit,
+    freshness::RequestKind,
     published::memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
 };
 
@@ -142,7 +143,9 @@ impl ApiContext {
                 // Boxed, so that it does not enlarge the future of every write.
                 permit = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
                     Ok(permit) => Some(permit?),
-                    Err(_) if self.has_no_leader() => return Err(RequestError::NoLeader),
+                    Err(_) if self.published.raft.leader().is_none() => {
+                        return Err(RequestError::NoLeader);
+                    }
                     Err(_) => return Err(self.reject_write()),
                 };
             }
@@ -205,7 +208,7 @@ impl ApiContext {
             permit = budget.enter_holding(client, bytes, queued_bytes) => {
                 permit.map_err(|_| self.reject_write())
             }
-            () = self.leader_lost() => Err(RequestError::NoLeader),
+            () = self.gives_up(RequestKind::FailFast) => Err(RequestError::NoLeader),
         }
     }
 

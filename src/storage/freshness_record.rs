@@ -30,6 +30,14 @@ pub struct MachineTime {
 }
 
 impl MachineTime {
+    /// Returns a reading that precedes this one by at least `duration`.
+    #[must_use]
+    pub fn before(self, duration: Duration) -> MachineTime {
+        let earlier = |ms: u64| ms.saturating_sub(duration.as_millis() as u64 + 1);
+        let uptime = self.uptime.map(|(boot, ms)| (boot, earlier(ms)));
+        MachineTime { unix_ms: earlier(self.unix_ms), uptime }
+    }
+
     /// Returns the time since `earlier`, or `None` if the clocks cannot tell.
     fn since(self, earlier: MachineTime) -> Option<Duration> {
         let uptimes = self.uptime.zip(earlier.uptime).filter(|(now, then)| now.0 == then.0);

@@ -122,6 +122,14 @@ impl KnownPeers {
         })
     }
 
+    /// Stores durably that these replicas are not removed on purpose.
+    pub fn record_orphans(
+        &mut self,
+        replicas: impl Iterator<Item = MemberId>,
+    ) -> Result<(), DiskError> {
+        self.update(|history| history.orphans.extend(replicas))
+    }
+
     /// Stores the stage durably.
     pub fn set_stage(&mut self, stage: HistoryStage) -> Result<(), DiskError> {
         self.update(|history| history.stage = stage)

@@ -7,7 +7,11 @@
 //! directories. In both cases their rosters conflict. [`super::fingerprints`] covers directories that
 //! were rolled back.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -226,6 +230,9 @@ pub struct RosterRecord {
     /// The committed fingerprints. Release 0.3.0 ignores them too.
     #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
     pub fingerprints: Fingerprints,
+    /// The replicas that `force-new-cluster` has removed on this member. Releases before 0.7.0 ignore them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub orphans: BTreeSet<MemberId>,
 }
 
 impl RecordFile for RosterRecord {
@@ -272,8 +279,12 @@ mod tests {
             roster: roster("a=7"),
             is_provisional: true,
             fingerprints: "2:3:c0".parse().unwrap(),
+            orphans: BTreeSet::new(),
         };
         assert_eq!(record.encode().lines().nth(1), Some(json));
+        assert_eq!(RosterRecord::decode(record.encode().as_bytes()), Some(record.clone()));
+        let record = RosterRecord { orphans: [MemberId(5)].into(), ..record };
+        assert!(record.encode().ends_with(",\"fingerprints\":\"2:3:c0\",\"orphans\":[5]}\n"));
         assert_eq!(RosterRecord::decode(record.encode().as_bytes()), Some(record));
     }
 

@@ -37,6 +37,8 @@ pub const STORE_LIMIT: &str = "X-Callboard-Store-Limit";
 pub const MEMORY_LIMIT: &str = "X-Callboard-Memory-Limit";
 /// Present if [`Hello::is_founding`] is true.
 pub const FOUNDING: &str = "X-Callboard-Founding";
+/// The name of a connecting replica, by which a cluster that no longer lists it reports it.
+pub const NAME: &str = "X-Callboard-Name";
 
 /// The maximum length of the server version and of the URL list. Longer values are ignored.
 const TEXT_MAX: usize = 4096;
@@ -124,6 +126,11 @@ pub enum HelloError {
     /// The two members have the same cluster ID, but different histories.
     #[error("this member has a different history under the same cluster ID")]
     DifferentHistory,
+    /// The connecting replica is from before a restore or `force-new-cluster`. It keeps running.
+    #[error(
+        "the cluster was restored or recovered without this replica; add it again, as `callboard doctor` shows"
+    )]
+    Orphan,
     /// This member cannot tell yet whether the two have the same history.
     #[error("this member is starting")]
     Starting,
@@ -144,6 +151,7 @@ impl HelloError {
             | HelloError::NotAddressed { .. }
             | HelloError::Protocol { .. }
             | HelloError::Outdated { .. }
+            | HelloError::Orphan
             | HelloError::DifferentHistory => 412,
             HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
             HelloError::UnknownMember { .. } => 403,

@@ -14,6 +14,7 @@ pub mod hello;
 pub mod introduction;
 pub mod lease;
 pub mod message;
+pub mod orphan;
 pub mod pack;
 pub mod peer_frame;
 pub mod rejoin;

@@ -1,6 +1,6 @@
 //! Replicas serve like followers, keep serving when they are cut off, and never burden the voters.
 
-use std::{os::unix::net::UnixDatagram, time::Duration};
+use std::{os::unix::net::UnixDatagram, process::Command, time::Duration};
 
 use callboard::http::v3::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use rustix::process::Signal;
@@ -11,6 +11,7 @@ use test_support::{
     grpc::{Call, Grpc, Status},
     http::Request,
     process::free_addr,
+    programs,
     server::Server,
 };
 
@@ -288,4 +289,118 @@ fn a_replica_becomes_a_new_cluster_without_mixing_with_the_old_one() {
     cluster[0].kill();
     let joined = cluster.join(r, "");
     assert_eq!(cluster.get(joined, "/app/a").as_deref(), Some("new"));
+}
+
+#[test]
+fn restarted_members_serve_their_copy_while_they_wait_for_a_snapshot() {
+    let mut cluster = Cluster::start(3, &["--snapshot-catchup-entries=1"]);
+    let (l, voter) = (cluster.leader(), (cluster.leader() + 1) % 3);
+    cluster.put(voter, "/app/a", "old");
+    let stop = |member: &mut Server| {
+        let record = member.data_dir().join("member/peers/freshness");
+        poll(SETTLE, || record.metadata().ok().filter(|it| it.len() > 0)).unwrap();
+        member.terminate();
+    };
+    stop(&mut cluster[voter]);
+    let r = cluster.start_replica(l, &[]); // while a voter is down
+    stop(&mut cluster[r]);
+    // The leader retains entries for a member until it has been silent for a while.
+    let is_given_up = || {
+        cluster.put(l, "/app/a", "new");
+        let lags = cluster
+            .running()
+            .into_iter()
+            .filter_map(|n| metric(&cluster[n], "callboard_replica_lag_seconds"));
+        lags.reduce(f64::min).filter(|&seconds| seconds > 12.0)
+    };
+    poll(2 * SETTLE, is_given_up).unwrap();
+    cluster.links.block_snapshots();
+    let socket = cluster[voter].dir().join("notify");
+    let (supervisor, mut message) = (UnixDatagram::bind(&socket).unwrap(), [0; 100]);
+    supervisor.set_read_timeout(Some(SETTLE)).unwrap();
+    cluster[voter].spawn_with_variables(&[("NOTIFY_SOCKET", socket.display().to_string())]);
+    cluster[r].spawn();
+    supervisor.recv(&mut message).unwrap();
+    assert!(message.starts_with(b"EXTEND_TIMEOUT_USEC="));
+    drop(supervisor);
+    for n in [voter, r] {
+        assert_serves_stale(&cluster, n, "old");
+        assert_eq!(status_of(&cluster[n], "/kv/app/a?wait&timeout=1"), 503);
+        assert_eq!(status_of(&cluster[n], "/readyz"), 503);
+        assert_eq!(get(&Grpc::connect(cluster[n].client_addr()), &[], true).unwrap(), 1);
+        // gRPC libraries repeat a refused call on another member.
+        let is_refused = || {
+            get(&Grpc::connect(cluster[n].client_addr()), &[], false)
+                .err()
+                .filter(|it| it.code.is_none())
+        };
+        poll(SETTLE, is_refused).expect("the stream is refused");
+    }
+    cluster.links.heal();
+    for n in [voter, r] {
+        cluster[n].wait_ready();
+        assert_eq!(cluster.get(n, "/app/a").as_deref(), Some("new"));
+    }
+}
+
+#[track_caller]
+fn assert_serves_stale(cluster: &Cluster, n: usize, value: &str) {
+    let stale = cluster.eventually(n, |client| {
+        client
+            .get("/kv/app/a?max_stale=1h")
+            .ok()
+            .filter(|it| it.header("Callboard-Stale").is_some())
+    });
+    assert_eq!(stale.text(), value);
+}
+
+/// Checks that the replica serves `old`, and that the step which `doctor` names brings it back.
+fn bring_back(cluster: &mut Cluster, r: usize) {
+    cluster[0].wait_ready();
+    run(cluster, 0, "put /app/a new");
+    let advice = wait_for_output(cluster, 0, "doctor", &format!("the replica n{r} at"));
+    assert!(!advice.contains("histories"), "{advice}");
+    assert_serves_stale(cluster, r, "old");
+    let step = format!("member add n{r} --replica --peer-urls={}", cluster[r].peer_url());
+    assert!(advice.contains(&step), "{advice}");
+    run(cluster, 0, &step);
+    cluster.eventually(r, |client| client.get("/kv/app/a").ok().filter(|it| it.text() == "new"));
+    wait_for_output(cluster, 0, "status", "The cluster is healthy");
+    assert!(cluster[r].data_dir().join("member/wal/corrupt").exists(), "its files are kept");
+}
+
+#[test]
+fn a_replica_survives_a_forced_cluster_unless_it_was_removed() {
+    let mut cluster = Cluster::start(1, &[]);
+    run(&cluster, 0, "put /app/a old");
+    let [r, removed] = [(); 2].map(|()| cluster.start_replica(0, &[]));
+    cluster[removed].terminate();
+    run(&cluster, 0, &format!("member remove n{removed}"));
+    cluster[0].terminate();
+    cluster[0].spawn_with(&["--force-new-cluster"]);
+    cluster[0].wait_ready();
+    cluster[0].restart();
+    cluster[removed].spawn();
+    cluster[removed].wait_exit();
+    bring_back(&mut cluster, r);
+    run(&cluster, 0, &format!("member remove n{r}"));
+    cluster[r].wait_exit();
+}
+
+#[test]
+fn a_replica_survives_a_restore_and_gives_up_the_discarded_writes() {
+    let mut cluster = Cluster::start(1, &[]);
+    let r = cluster.start_replica(0, &[]);
+    let file = cluster[0].dir().join("saved.db").display().to_string();
+    run(&cluster, 0, &format!("snapshot save {file}"));
+    run(&cluster, r, "put /app/a old");
+    run(&cluster, r, "put /app/discarded 1");
+    cluster.wipe(0);
+    let mut restore = Command::new(programs::callboard());
+    restore.args(["restore", &file]).arg(cluster[0].data_dir());
+    restore.args(["--name=n0", "--initial-advertise-peer-urls", cluster[0].peer_url()]);
+    assert!(restore.output().unwrap().status.success());
+    cluster[0].spawn();
+    bring_back(&mut cluster, r);
+    assert_eq!(cluster.get(r, "/app/discarded"), None);
 }

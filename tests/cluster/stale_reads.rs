@@ -222,7 +222,7 @@ fn the_age_includes_the_time_before_a_restart() {
     let served = cluster.client(0).get("/kv/app/a?max_stale=1h").unwrap();
     assert_eq!(served.text(), "old");
     assert!(age_of(&served) >= age_min);
-    assert_eq!(cluster.client(0).get("/kv/app/a?max_stale=5s").unwrap().status(), 503);
+    assert_eq!(cluster.client(0).get("/kv/app/a?max_stale=2s").unwrap().status(), 503);
     for endpoints in [[0, 1, 2], [1, 0, 2]] {
         let line = ["run", "/app/", "--max-stale=1h", "--", "/usr/bin/printenv", "A"];
         assert_eq!(cluster.command(&endpoints, &line).stdout, b"new\n", "the newest copy is used");

@@ -22,10 +22,11 @@ const LINES_MAX: usize = 600;
 /// module needs a row. A submodule with a row counts as a separate module, also for its parent.
 /// `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 24] = [
+const IMPORTS: [(&str, &str); 25] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
+    ("freshness", "types"),
     ("identity", "types"),
     ("metrics", "types"),
     ("audit_log", "types clock"),
@@ -35,15 +36,15 @@ const IMPORTS: [(&str, &str); 24] = [
     ("telemetry", "config"),
     ("storage", "types command identity"),
     ("backup_target", "types storage"),
-    ("published", "types command storage wire clock identity"),
+    ("published", "types freshness command storage wire clock identity"),
     ("wire", "types command storage"),
     ("startup", "types command storage wire identity"),
     ("startup::network", "types storage wire startup clock identity net tls config"),
-    ("actors", "types command storage published wire clock identity metrics telemetry tls"),
-    ("service", "types command storage published actors clock identity metrics audit_log telemetry tls config"),
-    ("http", "types command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
+    ("actors", "types freshness command storage published wire clock identity metrics telemetry tls"),
+    ("service", "types freshness command storage published actors clock identity metrics audit_log telemetry tls config"),
+    ("http", "types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
     ("proxy", "types published http service clock metrics net systemd tls config"),
-    ("node", "backup_target types command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
+    ("node", "backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),
@@ -75,7 +76,7 @@ const BESIDE_ENGINES: [&str; 13] = [
 /// nondeterministic order.
 fn is_pure(path: &str) -> bool {
     match top_module(path) {
-        Some("types" | "command" | "wire") => true,
+        Some("types" | "command" | "wire" | "freshness") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
         Some("actors" | "service") => {

@@ -214,6 +214,7 @@ impl World {
             wal_limiter: MailboxLimiter::new("wal-writer", settings.wal_slots),
             wal_status: Arc::clone(&wal_status),
             corruption_checker: CorruptionChecker::new(settings.corruption_check_ticks, 100),
+            freshness: self.start_freshness(m, state.applied_index),
             proposal_bytes_max: 1 << 20,
             first_proposal: ProposalId::first_of(member.life),
         };

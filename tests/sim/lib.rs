@@ -3,8 +3,8 @@
 //! `world` holds all state and runs the events. `member` contains the production drivers; `boot`
 //! starts and stops them, `disk` schedules those that have a thread, `outputs` carries their
 //! messages, and `replies` waits for their responses. Their environment consists of `network`,
-//! `connections`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and
-//! `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
+//! `connections`, `clients`, `readers`, `watchers`, `streams`, `operator`, `faults`, `bootstrap`
+//! and `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
 //! world for clusters with two histories, and `adoption` a third for a switch from etcd.
 //! See docs/internals/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
@@ -37,6 +37,7 @@ mod operator;
 mod outputs;
 pub mod plan;
 mod random;
+pub mod readers;
 mod refounding;
 pub mod replicas;
 mod replies;

@@ -4,7 +4,7 @@
 use callboard_sim::invariants::Invariant;
 use callboard_sim::plan::{Change, Fault, Plan, Planned};
 use callboard_sim::settings::{Options, Planted, SECOND, Settings};
-use callboard_sim::{adoption, generated, runner};
+use callboard_sim::{adoption, generated, readers, runner};
 use test_support::matrix::few_or_all;
 
 const THREADS: usize = 2;
@@ -31,6 +31,9 @@ fn no_seed_breaks_an_invariant() {
         assert!(events.iter().all(|&count| count > 0), "events are missing: {}", summary.text());
         let at_replicas = stats.notices.get(callboard_sim::replicas::FAULT_OF_REPLICA);
         assert!(at_replicas > Some(&5), "too few faults of replicas: {}", summary.text());
+        for kind in [readers::STALE_WITH_LEADER, readers::WITHHELD] {
+            assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
+        }
         // Every change to the order of events draws the runs anew, so a short series needs a margin.
         assert!(stats.exempt <= seeds / 100 + 2, "too many runs are exempt: {}", summary.text());
     }
@@ -110,6 +113,7 @@ fn planted_bugs_are_found() {
     let bugs = [
         (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStateSurvives][..]),
         (Planted::StaleRead, &[Invariant::ReadsAreFresh]),
+        (Planted::LeaderMeansCurrent, &[Invariant::PollsMoveForward]),
         (Planted::UnsavedVote, &[Invariant::OneVotePerTerm, Invariant::PersistedStateSurvives]),
         (
             Planted::LostMemberChange,
@@ -123,7 +127,7 @@ fn planted_bugs_are_found() {
         (Planted::IgnoredConflict, &[Invariant::HistoriesNeverMix]),
         (Planted::UncheckedPeerUrl, &[Invariant::Membership]),
     ];
-    for (planted, invariants) in bugs.into_iter().take(few_or_all(2, bugs.len())) {
+    for (planted, invariants) in bugs.into_iter().take(few_or_all(3, bugs.len())) {
         // Few seeds have a clone that exposes this bug, so the search starts close to one.
         let first = if planted == Planted::UncheckedPeerUrl { 60 } else { 0 };
         let found = (first..SEEDS).chain(0..first).find_map(|seed| {

@@ -21,7 +21,7 @@ use callboard::storage::known_peers::KnownPeers;
 use callboard::storage::mvcc::State;
 use callboard::storage::sim_disk::SimDisk;
 use callboard::storage::wal::WalReader;
-use callboard::types::{Index, MemberId, UnixNanos};
+use callboard::types::{Index, MemberId, Moment, UnixNanos};
 use callboard::wire::LeaseState;
 
 use super::invariants::durability::LogRecord;
@@ -173,6 +173,11 @@ impl Member {
     /// How long this member's clock takes for `duration`.
     pub fn beat(&self, duration: u64) -> u64 {
         duration * 100 / (100 + self.drift_percent) as u64
+    }
+
+    pub fn moment(&self, now: u64) -> Moment {
+        let steady = UnixNanos(now * 10 * (100 + self.drift_percent) as u64);
+        Moment { wall: self.wall_clock(now), steady }
     }
 
     pub fn wall_clock(&self, now: u64) -> UnixNanos {

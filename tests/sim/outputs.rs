@@ -38,6 +38,10 @@ impl RaftOutput for Outputs<'_> {
         self.world.members[self.m].wall_clock(self.world.now)
     }
 
+    fn steady_clock(&self) -> UnixNanos {
+        self.world.members[self.m].moment(self.world.now).steady
+    }
+
     fn schedule_end_turn(&mut self) {} // each turn of the simulator ends when the mailbox is empty
 
     fn append(&mut self, mut batch: Append) {

@@ -33,6 +33,8 @@ pub enum Planted {
     IgnoredConflict,
     /// The leader takes any process for the one at the member's peer URL.
     UncheckedPeerUrl,
+    /// A poll trusts the member's copy as soon as there is a leader again.
+    LeaderMeansCurrent,
 }
 
 /// The options of a run.

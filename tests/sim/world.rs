@@ -28,6 +28,7 @@ use super::older_disk::OlderDisks;
 use super::operator::Operator;
 use super::plan::{Plan, Rollback, Stop};
 use super::random::Random;
+use super::readers::Readers;
 use super::replies::Replies;
 use super::settings::{HEARTBEAT, MS, Options, Settings};
 use super::streams::Stream;
@@ -61,6 +62,7 @@ pub enum Event {
     Stream { s: usize },
     RequestLease { op: usize, attempt: u64 },
     RenewLeases { m: usize },
+    Readers,
     Operator,
     Fault { number: usize },
     Undo { number: usize },
@@ -150,6 +152,7 @@ pub struct World {
     pub ops: Vec<Op>,
     pub watchers: Vec<Watcher>,
     pub streams: Vec<Stream>,
+    pub readers: Readers,
     pub operator: Operator,
     pub backups: Backups,
     pub elections: Elections,
@@ -219,6 +222,7 @@ impl World {
             ops: Vec::new(),
             watchers,
             streams,
+            readers: Readers::new(options.seed),
             operator: Operator::new(options.seed),
             backups: Backups::new(options.seed),
             elections: Elections::default(),
@@ -261,6 +265,7 @@ impl World {
         for number in 0..self.plan.0.len() {
             self.after(self.plan.0[number].at, Event::Fault { number });
         }
+        self.after(150 * MS, Event::Readers);
         self.after(self.settings.duration, Event::Heal);
         while self.broken.is_none()
             && let Some(((at, _, _), event)) = self.queue.pop_first()
@@ -360,6 +365,7 @@ impl World {
             Event::Stream { s } => self.stream(s),
             Event::RequestLease { op, attempt } => self.request_lease(op, attempt),
             Event::RenewLeases { m } => self.renew_leases(m),
+            Event::Readers => self.step_readers(),
             Event::Operator => self.operate(),
             Event::Fault { number } => self.fault(number),
             Event::Undo { number } => self.undo(number),
@@ -411,6 +417,7 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::Stream { .. } => (24, None),
         Event::RequestLease { .. } => (26, None),
         Event::RenewLeases { .. } => (40, None),
+        Event::Readers => (53, None),
         Event::Operator => (17, None),
         Event::Fault { .. } => (18, None),
         Event::Undo { .. } => (19, None),

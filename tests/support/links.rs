@@ -17,6 +17,7 @@ const HEAD_MAX: usize = 16 << 10;
 struct Shared {
     /// The cut links, as (from, to) pairs of hexadecimal member IDs.
     cut: BTreeSet<(String, String)>,
+    blocks_snapshots: bool,
     open: Vec<(String, String, TcpStream, TcpStream)>,
 }
 
@@ -51,8 +52,14 @@ impl Links {
         }
     }
 
+    /// Makes snapshot transfers fail, so that a member has a leader and stays behind.
+    pub fn block_snapshots(&self) {
+        self.shared().blocks_snapshots = true;
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
+        self.shared().blocks_snapshots = false;
         self.shared().cut.clear();
     }
 
@@ -68,7 +75,8 @@ impl Links {
         member.set_nodelay(true)?;
         {
             let mut shared = self.shared();
-            if shared.cut.contains(&(from.clone(), to.clone())) {
+            let is_blocked = shared.blocks_snapshots && head.starts_with(b"GET /raft/snapshot");
+            if is_blocked || shared.cut.contains(&(from.clone(), to.clone())) {
                 return Ok(()); // the caller sees a connection that closes at once
             }
             shared.open.push((from, to, caller.try_clone()?, member.try_clone()?));

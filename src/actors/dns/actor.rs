@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     actors::mailbox::Envelope,
+    clock::moment,
     published::{PublishedState, SharedCatalog, Unavailable},
 };
 
@@ -47,10 +48,10 @@ impl DnsServer {
 
     /// Answers a query, and adds the host names that are still being resolved to `pending`.
     fn respond(&mut self, query: &DnsQuery, pending: &mut Vec<String>) -> Option<DnsResponse> {
-        let absence = &self.published.raft.leader_absence;
+        let freshness = &self.published.freshness;
         let is_stale = self
             .max_stale
-            .is_some_and(|limit| absence.is_since_startup() || absence.duration() > limit);
+            .is_some_and(|limit| freshness.get().is_outage_longer_than(limit, moment()));
         let reasons = [Unavailable::NoData, Unavailable::Corrupt];
         if is_stale || self.published.availability().first_of(&reasons).is_some() {
             return server_failure(&query.message, query.protocol);

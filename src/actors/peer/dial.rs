@@ -20,7 +20,7 @@ use crate::{
     types::MemberId,
     wire::{
         HelloError,
-        hello::{PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
+        hello::{NAME, PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         introduction::Introduction,
         timeouts::{CONNECT_TIMEOUT, LOOKUP_TIMEOUT},
     },
@@ -129,6 +129,11 @@ async fn upgrade(
         .header(header::UPGRADE, UPGRADE);
     for (name, value) in hello.headers() {
         request = request.header(name, value);
+    }
+    if published.is_replica()
+        && let Ok(name) = header::HeaderValue::from_str(&published.identity.name)
+    {
+        request = request.header(NAME, name);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
     let response = connection.send(request).await.map_err(|error| failed(&error))?;

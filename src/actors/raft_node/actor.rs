@@ -26,7 +26,7 @@ use crate::{
         },
         wal_writer::Append,
     },
-    clock::wall_clock,
+    clock::{steady_clock, wall_clock},
     command::ProposalId,
     storage::{
         mvcc::{Membership, State},
@@ -91,6 +91,10 @@ struct ActorOutput<'a> {
 impl RaftOutput for ActorOutput<'_> {
     fn wall_clock(&self) -> UnixNanos {
         wall_clock()
+    }
+
+    fn steady_clock(&self) -> UnixNanos {
+        steady_clock()
     }
 
     fn schedule_end_turn(&mut self) {

@@ -91,6 +91,11 @@ fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
         wal_limiter: MailboxLimiter::new("wal-writer", 16),
         wal_status: Arc::default(),
         corruption_checker: CorruptionChecker::new(0, 0),
+        freshness: crate::freshness::FreshnessEngine::new(
+            std::time::Duration::from_secs(1),
+            crate::clock::moment(),
+            None,
+        ),
         proposal_bytes_max: 1 << 20,
         first_proposal: ProposalId(1),
     };

@@ -3,8 +3,9 @@
 //!
 //! The actor and the simulator share this driver, so all decision logic belongs here or in the
 //! engine. They differ only in [`RaftOutput`], which provides the log, the Store, the peers and the
-//! wall clock.
+//! clocks.
 
+mod freshness;
 mod handover;
 
 use std::{
@@ -37,6 +38,7 @@ use crate::{
         wal_writer::{Append, WalStatus},
     },
     command::{AlarmKind, Command, MemberChange, Proposal, ProposalId},
+    freshness::{FreshnessEngine, FreshnessInput},
     published::PublishedState,
     storage::mvcc::State,
     types::{Index, MemberId, Term, UnixNanos},
@@ -62,6 +64,8 @@ pub struct RaftDriverConfig {
     pub wal_status: Arc<WalStatus>,
     /// Compares the members' states while this member is the leader.
     pub corruption_checker: CorruptionChecker,
+    /// Decides how current the published state is.
+    pub freshness: FreshnessEngine,
     /// The maximum size of an encoded proposal.
     pub proposal_bytes_max: usize,
     /// The first proposal ID. No earlier run of this member may have used this or any later ID.
@@ -77,7 +81,7 @@ pub struct RaftDriver {
     /// Callers whose proposals are in the log, but were not sent to the Store yet.
     proposing: AscendingMap<ProposalId, ProposeReply>,
     reading: AscendingMap<ReadId, ReplySender<Result<Index, ReadError>>>,
-    /// The last read that the member has made for itself.
+    /// The read that is in flight for the freshness engine.
     probe: Option<ReadId>,
     turn_inputs: usize,
     turn_bytes: usize,
@@ -163,7 +167,10 @@ impl RaftDriver {
         (self.turn_inputs, self.turn_bytes, self.turn_time) = (0, 0, None);
         self.update_disk_fault();
         self.carry_out(output);
-        self.publish(output);
+        if let Some(change) = self.publish(output) {
+            self.update_freshness(change, output);
+            self.carry_out(output);
+        }
         self.publish_fingerprints();
         self.publish_disk();
         if self.stopping.is_some() && self.engine.is_settled() {
@@ -244,6 +251,7 @@ impl RaftDriver {
                 }
             }
             RaftEffect::ReadReady(ids, index) => {
+                self.end_probe(&ids, Some(index), output);
                 for caller in ids.into_iter().filter_map(|id| self.reading.remove(id)) {
                     _ = caller.send(Ok(index)); // the receiver may be dropped
                 }
@@ -251,6 +259,7 @@ impl RaftDriver {
             RaftEffect::ReadFailed(ids, error) => {
                 let of_clients = ids.iter().filter(|&&id| Some(id) != self.probe).count();
                 status.reads_failed.fetch_add(of_clients as u64, Ordering::Relaxed);
+                self.end_probe(&ids, None, output);
                 for caller in ids.into_iter().filter_map(|id| self.reading.remove(id)) {
                     _ = caller.send(Err(error)); // the receiver may be dropped
                 }
@@ -301,7 +310,8 @@ impl RaftDriver {
         }
     }
 
-    fn publish(&self, output: &impl RaftOutput) {
+    /// Publishes the Raft status. Returns the change of the leader, if there is one.
+    fn publish(&self, output: &impl RaftOutput) -> Option<FreshnessInput> {
         let retained_from = self.engine.retained_from().map_or(0, |index| index.0);
         self.config.wal_status.retained_from.store(retained_from, Ordering::Release);
         let status = &self.config.published.raft;
@@ -314,17 +324,17 @@ impl RaftDriver {
         }
         let leader = self.engine.leader().map_or(0, |id| id.0);
         if status.leader.swap(leader, Ordering::AcqRel) == leader {
-            return;
+            return None;
         }
-        status.leader_absence.set_has_leader(leader != 0);
         if leader == 0 {
             tracing::warn!(term = %self.engine.term(), "lost leader");
-            return;
+            return Some(FreshnessInput::LeaderLost);
         }
         status.leader_changes.fetch_add(1, Ordering::Relaxed);
         status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
         let leader = MemberId(leader);
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
+        Some(FreshnessInput::LeaderFound)
     }
 
     fn publish_fingerprints(&mut self) {
@@ -421,11 +431,6 @@ impl RaftDriver {
         Ok((data.len(), RaftInput::Propose { id, data, members }))
     }
 
-    /// Leaves the next read out of the count of failed reads.
-    pub fn mark_next_read_as_probe(&mut self) {
-        self.probe = Some(ReadId(self.next_read));
-    }
-
     /// Obtains a read index for `caller`.
     pub fn read_index(
         &mut self,
@@ -447,6 +452,7 @@ impl RaftDriver {
         self.check_for_corruption(output.wall_clock());
         self.track_catch_up();
         self.update_disk_fault();
+        self.update_freshness(FreshnessInput::Tick, output);
         self.handle(RaftInput::Tick, output);
         let obstacles = &self.config.published.obstacles;
         obstacles.set_raft(self.engine.obstacle());

@@ -53,12 +53,6 @@ impl ActorRequest for ReadIndex {
     type Response = Result<Index, ReadError>;
 }
 
-/// Like [`ReadIndex`], for the member's own check that it is current. At most one is in flight. It
-/// bypasses the mailbox's limit and the metrics of clients' reads.
-#[derive(actix::Message)]
-#[rtype(result = "()")]
-pub struct ProbeReadIndex(pub ReplySender<Result<Index, ReadError>>);
-
 /// Why a read index request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {

@@ -25,6 +25,9 @@ pub trait RaftOutput {
     /// Returns the time for new proposals.
     fn wall_clock(&self) -> UnixNanos;
 
+    /// Returns the time of a clock that never jumps.
+    fn steady_clock(&self) -> UnixNanos;
+
     /// Calls `RaftDriver::end_turn` once the mailbox is empty, so that a burst of messages shares
     /// one batch.
     fn schedule_end_turn(&mut self);

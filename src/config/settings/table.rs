@@ -271,7 +271,7 @@ options! {
         pub dns_address_limit: Option<usize> = setting("dns-address-limit", Kind::Count(0, 4096), "0",
             "Maximum number of A or AAAA records in a DNS response, chosen at random. 0 returns all, which some resolvers reject for large services.").not_in_etcd().needs("listen-dns");
         pub dns_max_stale: Option<Duration> = setting("dns-max-stale", Kind::Duration, "0s",
-            "How long a member without a leader keeps answering DNS queries. 0s means no limit.").not_in_etcd().needs("listen-dns");
+            "How long a member that is cut off or behind keeps answering DNS queries. 0s means no limit.").not_in_etcd().needs("listen-dns");
         setting("dns-resolvers", Kind::List, "",
             "Comma-separated name servers, as IP or IP:PORT, that resolve the host names of instances. Empty uses the system's.").not_in_etcd().needs("listen-dns");
         pub dns_ttl: Duration = setting("dns-ttl", Kind::Duration, "0s",

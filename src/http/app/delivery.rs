@@ -12,13 +12,16 @@ use actix_web::{
     middleware::Next,
 };
 
-use crate::http::{
-    body,
-    connection::{ConnectionState, end_with_connection},
-    gateway::websocket,
-    rest,
-    routing::api_of,
-    services, v2,
+use crate::{
+    freshness::FreshnessState,
+    http::{
+        body,
+        connection::{ConnectionState, end_with_connection},
+        gateway::websocket,
+        rest,
+        routing::api_of,
+        services, v2,
+    },
 };
 
 /// Keeps the body for [`body::RequestBody`], and adapts the response to the connection.
@@ -39,7 +42,7 @@ pub async fn deliver(
     }
     let (request, mut response) = next.call(request).await?.into_parts();
     if response.status().is_server_error()
-        && api_of(&request).may_be_stale()
+        && api_of(&request).published.freshness.state() != FreshnessState::Current
         && is_for_data(request.path())
     {
         // Behind a balancer of connections, the client would otherwise stay on this member.

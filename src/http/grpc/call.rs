@@ -26,6 +26,7 @@ use super::{
     zero_copy::TrackedBytes,
 };
 use crate::{
+    freshness::FreshnessState,
     http::{
         chunked::EncodedResponse,
         v3::{
@@ -77,6 +78,9 @@ pub fn start(
         return;
     }
     method.imply_max_stale(&context.api, &mut metadata.caller);
+    // etcd accepts no connections before it has caught up, so its clients expect no errors then.
+    let is_catching_up = context.api.published.freshness.state() == FreshnessState::CatchingUp;
+    responder.refusable = (is_catching_up && !metadata.caller.is_callboard).then(|| open.clone());
     responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
     if is_reset {

@@ -59,6 +59,13 @@ impl OpenCall {
     }
 }
 
+impl Clone for OpenCall {
+    fn clone(&self) -> OpenCall {
+        self.0.calls.set(self.0.calls.get() + 1);
+        OpenCall(Rc::clone(&self.0))
+    }
+}
+
 impl Drop for OpenCall {
     fn drop(&mut self) {
         self.0.calls.set(self.0.calls.get() - 1);

@@ -15,6 +15,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::{
     framing::HEAD_BYTES,
+    keepalive::OpenCall,
     metadata::{ENCODINGS, InvalidCall},
     methods::Method,
     zero_copy::TrackedBytes,
@@ -64,6 +65,9 @@ pub struct GrpcResponder {
     is_client_before_3_6: bool,
     /// The age in seconds, if the response has stale data.
     pub stale_age: Option<u64>,
+    /// If set, `no leader` refuses this call's stream and releases its connection. gRPC libraries then
+    /// repeat the call on another member, even if it is a write.
+    pub refusable: Option<OpenCall>,
 }
 
 impl GrpcResponder {
@@ -80,6 +84,7 @@ impl GrpcResponder {
             metrics: None,
             is_client_before_3_6,
             stale_age: None,
+            refusable: None,
         }
     }
 
@@ -202,6 +207,11 @@ impl GrpcResponder {
             let mut trailers = HeaderMap::with_capacity(2);
             put_status(&mut trailers, code, error.message());
             return Ok(stream.send_trailers(trailers)?);
+        }
+        if let (Some(call), RpcError::NoLeader) = (&self.refusable, error) {
+            call.release_connection();
+            self.respond.send_reset(Reason::REFUSED_STREAM);
+            return Ok(());
         }
         put_status(head.headers_mut(), code, error.message());
         self.respond.send_response(head, true)?;

@@ -1,9 +1,12 @@
 //! Decides whether to handle the messages of a peer.
 
-use hyper::{HeaderMap, header};
+use hyper::HeaderMap;
 
 use super::PeerApiContext;
-use crate::wire::{Hello, HelloError};
+use crate::{
+    freshness::FreshnessState,
+    wire::{Hello, HelloError},
+};
 
 /// Validates the handshake of a stream or a snapshot transfer, and records the sender.
 pub(super) async fn accepted(
@@ -12,8 +15,11 @@ pub(super) async fn accepted(
 ) -> Result<Hello, HelloError> {
     let hello = Hello::parse(|name| headers.get(name)?.to_str().ok())?;
     let (published, identity) = (&api.published, &api.published.identity);
-    let host = headers.get(header::HOST).and_then(|value| value.to_str().ok());
-    api.registry.check_history(&hello, host, published).await?;
+    if expects_successor(api, &hello) {
+        published.orphans.inviter.send_replace(hello.peer_urls);
+        return Err(HelloError::Starting);
+    }
+    api.registry.check_history(&hello, headers, published).await?;
     if hello.cluster == identity.cluster_id && hello.to != identity.member_id && api.knows(hello.to)
     {
         published.obstacles.record_wrong_call();
@@ -37,4 +43,14 @@ pub(super) async fn accepted(
     published.set_store_limit(hello.from, hello.store_bytes_max);
     api.registry.record_memory(&hello, published).await;
     Ok(hello)
+}
+
+/// Whether this is a replica that is cut off, and the caller expects an unknown replica in its place.
+fn expects_successor(api: &PeerApiContext, hello: &Hello) -> bool {
+    let published = &api.published;
+    hello.to != published.identity.member_id
+        && !api.knows(hello.to)
+        && published.state.load().membership().is_replica(hello.to)
+        && published.is_replica()
+        && published.freshness.state() == FreshnessState::CutOff
 }

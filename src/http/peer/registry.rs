@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use hyper::HeaderMap;
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
@@ -25,8 +26,9 @@ use crate::{
     types::{Index, MemberId, Version},
     wire::{
         Hello, HelloError,
-        hello::PROTOCOL,
+        hello::{NAME, PROTOCOL},
         introduction::Kinship,
+        orphan::is_orphan,
         report::{ClusterView, PeerReport},
     },
 };
@@ -52,16 +54,17 @@ pub struct PeerRegistry {
 
 impl PeerRegistry {
     /// Rejects a caller that has a different history. This precedes the other checks, because the two
-    /// may disagree about who is a member. `host` is the address that the caller has dialed.
+    /// may disagree about who is a member.
     pub(super) async fn check_history(
         &self,
         hello: &Hello,
-        host: Option<&str>,
+        headers: &HeaderMap,
         published: &PublishedState,
     ) -> Result<(), HelloError> {
         let (identity, from) = (&published.identity, hello.from);
         let (cluster, own) = (identity.cluster_id, identity.member_id);
         let membership = Arc::clone(published.state.load().membership());
+        let [host, name] = ["host", NAME].map(|header| headers.get(header)?.to_str().ok());
         let is_own_cluster = hello.cluster == cluster;
         // The only voter may have lost the data of a cluster that still lists its peer URL.
         let is_listed_elsewhere = || {
@@ -75,6 +78,13 @@ impl PeerRegistry {
             false if is_listed_elsewhere() => Kinship::Different,
             _ => Kinship::Same,
         };
+        if membership.is_replica(from) {
+            let history = self.with_known(|known| known.history().clone()).await;
+            if is_orphan(hello, kinship, (cluster, own), &membership, &history) {
+                published.orphans.record(from, name, &hello.peer_urls);
+                return Err(HelloError::Orphan);
+            }
+        }
         match kinship {
             Kinship::Same => return Ok(()),
             Kinship::Unknown => return Err(HelloError::Starting),

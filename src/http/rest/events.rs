@@ -30,21 +30,24 @@ use super::{
     RestError, RestRequest, freshness::FreshnessEvents, listing::push_key_value,
     params::ValueFormat,
 };
-use crate::http::{
-    json,
-    response::{self, ApiBody, ApiResponse},
-    v3::{
-        ResponseStream,
-        error::RpcError,
-        methods::EncodedMessages,
-        pb::{
-            Event,
-            etcdserverpb::{
-                RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-                WatchResponse, watch_request::RequestUnion,
+use crate::{
+    http::{
+        json,
+        response::{self, ApiBody, ApiResponse},
+        v3::{
+            ResponseStream,
+            error::RpcError,
+            methods::EncodedMessages,
+            pb::{
+                Event,
+                etcdserverpb::{
+                    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+                    WatchResponse, watch_request::RequestUnion,
+                },
             },
         },
     },
+    types::Revision,
 };
 
 /// Interval between SSE comments and progress requests. A comment keeps proxies from closing the
@@ -84,8 +87,10 @@ impl RestRequest {
             return Err(RpcError::Compacted.into());
         }
         // `EventSource` reconnects automatically, but an error response stops it permanently.
+        let unchecked =
+            last_event_revision.filter(|_| self.api.published.freshness.state().is_stale());
         let is_reset = is_compacted
-            || match last_event_revision {
+            || match last_event_revision.filter(|_| unchecked.is_none()) {
                 Some(revision) => self.is_newer_than_store(revision).await.unwrap_or(false),
                 None => false,
             };
@@ -116,7 +121,8 @@ impl RestRequest {
             Some((sse_stream.next().await?, sse_stream))
         });
         let events = stream::iter([created]).chain(later);
-        let freshness = FreshnessEvents::new(&self.api, self.caller.max_stale.clone());
+        let unchecked = unchecked.map(|revision| Revision(revision as u64));
+        let freshness = FreshnessEvents::new(&self.api, self.caller.max_stale.clone(), unchecked);
         let body = ApiBody::stream(freshness.add_to(events, request_progress));
         let mut response = response::with_body(StatusCode::OK, "text/event-stream", body);
         if self.max_stale().is_some() {

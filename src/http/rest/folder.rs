@@ -53,9 +53,9 @@ impl FolderTag {
         Some(FolderTag { modified, keys, checksum, revision })
     }
 
-    /// Whether this tag is known to come from a later state than `list`.
-    pub(super) fn is_newer_than(self, list: &FolderList) -> bool {
-        self.revision.unwrap_or(Revision(self.modified)) > list.revision
+    /// Returns the earliest revision that the client's copy can be from.
+    pub(super) fn known_revision(self) -> Revision {
+        self.revision.unwrap_or(Revision(self.modified))
     }
 
     /// Returns this tag with another suffix.

@@ -6,11 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, future::OptionFuture, stream};
 
 use crate::{
-    published::Moment,
+    clock::moment,
     service::{ApiContext, staleness::MaxStale},
+    types::Revision,
 };
 
 const CURRENT: &[u8] = b"event: current\ndata: {}\n\n";
@@ -20,6 +21,8 @@ pub(super) struct FreshnessEvents {
     api: Arc<ApiContext>,
     max_stale: Option<Arc<MaxStale>>,
     is_stale: bool,
+    /// The revision in `Last-Event-ID`, unless a linearizable read has checked it.
+    unchecked: Option<Revision>,
 }
 
 enum Change {
@@ -29,8 +32,12 @@ enum Change {
 }
 
 impl FreshnessEvents {
-    pub fn new(api: &Arc<ApiContext>, max_stale: Option<Arc<MaxStale>>) -> FreshnessEvents {
-        FreshnessEvents { api: Arc::clone(api), max_stale, is_stale: false }
+    pub fn new(
+        api: &Arc<ApiContext>,
+        max_stale: Option<Arc<MaxStale>>,
+        unchecked: Option<Revision>,
+    ) -> FreshnessEvents {
+        FreshnessEvents { api: Arc::clone(api), max_stale, is_stale: false, unchecked }
     }
 
     /// Returns `events` with these in between. On a stale member, `stale` comes first, and beyond the
@@ -68,19 +75,21 @@ impl FreshnessEvents {
         })
     }
 
-    /// Returns the next change, or `None` beyond the bound.
+    /// Returns the next change, or `None` if the stream must end.
     async fn next(&mut self) -> Option<Change> {
-        let freshness = &self.api.published.freshness;
-        while freshness.is_stale() == self.is_stale {
-            if let Some(max_stale) = self.max_stale.as_ref().filter(|_| self.is_stale) {
-                max_stale.check(&self.api).ok()?;
-                max_stale.changed(&self.api, true).await;
-            } else {
-                freshness.changed(self.is_stale).await;
-            }
+        let (published, was_stale) = (&self.api.published, self.is_stale);
+        let bound = self.max_stale.as_ref().filter(|_| was_stale);
+        tokio::select! {
+            biased;
+            () = published.freshness.until(|it| it.state.is_stale() != was_stale) => {}
+            Some(()) = OptionFuture::from(bound.map(|it| it.exceeded(&self.api))) => return None,
         }
-        self.is_stale = !self.is_stale;
-        let age = freshness.confirmed().map(Moment::age_seconds);
+        // The store may have been restored, which the client learns when it reconnects.
+        if was_stale && self.unchecked > Some(published.state.load().revision) {
+            return None;
+        }
+        self.is_stale = !was_stale;
+        let age = published.freshness.get().confirmation.map(|it| it.age_seconds(moment()));
         Some(if self.is_stale { Change::Stale(age) } else { Change::Current })
     }
 }

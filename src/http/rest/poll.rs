@@ -165,7 +165,8 @@ impl RestRequest {
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
         // A stale member must not replace a copy that the client has from a later state.
         let newer_tag = |revision: Revision| {
-            self.caller.stale_age().and(self.conditions.known_after(revision.0 as i64))
+            let tag = self.conditions.known_after(revision.0 as i64);
+            tag.filter(|&tag| self.caller.is_ahead_of(revision, Revision(tag as u64)))
         };
         let revision = loop {
             let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
@@ -225,9 +226,11 @@ impl RestRequest {
         let folder = SharedFolder::of(api, FolderQuery { keys: keys.clone(), values, limit });
         // A stale member must not replace a copy that the client has from a later state.
         let known_tag = |list: &FolderList| {
-            let is_stale = self.caller.stale_age().is_some();
             let mut tags = self.conditions.folder_tags.iter().copied();
-            tags.find(|tag| tag.at(None) == list.tag || (is_stale && tag.is_newer_than(list)))
+            tags.find(|tag| {
+                tag.at(None) == list.tag
+                    || self.caller.is_ahead_of(list.revision, tag.known_revision())
+            })
         };
         let mut revision = Box::pin(self.current_revision()).await?;
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));

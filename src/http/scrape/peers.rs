@@ -4,6 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use super::load;
 use crate::{
+    clock::moment,
     metrics::{
         Kind::{Counter, Gauge, Histogram},
         Page,
@@ -71,7 +72,7 @@ pub fn write(page: &mut Page, published: &PublishedState) {
 pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duration) {
     let (state, peers) = (published.state.load(), published.peers.load());
     if published.is_replica() {
-        let age = published.freshness.confirmed().map(|moment| moment.age().as_secs_f64());
+        let age = published.freshness.get().confirmation.map(|it| it.age(moment()).as_secs_f64());
         let help = "On a replica, the time since it last confirmed that its data was current; infinite if unknown.";
         page.family(Gauge, "callboard_replica_data_age_seconds", help)
             .float(&[], age.unwrap_or(f64::INFINITY));
@@ -86,6 +87,17 @@ pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duratio
         let seconds = ticks.map(|ticks| tick.saturating_mul(ticks as u32).as_secs_f64());
         let labels = [("Remote", &format!("{:x}", replica.id)[..]), ("name", &replica.name)];
         family.float(&labels, seconds.unwrap_or(f64::INFINITY));
+    }
+}
+
+/// Writes the replicas that call this member, although a restore or a recovery has left them out.
+pub fn write_orphans(page: &mut Page, published: &PublishedState) {
+    let orphans = published.orphans.list(published.state.load().membership());
+    let help = "1 for each replica that a restore or force-new-cluster has left out, and that still serves its old data.";
+    let mut family = page.family(Gauge, "callboard_orphaned_replica", help);
+    for (id, orphan) in orphans {
+        let (id, urls) = (format!("{id:x}"), orphan.peer_urls.join(","));
+        family.sample(&[("Remote", &id), ("name", &orphan.name), ("peer_urls", &urls)], 1);
     }
 }
 

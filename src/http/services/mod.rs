@@ -108,10 +108,15 @@ impl ServicesRequest {
         // This read has no result. It performs the same checks as any other, and waits for the read
         // index.
         let (rpcs, keys) = (RpcHandlers::new(Arc::clone(api)), &self.keys[0]);
-        let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
+        // Only the leader can tell whether a client's later revision was lost in a restore.
+        let known = query.known_etags.iter().filter_map(|tag| stale::split_tag(tag).1);
+        let known = known.chain(query.since.map(Revision)).max().filter(|_| query.waits);
+        let is_serializable =
+            query.is_serializable && known <= Some(api.published.state.load().revision);
+        let read = rpcs.read_part(&self.caller, keys, is_serializable, |_, _| 0, |_, _| ());
         let max_stale = self.caller.max_stale.as_deref();
         self.poll.read(api, max_stale, pin!(read)).await?;
-        if let Some(max_stale) = max_stale.filter(|_| query.is_serializable) {
+        if let Some(max_stale) = max_stale.filter(|_| is_serializable) {
             max_stale.check(api)?;
         }
         api.require_data()?;
@@ -147,6 +152,7 @@ impl ServicesRequest {
             }
             return self.response(is_known, &shared, view, listing).await;
         }
+        let unreached = query.since.map(Revision).filter(|&since| since > view.revision);
         let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
         loop {
             listing.share(&view.unchanged);
@@ -168,7 +174,9 @@ impl ServicesRequest {
                 _ => permitted.view(false).await?,
             };
             shared = permitted;
-            let has_changed = if is_conditional && query.known_etags != ["*"] {
+            let has_changed = if let Some(since) = unreached {
+                self.has_changed_since(since, &shared, &view).await?
+            } else if is_conditional && query.known_etags != ["*"] {
                 self.known_tag(&view).is_none()
             } else {
                 view.etag != first_etag
@@ -191,7 +199,7 @@ impl ServicesRequest {
         self.query.known_etags.iter().find(|tag| {
             let (tag, revision) = stale::split_tag(tag);
             *tag == *view.etag
-                || (self.caller.stale_age().is_some() && revision > Some(view.revision))
+                || revision.is_some_and(|known| self.caller.is_ahead_of(view.revision, known))
         })
     }
 
@@ -225,7 +233,7 @@ impl ServicesRequest {
     ) -> Result<bool, RpcError> {
         if since >= view.revision {
             // A future revision predates a restore, if this member is current.
-            return Ok(since > view.revision && self.caller.stale_age().is_none());
+            return Ok(since > view.revision && !self.caller.is_ahead_of(view.revision, since));
         }
         let state = self.api.published.state.load_full();
         if since < state.compacted || since >= view.changed_at {

@@ -19,6 +19,7 @@ use tokio::{sync::Mutex, time::sleep};
 use super::{query::Selection, render::render};
 use crate::{
     command::KeyRange,
+    freshness::RequestKind,
     http::v3::error::RpcError,
     service::{
         ApiContext,
@@ -170,7 +171,7 @@ impl SharedView {
                     Err(error) => return Err(error.into()),
                 },
                 error = api.watches_interrupted() => return Err(error.into()),
-                () = api.cut_off(), if needs_leader => return Err(RpcError::NoLeader),
+                () = api.gives_up(RequestKind::FailFast), if needs_leader => return Err(RpcError::NoLeader),
                 never = self.discard_bodies() => match never {},
             }
             let view = self.view(false).await?;

@@ -203,7 +203,7 @@ impl RpcHandlers {
             tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             now = Instant::now();
         }
-        if self.api.has_no_leader() {
+        if self.api.published.raft.leader().is_none() {
             return Err(RpcError::NoLeader);
         }
         Err(self.api.timed_out(started).into())

@@ -7,10 +7,13 @@ use std::net::IpAddr;
 
 use tokio::time::timeout;
 
-use crate::service::{
-    ApiContext,
-    auth::{CheckedPassword, PasswordError, login::OPERATOR_WAIT},
-    error::RequestError,
+use crate::{
+    freshness::RequestKind,
+    service::{
+        ApiContext,
+        auth::{CheckedPassword, PasswordError, login::OPERATOR_WAIT},
+        error::RequestError,
+    },
 };
 
 /// How long a denial waits for a quorum.
@@ -46,14 +49,16 @@ impl ApiContext {
             let read = async {
                 tokio::select! {
                     biased;
-                    () = self.cut_off() => Err(RequestError::NoLeader),
+                    () = self.gives_up(RequestKind::FailFast) => Err(RequestError::NoLeader),
                     result = self.read_index() => result,
                 }
             };
             match confirm {
                 Confirm::Always => read.await?,
-                Confirm::IfPossible => _ = read.await,
-                Confirm::Briefly => _ = timeout(OPERATOR_WAIT, read).await,
+                Confirm::IfPossible if !self.published.freshness.state().is_stale() => {
+                    _ = read.await
+                }
+                Confirm::IfPossible | Confirm::Briefly => _ = timeout(OPERATOR_WAIT, read).await,
             }
             Ok(())
         })

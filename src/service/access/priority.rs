@@ -4,6 +4,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     actors::raft_node::ReadIndex,
+    freshness::RequestKind,
     service::{ApiContext, caller::RequestContext, error::RequestError},
 };
 
@@ -14,6 +15,7 @@ impl ApiContext {
         if self.authorize_root(caller).is_err() {
             return self.read_index().await;
         }
+        self.admit(RequestKind::Consensus)?;
         let started = Instant::now();
         let response = self.raft_node.read_index.send_exempt(ReadIndex)?;
         let outcome = timeout_at(started + self.settings.request_timeout, response).await;

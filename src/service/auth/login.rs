@@ -17,6 +17,7 @@ use super::{SimpleToken, Tokens, now};
 use crate::{
     clock::wall_clock,
     command::{AuthChange, Command, TokenHash, V3Command, V3Op},
+    freshness::{FreshnessState, RequestKind},
     published::TokenSession,
     published::Unavailable,
     service::{ApiContext, caller::RequestContext, error::RequestError},
@@ -77,7 +78,7 @@ pub async fn issue_token(
     let is_replicated = tokio::select! {
         biased;
         // Its clients could otherwise not even make serializable reads.
-        () = api.cut_off(), if api.published.is_replica() => false,
+        () = api.gives_up(RequestKind::ReplicaLogin), if api.published.is_replica() => false,
         accepted = api.fall_back(caller) => accepted.map(|()| false)?,
         replicated = replicate => replicated?,
     };
@@ -131,7 +132,9 @@ pub async fn renew_tokens(api: Arc<ApiContext>) {
     loop {
         sleep((ttl / 8).clamp(Duration::from_millis(100), Duration::from_secs(1))).await;
         let due = sessions.sweep(now(), wall_clock(), ttl);
-        if !api.has_no_leader() && !api.published.availability().is(Unavailable::DiskUnwritable) {
+        if api.published.freshness.state() == FreshnessState::Current
+            && !api.published.availability().is(Unavailable::DiskUnwritable)
+        {
             // After a failure, the remaining tokens are still due in the next round.
             _ = stream::iter(due).map(Ok).try_for_each_concurrent(RENEWALS_MAX, &renew).await;
         }

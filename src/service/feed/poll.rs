@@ -27,6 +27,7 @@ use crate::{
             watch_channel::{Demand, WatchChannel, WatchMessage},
         },
     },
+    freshness::RequestKind,
     service::{
         ApiContext,
         error::RequestError,
@@ -185,7 +186,7 @@ impl ChangePoll {
                     biased;
                     change = change => change,
                     error = api.watches_interrupted() => Err(error.into()),
-                    () = api.cut_off(), if needs_leader => Err(RequestError::NoLeader.into()),
+                    () = api.gives_up(RequestKind::FailFast), if needs_leader => Err(RequestError::NoLeader.into()),
                 }
             }
         })

@@ -32,6 +32,7 @@ use callboard::{
     },
     command::{Command, Proposal, ProposalId},
     config::{Config, MemoryTable},
+    freshness::{Freshness, FreshnessState},
     http::{
         grpc::methods::Method,
         server::{BoundListener, HttpServer, Shutdown, Start},
@@ -170,6 +171,8 @@ pub struct Limits {
     pub watch_capacity: usize,
     pub watch_progress_interval: Duration,
     pub propose_capacity: usize,
+    /// The ID under which the member is listed, which can make a learner a replica.
+    pub id: MemberId,
     /// Whether the member is a learner, which has no vote.
     pub learner: bool,
     /// Whether [`Member::overtake`] also applies to subscriptions and progress requests.
@@ -185,6 +188,7 @@ impl Default for Limits {
             watch_capacity: 64,
             watch_progress_interval: Duration::from_mins(10),
             propose_capacity: 64,
+            id: MemberId(0xa),
             learner: false,
             overtakes_watches: false,
             drops_replies: false,
@@ -196,12 +200,12 @@ impl Member {
     pub async fn start(limits: Limits) -> Member {
         let identity = MemberIdentity {
             cluster_id: ClusterId(0x00c0_ffee),
-            member_id: MemberId(0xa),
+            member_id: limits.id,
             name: "one".to_owned(),
         };
         let urls = |url: &str| vec![url.to_owned()];
         let mut state = State::new(vec![ClusterMember {
-            id: MemberId(0xa),
+            id: limits.id,
             name: "one".to_owned(),
             peer_urls: urls("http://127.0.0.1:2380"),
             client_urls: urls("http://127.0.0.1:2379"),
@@ -212,7 +216,7 @@ impl Member {
         state.applied_index = last;
         let published = PublishedState::new(identity, state.clone());
         published.raft.leader.store(0xa, Ordering::Release);
-        published.raft.leader_absence.set_has_leader(true);
+        published.freshness.set(Freshness { state: FreshnessState::Current, ..<_>::default() });
         published.raft.term.store(2, Ordering::Release);
         published.raft.commit.store(5, Ordering::Release);
         let stats = Arc::new(V2Stats::default());

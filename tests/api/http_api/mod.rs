@@ -4,6 +4,7 @@
 mod bad_input;
 mod client;
 mod connections;
+mod freshness;
 mod keys;
 mod member;
 mod members;

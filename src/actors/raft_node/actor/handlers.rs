@@ -4,8 +4,8 @@ use actix::{ActorContext as _, Context, Handler, Message};
 
 use super::{
     super::{
-        LinkChanged, PeerMessageReceived, PeerVersion, ProbeReadIndex, Propose, ReadIndex,
-        SendToPeer, SnapshotSent, StateHashed, Stop, StopAccepting, Tick, TransferLeadership,
+        LinkChanged, PeerMessageReceived, PeerVersion, Propose, ReadIndex, SendToPeer,
+        SnapshotSent, StateHashed, Stop, StopAccepting, Tick, TransferLeadership,
         UnknownPeerConnected, Unreachable,
         driver::RaftOutput as _,
         engine::{RaftInput, Transfer},
@@ -44,16 +44,6 @@ impl Handler<Envelope<ReadIndex>> for RaftNode {
     fn handle(&mut self, request: Envelope<ReadIndex>, ctx: &mut Self::Context) {
         let (ReadIndex, caller) = request.take();
         let (driver, mut output) = self.parts(ctx);
-        driver.read_index(caller, &mut output);
-    }
-}
-
-impl Handler<ProbeReadIndex> for RaftNode {
-    type Result = ();
-
-    fn handle(&mut self, ProbeReadIndex(caller): ProbeReadIndex, ctx: &mut Self::Context) {
-        let (driver, mut output) = self.parts(ctx);
-        driver.mark_next_read_as_probe();
         driver.read_index(caller, &mut output);
     }
 }

@@ -1,0 +1,166 @@
+//! Sends each kind of request in each state of freshness, and changes the state under waiting polls.
+
+use std::time::Duration;
+
+use callboard::{
+    clock::moment,
+    command::{Command, V3Command, V3Op, V3Put},
+    freshness::{
+        Confirmation, Freshness,
+        FreshnessState::{self, Behind, CatchingUp, Current, CutOff, Failover, Starting},
+    },
+    types::{Index, MemberId},
+};
+use callboard_common::replica::replica_id;
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    client::{Client, Response, TIMEOUT},
+    member::{Limits, Member},
+    overtaken::prepare_revocation,
+};
+
+const STATES: [FreshnessState; 6] = [Starting, CatchingUp, Current, Failover, Behind, CutOff];
+const KEY: &str = r#"{"key":"L2E="}"#;
+
+/// The table of docs/internals/freshness.md: a request line, a header, a body, and the outcome in each
+/// of `STATES`. This member's log always responds, so a request that waits for the leader is `ok`.
+#[rustfmt::skip] // a table is read by its rows
+const TABLE: [(&str, &str, &str, &str); 20] = [
+    ("GET /kv/a?serializable", "", "", "ok ok ok ok ok ok"),
+    ("GET /v2/keys/a", "", "", "ok ok ok ok ok ok"),
+    ("GET /v2/keys/a?wait=true&waitIndex=2", "", "", "ok ok ok ok ok ok"),
+    ("POST /v3/watch", "", r#"{"create_request":{"key":"L2E="}}"#, "ok ok ok ok ok ok"),
+    ("GET /kv/a", "Accept: text/event-stream", "", "ok ok ok ok ok ok"),
+    ("GET /kv/a?max_stale=1h", "", "", "stale stale ok stale stale stale"),
+    ("GET /services?max_stale=1h", "", "", "stale stale ok stale stale stale"),
+    ("GET /kv/a?wait&timeout=1&max_stale=1h", "", "", "stale stale ok stale stale stale"),
+    ("GET /kv/a?max_stale=1s", "", "", "ok fails ok ok ok fails"),
+    ("GET /kv/a?wait&timeout=1&max_stale=1s", "", "", "fails fails ok fails fails fails"),
+    ("GET /kv/a", "", "", "ok fails ok ok ok fails"),
+    ("PUT /kv/b", "", "1", "ok fails ok ok ok fails"),
+    ("GET /kv/a?wait&timeout=1", "", "", "fails fails ok fails fails fails"),
+    ("GET /kv/a?wait&timeout=1", "If-None-Match: \"2\"", "", "fails fails ok fails fails fails"),
+    ("GET /services?wait&timeout=1", "", "", "fails fails ok fails fails fails"),
+    ("POST /v3/kv/range", "Grpc-Metadata-hasleader: true", KEY, "ok fails ok ok ok fails"),
+    ("POST /v3/kv/range", "", KEY, "ok fails ok ok ok ok"),
+    ("POST /v3/kv/put", "", r#"{"key":"L2I="}"#, "ok fails ok ok ok ok"),
+    ("GET /v2/keys/a?quorum=true", "", "", "ok fails ok ok ok ok"),
+    ("PUT /v2/keys/b?value=1", "", "", "ok fails ok ok ok ok"),
+];
+/// Whether root's token is replicated, on a voter and on a replica.
+const LOGINS: [&str; 2] = ["ok local ok ok ok ok", "local local ok ok local local"];
+
+fn set_state(member: &Member, state: FreshnessState) {
+    let initial_age = Duration::from_secs(2);
+    let confirmation = Some(Confirmation { index: Index(2), at: moment(), initial_age });
+    let freshness = Freshness { state, confirmation, lifetime: Duration::MAX, last_current: None };
+    member.api.published.freshness.set(freshness);
+}
+
+async fn open(member: &Member, line: &str, header: &str, body: &str) -> Client {
+    let header = if header.is_empty() { "Accept: */*" } else { header };
+    let text = format!(
+        "{line} HTTP/1.1\r\nHost: a\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut client = Client::connect(member.clients).await;
+    client.send_bytes(text.as_bytes()).await;
+    client
+}
+
+async fn send(member: &Member, line: &str, header: &str, body: &str) -> Response {
+    open(member, line, header, body).await.read_head().await
+}
+
+/// Commits a write as another member would, whatever this one's state is.
+async fn put(member: &Member, key: &'static str) {
+    let op = V3Op::Put(V3Put { key: key.into(), value: "10.0.0.1:80".into(), ..<_>::default() });
+    member.propose(Command::V3(V3Command { caller: None, op })).await;
+}
+
+async fn check_column(column: usize, is_replica: bool) {
+    let id = MemberId(if is_replica { replica_id(1 << 32) } else { 0xa });
+    let member = &Member::start(Limits { id, learner: is_replica, ..Limits::default() }).await;
+    let (enable_auth, state) = (prepare_revocation(member).await, STATES[column]);
+    put(member, "/a").await;
+    set_state(member, state);
+    let rows = TABLE.map(async |(line, header, body, expected)| {
+        let response = send(member, line, header, body).await;
+        let outcome = match (response.status, response.header("callboard-stale")) {
+            (200..400, None) => "ok",
+            (200..400, Some(_)) => "stale",
+            (500.., _) => "fails",
+            (status, _) => panic!("{line}: {status}"),
+        };
+        assert_eq!(Some(outcome), expected.split(' ').nth(column), "{line} {header} in {state:?}");
+    });
+    join_all(rows).await;
+    member.propose(enable_auth).await;
+    let root = r#"{"name":"root","password":"pw-root"}"#;
+    let login =
+        open(member, "POST /v3/auth/authenticate", "", root).await.read_response("POST").await;
+    assert_eq!(login.status, 200, "{}", login.body);
+    let outcome = if login.body.contains(".0\"") { "local" } else { "ok" };
+    assert_eq!(Some(outcome), LOGINS[usize::from(is_replica)].split(' ').nth(column), "{state:?}");
+    member.shut_down().await;
+}
+
+#[actix::test]
+async fn every_request_follows_the_table_in_every_state() {
+    for column in 0..STATES.len() {
+        tokio::join!(check_column(column, false), check_column(column, true));
+    }
+}
+
+#[actix::test]
+async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
+    for state in [Starting, CatchingUp, Failover, Behind, CutOff] {
+        let member = Member::start(Limits::default()).await;
+        put(&member, "/services/db/1").await;
+        set_state(&member, state);
+        let mut polls = Vec::new();
+        for (target, header) in [
+            ("/kv/services/db/1?", "If-None-Match: \"42\""),
+            ("/kv/services/?prefix", "If-None-Match: W/\"2-9-00000000@42\""),
+            ("/kv/services/?prefix&since=42", ""),
+            ("/services/db?", "If-None-Match: W/\"0@42\""),
+            ("/services/db?since=42", ""),
+            ("/services/db?since=42&serializable", ""),
+        ] {
+            let line = format!("GET {target}&wait&timeout=60&max_stale=1h");
+            polls.push((target, open(&member, &line, header, "").await));
+        }
+        let waiting = async {
+            while member.api.monitoring.metrics.watchers.get() < polls.len() as i64 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(TIMEOUT, waiting).await.expect("all polls wait");
+        put(&member, "/services/db/2").await;
+        set_state(&member, Current);
+        for (target, mut poll) in polls {
+            let status = poll.read_head().await.status;
+            assert!(matches!(status, 204 | 304), "{target} in {state:?}: {status}");
+        }
+        // A linearizable read shows that the store was restored.
+        let line = "GET /kv/services/db/1?wait&max_stale=1h";
+        assert_eq!(send(&member, line, "If-None-Match: \"42\"", "").await.status, 200);
+        member.shut_down().await;
+    }
+}
+
+#[actix::test]
+async fn a_stream_from_before_a_restore_ends_when_its_member_is_current() {
+    let member = Member::start(Limits::default()).await;
+    set_state(&member, CutOff);
+    let header = "Accept: text/event-stream\r\nLast-Event-ID: 42";
+    let mut stream = open(&member, "GET /kv/a", header, "").await;
+    stream.read_head().await;
+    assert!(stream.read_chunk().await.unwrap().contains("event: stale"));
+    set_state(&member, Current);
+    while let Some(chunk) = stream.read_chunk().await {
+        assert!(!chunk.contains("event: current"));
+    }
+}
