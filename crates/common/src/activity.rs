@@ -13,6 +13,8 @@ pub const TOP_AGENT: &str = "callboard-top";
 /// The agent of `callboard register`. It watches its key only to restore it, so it is not listed
 /// either.
 pub const REGISTER_AGENT: &str = "callboard-register";
+/// The metadata of a command's streams that has a random number for its process.
+pub const PROCESS_METADATA: &str = "callboard-process";
 
 /// The number of transferred bytes that count as much as one request when sorting by load.
 const BYTES_PER_REQUEST: f64 = 10_000.0;
@@ -311,12 +313,22 @@ pub struct WatchersReport {
     pub watchers: Vec<WatcherStatus>,
     /// The number of watchers on all pages.
     pub total: usize,
-    /// How many of them are behind.
+    /// Like `total`, but the open watches of one `callboard` process count once. `None` from members
+    /// before 0.7.0.
+    pub distinct: Option<usize>,
+    /// How many of `total` are behind.
     pub behind: usize,
     /// The `after` parameter of the next page, if there is one.
     pub next: Option<String>,
     /// The members whose watchers are missing or, if a revision was requested, may be.
     pub unavailable: Vec<Unavailable>,
+}
+
+impl WatchersReport {
+    /// Returns the number that `--at-least` is compared with.
+    pub fn distinct_count(&self) -> usize {
+        self.distinct.unwrap_or(self.total)
+    }
 }
 
 /// Percent-encodes a key for use in a path, a query or a JSON document.

@@ -89,6 +89,9 @@ pub fn watchers(
             report.unavailable.push(Unavailable { member: member.name.clone(), error });
         }
     }
+    let processes = || responses.iter().flat_map(|(_, part)| &part.processes);
+    let repeated = processes().count() - processes().collect::<BTreeSet<_>>().len();
+    report.distinct = Some(report.total.saturating_sub(repeated));
     let can_hide = |(sum, members): &&(Polls, Vec<&str>)| {
         needs_certainty && members.len() > 1 && sum.has_gap && sum.are_of_several_clients()
     };

@@ -41,6 +41,7 @@ use crate::{
 };
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const PROCESS: HeaderName = HeaderName::from_static(callboard_common::activity::PROCESS_METADATA);
 
 /// Starts a gRPC call, spawning a dedicated task unless the call is invalid. `open` counts it as in
 /// flight until it ends.
@@ -85,6 +86,9 @@ pub fn start(
     let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));
+    if matches!(method, Method::Streaming(_)) {
+        trace.set_process(text(PROCESS));
+    }
     let context = Rc::clone(context);
     // Reads give the actors little to do meanwhile, so they are cheaper in large batches.
     if !matches!(method, Method::Unary(Unary::Range)) {

@@ -78,6 +78,9 @@ pub struct MemberWatchers {
     /// The long polls, by fingerprint.
     #[serde(default)]
     pub polls: BTreeMap<u64, Polls>,
+    /// The process of each open watch that names one.
+    #[serde(default)]
+    pub processes: Vec<u64>,
 }
 
 /// A watcher that may continue an [`Absence`].
@@ -166,6 +169,7 @@ pub fn report(
             continue;
         }
         report.total += 1;
+        report.processes.extend(watcher.process.filter(|_| ended.is_none()));
         report.behind += usize::from(is_behind);
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);
         if is_long_poll {

@@ -83,6 +83,8 @@ pub struct Figures {
     pub connection: Rc<TrackedConnection>,
     /// The request's sender.
     pub client: Rc<TrackedClient>,
+    /// The random ID of the sender, if it is a `callboard` process that opens a stream.
+    pub process: Option<u64>,
     /// The time in each [`Stage`].
     pub stage_micros: [u32; 6],
     /// Not yet added to the client's counters, because authentication may change the client.
@@ -128,12 +130,20 @@ impl RequestTrace {
         RequestTrace(Some(Box::new(Figures {
             connection: Rc::clone(connection),
             client: connection.client(agent, forwarded_for),
+            process: None,
             stage_micros: [0; 6],
             counts: Counts::default(),
             receipts: Vec::new(),
             is_blocked: None,
             is_long_lived: false,
         })))
+    }
+
+    /// Records the sender's process from the text of its metadata, which may be empty.
+    pub fn set_process(&mut self, id: &[u8]) {
+        if let Some(figures) = &mut self.0 {
+            figures.process = str::from_utf8(id).ok().and_then(|id| id.parse().ok());
+        }
     }
 
     /// Makes the request's counts visible while it is running.

@@ -77,6 +77,8 @@ pub struct Watcher {
     /// A hash of the client and the interest, which is the same on all members.
     pub fingerprint: u64,
     pub client: Arc<ClientKey>,
+    /// See [`trace::Figures::process`].
+    pub process: Option<u64>,
     /// The source address of the connection.
     pub remote: Option<SocketAddr>,
     /// What it waits for.
@@ -258,6 +260,7 @@ impl WatcherTable {
             id: entries.last_id,
             fingerprint,
             client: Arc::clone(&client.key),
+            process: trace::with(|it| it.process).flatten(),
             remote: connection.remote,
             interest,
             created: now,

@@ -64,7 +64,7 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
             context.print(&WatcherList(&report))?;
         }
         Some(report) if outcome.is_ok() => {
-            let line = delivery::confirmation(revision, report.total) + "\n";
+            let line = delivery::confirmation(revision, report.distinct_count()) + "\n";
             context.output.write(line.as_bytes())?;
         }
         _ => {}
@@ -124,6 +124,11 @@ impl Report for WatcherList<'_> {
             (_, 0) => format!("{watchers}{scope}, all current at revision {revision}."),
             (_, behind) => format!("{watchers}{scope}, {behind} behind at revision {revision}."),
         });
+        if let Some(distinct) = self.0.distinct.filter(|distinct| *distinct < self.0.total) {
+            text.line(&format!(
+                "Some belong to the same process, so --at-least counts {distinct}."
+            ));
+        }
     }
 
     fn callboard_table(&self) -> Option<Table> {

@@ -1,5 +1,12 @@
 //! Opens the response streams of a [`Client`].
 
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    process,
+    sync::LazyLock,
+};
+
+use callboard_common::activity::PROCESS_METADATA;
 use futures_util::Stream;
 use http::uri::PathAndQuery;
 use tonic::{
@@ -16,6 +23,9 @@ use crate::rpc::{
     server_error::ServerErrorKind,
     staleness::{self, Leaderless},
 };
+
+/// Lets the members count the watches of this process once, whichever connections they use.
+static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(process::id()));
 
 impl Client {
     /// Opens a response stream on the current endpoint or the next reachable one.
@@ -91,7 +101,8 @@ impl Client {
             Grpc::new(connection).max_decoding_message_size(bytes_max.unwrap_or(usize::MAX));
         let path = PathAndQuery::from_static(R::PATH);
         let codec = ProstCodec::<R, R::Response>::default();
-        let request = with_metadata(requests, token, leaderless);
+        let mut request = with_metadata(requests, token, leaderless);
+        request.metadata_mut().insert(PROCESS_METADATA, (*PROCESS_ID).into());
         let response = grpc.streaming(request, path, codec).await;
         response.map_err(|status| self.failed(endpoint, &status))
     }
