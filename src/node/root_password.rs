@@ -50,7 +50,24 @@ fn hash_of(bytes: &[u8], cost: u32) -> Result<PasswordHash, String> {
     if line.len() > PASSWORD_BYTES_MAX {
         return Err(format!("the password exceeds {PASSWORD_BYTES_MAX} bytes"));
     }
+    if let Some(characters) = surrounding_characters(line) {
+        tracing::warn!(
+            "initial-root-password-file: the {characters} around the password are part of it"
+        );
+    }
     bcrypt::hash(line, cost).map(PasswordHash).map_err(|_| "cannot hash the password".to_owned())
+}
+
+/// Names the characters at the ends of a password that its author probably did not mean to include.
+fn surrounding_characters(password: &str) -> Option<&'static str> {
+    const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
+    let trimmed = password.trim();
+    match (trimmed != password, trimmed.starts_with(QUOTES) && trimmed.ends_with(QUOTES)) {
+        (true, true) => Some("spaces and quotes"),
+        (true, false) => Some("spaces"),
+        (false, true) => Some("quotes"),
+        (false, false) => None,
+    }
 }
 
 /// Returns the hash for a founder that stopped before the password was set.

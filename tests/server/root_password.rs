@@ -116,3 +116,17 @@ fn no_cluster_is_founded_without_a_password() {
     assert_eq!(server.log().matches("expected one line with a password").count(), 2);
     assert!(!server.data_dir().join("member/founded").exists());
 }
+
+#[test]
+fn spaces_and_quotes_around_the_password_are_kept_with_a_warning() {
+    for (password, warning) in
+        [("s3cret ", Some("spaces")), ("\"s3cret\"", Some("quotes")), ("s3cret's x", None)]
+    {
+        let (_file, flags) = password_file(&format!("{password}\r\n"));
+        let server = Server::start(&[&flags[0], &flags[1]]);
+        assert_secured(&server, password);
+        server.wait_for_log("set the initial password");
+        let (log, text) = (server.log(), format!("{} around the", warning.unwrap_or_default()));
+        assert!(log.contains(&text) == warning.is_some() && !log.contains("s3cret"), "{log}");
+    }
+}

@@ -17,6 +17,11 @@ pub fn read(text: &str, problems: &mut Problems<'_>) -> Document {
         (end - 1 - line.len(), line)
     });
     while let Some((offset, mut part)) = lines.next() {
+        if matches!(part.trim_end(), "#---" | "!---") {
+            let warning = "Spring begins another document here, usually a profile, but all \
+                           documents are merged; put each profile in a separate file";
+            problems.warn(offset, warning);
+        }
         if part.is_empty() || part.starts_with(['#', '!']) {
             continue;
         }
