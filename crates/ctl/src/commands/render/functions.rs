@@ -1,7 +1,7 @@
 //! The template functions that read keys, services and environment variables.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -10,10 +10,10 @@ use callboard_client::{
     output::shown,
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
-use callboard_common::services::Instance;
+use callboard_common::services::{DRAINS_NAME, Instance};
 use minijinja::{
     Environment, Error, ErrorKind, Value,
-    value::{Kwargs, Rest, ValueKind},
+    value::{Enumerator, Kwargs, Object, Rest, ValueKind},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -41,6 +41,7 @@ enum Query {
     Folder(Bytes),
     /// The name of a service, and the tags that its instances must have.
     Service(String, Vec<String>),
+    Services,
 }
 
 /// Reads keys on demand, once per rendering.
@@ -65,7 +66,14 @@ impl KeyReader {
                 self.fetch(request, false)?.first().map(|found| to_value(&found.value))
             }
             Query::Keys(prefix) => Some(list(&self.fetch(range_of(prefix), false)?, prefix)),
-            Query::Folder(prefix) => Some(tree(&self.fetch(range_of(prefix), false)?, prefix)),
+            Query::Folder(prefix) => {
+                let folder = tree(&self.fetch(range_of(prefix), false)?, prefix);
+                let has_services = *prefix == self.services_prefix;
+                Some(if has_services { Value::from_object(ServicesFolder(folder)) } else { folder })
+            }
+            Query::Services => Some(self.service_names()?),
+            // A template may have found this name among the keys.
+            Query::Service(name, _) if name == DRAINS_NAME => Some(Vec::<Value>::new().into()),
             Query::Service(name, tags) => Some(self.service(name, tags)?),
         };
         results.insert(query, result.clone());
@@ -76,6 +84,19 @@ impl KeyReader {
         let (reply, keys) = oneshot::channel();
         _ = self.fetches.blocking_send(Fetch { request, is_drains, reply });
         keys.blocking_recv().map_err(|_| failed("the keys could not be read".to_owned()))
+    }
+
+    /// Returns the sorted names of the services that have a valid instance. A drain removes no name,
+    /// because other parts of a configuration may refer to it.
+    fn service_names(&self) -> Result<Value, Error> {
+        let prefix = Bytes::from(self.services_prefix.clone());
+        let keys = self.fetch(range_of(&prefix), false)?;
+        let names = keys.iter().filter_map(|found| {
+            let (name, id) = str::from_utf8(&found.key[prefix.len()..]).ok()?.split_once('/')?;
+            let is_instance = !id.is_empty() && Instance::parse(&found.value).is_ok();
+            (is_instance && check_name(name).is_ok()).then_some(name)
+        });
+        Ok(names.collect::<BTreeSet<_>>().into_iter().map(Value::from).collect())
     }
 
     /// Returns the valid instances of a service that have the tags and are not drained.
@@ -134,6 +155,10 @@ pub fn add_to(
             reader.get(query(folder_prefix(&folder.into()))).map(Option::unwrap_or_default)
         });
     }
+    let reader = Arc::clone(&shared);
+    environment.add_function("services", move || {
+        reader.get(Query::Services).map(Option::unwrap_or_default)
+    });
     environment.add_function("service", move |name: String, named: Kwargs| {
         let tags: Vec<String> = match named.get::<Option<Value>>("tag")? {
             Some(list) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => {
@@ -208,6 +233,21 @@ fn tree(keys: &[KeyValue], prefix: &[u8]) -> Value {
         node.value = Some(to_value(&found.value));
     }
     root.into()
+}
+
+/// The folder of all services. Loops skip the drains, which remain accessible by name.
+#[derive(Debug)]
+struct ServicesFolder(Value);
+
+impl Object for ServicesFolder {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        self.0.get_item(name).ok().filter(|value| !value.is_undefined())
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        let names = self.0.try_iter().into_iter().flatten();
+        Enumerator::Values(names.filter(|name| name.as_str() != Some(DRAINS_NAME)).collect())
+    }
 }
 
 /// A folder, a key, or both.
