@@ -6,6 +6,7 @@
 //! | [`objects`] | splits a body into JSON objects |
 //! | [`request`], [`reader`], [`schema`] | convert JSON requests to Protobuf |
 //! | [`codec`], [`error`] | encode responses and errors as JSON |
+//! | [`password`] | accepts a password in place of a token |
 //! | [`streaming`] | runs RPCs with streaming responses |
 //! | [`websocket`] | serves all RPCs over WebSocket |
 //!
@@ -41,6 +42,7 @@ use crate::service::{ApiContext, caller::RequestContext, rpc_metrics::CallMetric
 pub mod codec;
 pub(crate) mod error;
 pub mod objects;
+mod password;
 mod reader;
 pub mod request;
 mod scalars;
@@ -133,6 +135,12 @@ async fn run(
 ) -> ApiResponse {
     Method::from(rpc).imply_max_stale(&api, &mut caller);
     let mut metrics = CallMetricsGuard::begin(&api.monitoring.grpc, Method::from(rpc).index());
+    if rpc != Rpc::Unary(Unary::Authenticate)
+        && let Err(error) = with_deadline(timeout, password::check(&api, &mut caller)).await
+    {
+        metrics.end(Some(error.code() as usize));
+        return error::to_response(&error);
+    }
     let result = match rpc {
         Rpc::Unary(rpc) => {
             let unary_call = run_unary(api, rpc, &caller, payload, declared, &metrics);
