@@ -20,9 +20,10 @@ paths:
         required: true
         description: The key without its first slash, percent-encoded. Slashes need not be encoded.
         schema: { type: string }
-    get: &get
-      summary: Reads a key, lists keys with `prefix`, or waits for changes with `wait` or as an event stream.
-      parameters:
+    get:
+      operationId: getKey
+      summary: Reads a value, or waits for it to change. In a generated client, use `listKeys` for JSON results.
+      parameters: &readParameters
         - { $ref: "#/components/parameters/prefix" }
         - { name: rev, in: query, description: Reads the state at this revision., schema: { type: integer, format: int64, minimum: 0 } }
         - { name: serializable, in: query, allowEmptyValue: true, description: "Reads from this member without asking the cluster. The result may be out of date.", schema: { type: boolean } }
@@ -39,15 +40,16 @@ paths:
         - { name: contains, in: query, description: "Lists only keys that contain this text. Needs `prefix` and `keys_only`.", schema: { type: string } }
         - { name: preview, in: query, description: "Adds this many bytes of each value to a `folders` listing.", schema: { type: integer, minimum: 1, maximum: 256 } }
         - { name: ttl, in: query, allowEmptyValue: true, description: "Adds the remaining TTL of keys that have one.", schema: { type: boolean } }
-        - { name: values, in: query, description: "The encoding of values in lists and events.", schema: { type: string, enum: [base64, text], default: base64 } }
+        - { name: values, in: query, description: "The encoding of values in lists and events; `base64` by default.", schema: { type: string, enum: [base64, text] } }
         - name: wait
           in: query
           allowEmptyValue: true
           description: >
-            Waits for the next change. With `If-None-Match`, waits until the key's entity tag differs; the tag `"0"`
+            Waits for the next change. With `tag` or `If-None-Match`, waits until the key's entity tag differs; the tag `"0"`
             stands for a key that does not exist. With `prefix` too, returns the list once the folder's tag differs;
             `"0"` matches no folder.
           schema: { type: boolean }
+        - { name: tag, in: query, description: "With `wait`, the `ETag` of the last response, or 0 at first. It replaces `If-None-Match`.", schema: { type: string } }
         - { $ref: "#/components/parameters/timeout" }
         - { name: since, in: query, description: Returns changes after this revision., schema: { type: integer, format: int64, minimum: 0 } }
         - { name: list, in: query, allowEmptyValue: true, description: "Begins an event stream with the existing keys.", schema: { type: boolean } }
@@ -62,7 +64,7 @@ paths:
       responses:
         "200":
           description: The value, a list of keys, or changes.
-          headers:
+          headers: &readHeaders
             ETag: { description: "The revision that last changed the key, in quotes, or the opaque tag of a polled folder.", schema: { type: string } }
             Callboard-Stale: &stale { description: "With `max_stale`, the seconds since this member last knew that it was current. Absent if it is current.", schema: { type: integer } }
             Callboard-Revision: { description: "The current revision of the store. For changes, that of the last one.", schema: { type: integer, format: int64 } }
@@ -73,7 +75,7 @@ paths:
             Callboard-Ttl: { description: "The remaining seconds, if requested with `ttl`.", schema: { type: integer, format: int64 } }
           content:
             application/octet-stream: { schema: { type: string, format: binary } }
-            application/json:
+            application/json: &readJson
               schema:
                 oneOf:
                   - { $ref: "#/components/schemas/Listing" }
@@ -81,7 +83,7 @@ paths:
                   - { $ref: "#/components/schemas/Changes" }
             text/event-stream: { schema: { type: string } }
         "204": { $ref: "#/components/responses/timedOut" }
-        "304": { description: The key or the folder still matches `If-None-Match`., headers: { Callboard-Stale: *stale } }
+        "304": &notModified { description: The key or the folder still matches `If-None-Match`., headers: { Callboard-Stale: *stale } }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
@@ -90,10 +92,16 @@ paths:
         "412": { $ref: "#/components/responses/rejected" }
         "429": { $ref: "#/components/responses/rejected" }
         "503": { $ref: "#/components/responses/rejected" }
-    head: *get
-    put: &put
+    head:
+      operationId: headKey
+      parameters: *readParameters
+      responses: &headResponses
+        "200": { description: The headers of the response to `GET`. }
+        default: { description: The status of the response to `GET`. }
+    put:
+      operationId: putKey
       summary: Sets a key.
-      parameters:
+      parameters: &putParameters
         - { name: lease, in: query, description: "Attaches the key to the lease with this decimal or hexadecimal ID. The key is deleted when the lease ends.", schema: { type: string } }
         - name: ttl
           in: query
@@ -103,11 +111,11 @@ paths:
           schema: { type: string, example: 10s }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - { name: If-None-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
-      requestBody:
+      requestBody: &putBody
         required: true
         content:
           application/octet-stream: { schema: { type: string, format: binary } }
-      responses:
+      responses: &putResponses
         "200":
           description: The value was changed, or the TTL was renewed.
           headers: &putHeaders
@@ -125,13 +133,37 @@ paths:
         "429": { $ref: "#/components/responses/rejected" }
         "503": { $ref: "#/components/responses/rejected" }
         "507": { $ref: "#/components/responses/rejected" }
-    delete: &delete
+    patch:
+      operationId: patchKeys
+      summary: Changes several keys in one revision, or none. `key` is their folder, and ends with a slash.
+      parameters: &patchParameters
+        - { name: prefix, in: query, required: true, description: Must be true., schema: { type: boolean, default: true } }
+      requestBody: &patchBody
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Patch" }
+            example: { db/host: 10.0.0.8, db/port: 5433, old: null }
+      responses: &patchResponses
+        "200":
+          description: All keys were changed.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Patched" } } }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "413": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+        "507": { $ref: "#/components/responses/rejected" }
+    delete:
+      operationId: deleteKey
       summary: Deletes a key, or all keys with a prefix.
-      parameters:
+      parameters: &deleteParameters
         - { $ref: "#/components/parameters/prefix" }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - { name: If-None-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
-      responses:
+      responses: &deleteResponses
         "200":
           description: The number of deleted keys with the prefix.
           content:
@@ -155,63 +187,110 @@ paths:
         in: query
         description: "The key, percent-encoded. It may be omitted only with `prefix`, which then means all keys."
         schema: { type: string }
-    get: *get
-    head: *get
-    put: *put
-    delete: *delete
+    get:
+      operationId: listKeys
+      summary: Lists keys with `prefix`, or waits for changes with `wait` or as an event stream.
+      parameters: *readParameters
+      responses:
+        "200":
+          description: A list of keys, changes, or without `prefix` the value.
+          headers: *readHeaders
+          # Generators use the first type, so the order differs from that of getKey.
+          content:
+            application/json: *readJson
+            application/octet-stream: { schema: { type: string, format: binary } }
+            text/event-stream: { schema: { type: string } }
+        "204": { $ref: "#/components/responses/timedOut" }
+        "304": *notModified
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "404": { $ref: "#/components/responses/rejected" }
+        "410": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+    head: { operationId: headKeyByQuery, parameters: *readParameters, responses: *headResponses }
+    put: { operationId: putKeyByQuery, parameters: *putParameters, requestBody: *putBody, responses: *putResponses }
+    patch: { operationId: patchKeysByQuery, parameters: *patchParameters, requestBody: *patchBody, responses: *patchResponses }
+    delete: { operationId: deleteKeyByQuery, parameters: *deleteParameters, responses: *deleteResponses }
   /services:
     parameters:
-      - { name: tag, in: query, description: "Selects the instances that have all of these tags.", schema: { type: array, items: { type: string } } }
-      - { name: format, in: query, schema: { type: string, enum: [json, prometheus, traefik], default: json } }
-      - { name: serializable, in: query, allowEmptyValue: true, description: "Reads this member's state, which may be stale.", schema: { type: boolean } }
-      - { name: wait, in: query, allowEmptyValue: true, description: "Responds when the result has changed.", schema: { type: boolean } }
-      - { name: timeout, in: query, description: "How long to wait: seconds or a duration, from 1s to 10m.", schema: { type: string } }
-      - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
-      - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
-      - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
-      - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
       - { name: service, in: query, description: "Selects these services.", explode: false, schema: { type: array, items: { type: string } } }
-      - { $ref: "#/components/parameters/max_stale" }
-    get: &services-operation
-      summary: Lists the services with their instance counts, or the instances of one service. See service-discovery.md.
+    get:
+      operationId: listServices
+      summary: Lists the services with their instance counts. See service-discovery.md.
+      parameters: &serviceParameters
+        - { name: tag, in: query, description: "Selects the instances that have all of these tags.", schema: { type: array, items: { type: string } } }
+        - { name: format, in: query, schema: { type: string, enum: [json, prometheus, traefik], default: json } }
+        - { name: serializable, in: query, allowEmptyValue: true, description: "Reads this member's state, which may be stale.", schema: { type: boolean } }
+        - { name: wait, in: query, allowEmptyValue: true, description: "Responds when the result has changed.", schema: { type: boolean } }
+        - { name: timeout, in: query, description: "How long to wait: seconds or a duration, from 1s to 10m.", schema: { type: string } }
+        - { name: etag, in: query, description: "The ETag of an earlier response. It replaces If-None-Match.", schema: { type: string } }
+        - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
+        - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
+        - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
+        - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
+        - { $ref: "#/components/parameters/max_stale" }
       responses:
         "200":
           description: The result in the requested format, with an ETag.
           headers: { Callboard-Stale: *stale }
-          content: { application/json: { schema: {} } }
-        "204": { description: "A wait without If-None-Match has timed out. Callboard-Revision is the next `since`." }
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - { $ref: "#/components/schemas/ServiceList" }
+                  - { $ref: "#/components/schemas/TraefikConfiguration" }
+                  - { $ref: "#/components/schemas/PrometheusTargets" }
+        "204": { $ref: "#/components/responses/timedOut" }
         "304": { description: "The result still matches If-None-Match." }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
         "412": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
         "503": { $ref: "#/components/responses/rejected" }
-    head: *services-operation
+    head: { operationId: headServices, parameters: *serviceParameters, responses: *headResponses }
   /services/{name}:
     parameters:
       - { name: name, in: path, required: true, schema: { type: string } }
-      - { $ref: "#/paths/~1services/parameters/0" }
-      - { $ref: "#/paths/~1services/parameters/1" }
-      - { $ref: "#/paths/~1services/parameters/2" }
-      - { $ref: "#/paths/~1services/parameters/3" }
-      - { $ref: "#/paths/~1services/parameters/4" }
-      - { $ref: "#/paths/~1services/parameters/5" }
-      - { $ref: "#/paths/~1services/parameters/6" }
-      - { $ref: "#/paths/~1services/parameters/7" }
-      - { $ref: "#/paths/~1services/parameters/8" }
-      - { $ref: "#/components/parameters/max_stale" }
-    get: *services-operation
-    head: *services-operation
+    get:
+      operationId: getService
+      summary: Lists the instances of a service.
+      parameters: *serviceParameters
+      responses:
+        "200":
+          description: The result in the requested format, with an ETag.
+          headers: { Callboard-Stale: *stale }
+          content:
+            application/json:
+              schema:
+                oneOf:
+                  - { $ref: "#/components/schemas/InstanceList" }
+                  - { $ref: "#/components/schemas/TraefikConfiguration" }
+                  - { $ref: "#/components/schemas/PrometheusTargets" }
+        "204": { $ref: "#/components/responses/timedOut" }
+        "304": { description: "The result still matches If-None-Match." }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+    head: { operationId: headService, parameters: *serviceParameters, responses: *headResponses }
   /cluster:
     get:
+      operationId: getCluster
       summary: The state of all members, as this one finds it, and the problems with the commands that solve them.
       responses:
         "200":
           description: The fields are those of `callboard status -w json`, with `member_id` and the `problems` of `callboard doctor -w json`.
-          content: { application/json: { schema: { type: object } } }
+          content: { application/json: { schema: { $ref: "#/components/schemas/Cluster" } } }
         "401": { $ref: "#/components/responses/rejected" }
   /clients:
     get:
+      operationId: listClients
       summary: The clients of all members and their load during the last minute. Needs root.
       parameters:
         - { name: sort, in: query, schema: { type: string, enum: [load, requests, bytes, connections, watches, rejections, queued], default: load } }
@@ -250,13 +329,14 @@ paths:
                     description: >-
                       The members whose part is missing or, for watchers at a `revision`, may be incomplete.
                       If `error` begins with `it has restarted`, the member
-                      has listed the watchers that it knows. Ignore such an entry if `total` is the number that you expect.
+                      has listed the watchers that it knows. Ignore such an entry if `distinct` is the number that you expect.
                     items: { type: object, properties: { member: { type: string }, error: { type: string } } }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
   /usage:
     get:
+      operationId: getUsage
       summary: The keys, the size, the history and the recent writes of each prefix. Needs root.
       parameters:
         - { name: prefix, in: query, description: Counts only the keys with this prefix., schema: { type: string } }
@@ -298,6 +378,7 @@ paths:
         "403": { $ref: "#/components/responses/rejected" }
   /watchers:
     get:
+      operationId: listWatchers
       summary: The watches and long polls on all members, and whether they have been sent their changes. Needs root.
       parameters:
         - { name: prefix, in: query, description: Selects the watchers of any key with this prefix., schema: { type: string } }
@@ -337,6 +418,7 @@ paths:
                         sent_revision: { type: integer, format: int64, description: "The last change that was written to the connection, or the revision after which the watcher started." }
                         behind: { type: boolean }
                   total: { type: integer, description: The number of rows on all pages. }
+                  distinct: { type: integer, description: "Like `total`, but the watches of one `callboard` process count once." }
                   behind: { type: integer }
                   next: { type: string, nullable: true }
                   unavailable: *unavailable
@@ -345,6 +427,7 @@ paths:
         "403": { $ref: "#/components/responses/rejected" }
   /version:
     get:
+      operationId: getVersion
       summary: The version of etcd whose API is supported, and the version of Callboard.
       security: [{}]
       responses:
@@ -361,6 +444,7 @@ paths:
                   callboard: { type: string }
   /health:
     get:
+      operationId: getHealth
       summary: Whether this member can process requests.
       security: [{}]
       parameters:
@@ -375,6 +459,7 @@ paths:
         "503": { description: The member is not healthy., content: *healthContent }
   /livez:
     get:
+      operationId: getLiveness
       summary: Whether this member is running correctly.
       security: [{}]
       parameters: &checkParameters
@@ -385,6 +470,7 @@ paths:
         "503": { description: A line for each check., content: { text/plain: { schema: { type: string } } } }
   /readyz:
     get:
+      operationId: getReadiness
       summary: Whether this member is ready to receive requests.
       security: [{}]
       parameters: *checkParameters
@@ -393,6 +479,7 @@ paths:
     parameters:
       - { name: check, in: path, required: true, schema: { type: string, enum: [serializable_read] } }
     get:
+      operationId: getLivenessCheck
       summary: Runs a single liveness check.
       security: [{}]
       parameters: *checkParameters
@@ -404,18 +491,21 @@ paths:
         required: true
         schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining, disk] }
     get:
+      operationId: getReadinessCheck
       summary: Runs a single readiness check.
       security: [{}]
       parameters: *checkParameters
       responses: *checkResponses
   /metrics:
     get:
+      operationId: getMetrics
       summary: The metrics in Prometheus' text format. With `metrics-auth`, only `root` may read them.
       responses:
         "200": { description: See docs/metrics.md., content: { text/plain: { schema: { type: string } } } }
-        "401": { description: The caller is not `root`. }
+        "401": { description: The caller is not `root`., content: { application/json: { schema: { $ref: "#/components/schemas/Message" } } } }
   /config/local/log:
     put:
+      operationId: setLogLevel
       summary: Changes this member's log level until it restarts. With authentication on, only `root` may do so.
       requestBody:
         required: true
@@ -425,8 +515,8 @@ paths:
             example: { Level: INFO }
       responses:
         "204": { description: The level was changed. }
-        "400": { description: The body or the level is invalid. }
-        "401": { description: The caller is not `root`. }
+        "400": { description: The body or the level is invalid., content: { application/json: { schema: { $ref: "#/components/schemas/Message" } } } }
+        "401": { description: The caller is not `root`., content: { application/json: { schema: { $ref: "#/components/schemas/Message" } } } }
 components:
   securitySchemes:
     token: { type: apiKey, in: header, name: Authorization }
@@ -460,8 +550,138 @@ components:
       content:
         text/plain: { schema: { type: string } }
   schemas:
+    Patch:
+      type: object
+      description: The changes, by name relative to the folder. `null` deletes a key.
+      minProperties: 1
+      additionalProperties:
+        oneOf:
+          - { $ref: "#/components/schemas/KeyChange" }
+          - { type: string, nullable: true }
+          - { type: number }
+          - { type: boolean }
+    KeyChange:
+      type: object
+      description: Has either `value` or `value_base64`.
+      additionalProperties: false
+      properties:
+        value: { oneOf: [{ type: string, nullable: true }, { type: number }, { type: boolean }] }
+        value_base64: { type: string, format: byte }
+        mod_revision: { type: integer, format: int64, minimum: 0, description: "The revision that the key must have, or 0 if it must not exist." }
+    Patched: { type: object, required: [revision], properties: { revision: { type: integer, format: int64 } } }
+    Message: { type: object, properties: { message: { type: string } } }
+    ServiceList:
+      type: object
+      required: [revision, prefix, services]
+      properties:
+        revision: { type: integer, format: int64 }
+        prefix: { type: string }
+        services:
+          type: array
+          items: { type: object, required: [name, instances], properties: { name: { type: string }, instances: { type: integer }, drained: { type: integer } } }
+        skipped: { $ref: "#/components/schemas/SkippedKeys" }
+    InstanceList:
+      type: object
+      required: [revision, instances]
+      properties:
+        revision: { type: integer, format: int64 }
+        instances: { type: array, items: { $ref: "#/components/schemas/Instance" } }
+        skipped: { $ref: "#/components/schemas/SkippedKeys" }
+    Instance:
+      type: object
+      required: [id, host, port, weight, tags, meta]
+      properties:
+        id: { type: string }
+        host: { type: string }
+        port: { type: integer }
+        scheme: { type: string }
+        weight: { type: integer }
+        tags: { type: array, items: { type: string } }
+        meta: { type: object, additionalProperties: { type: string } }
+        drained_by: { type: array, items: { type: string } }
+    SkippedKeys:
+      type: object
+      description: The keys that are not valid instances.
+      properties:
+        count: { type: integer }
+        keys: { type: array, items: { type: object, properties: { key: { type: string }, error: { type: string } } } }
+    PrometheusTargets:
+      type: array
+      items:
+        type: object
+        properties:
+          targets: { type: array, items: { type: string } }
+          labels: { type: object, additionalProperties: { type: string } }
+    TraefikConfiguration:
+      type: object
+      additionalProperties: false
+      properties:
+        http: { type: object, properties: { services: { type: object, additionalProperties: { $ref: "#/components/schemas/TraefikService" } } } }
+    TraefikService:
+      type: object
+      properties:
+        loadBalancer:
+          type: object
+          properties:
+            servers: { type: array, items: { type: object, properties: { url: { type: string }, weight: { type: integer } } } }
+    Cluster:
+      type: object
+      properties:
+        member_id: { type: string }
+        healthy: { type: boolean }
+        cluster_id: { type: string }
+        revision: { type: integer, format: int64 }
+        leases: { type: integer, nullable: true }
+        authentication: { type: boolean, nullable: true }
+        cluster_version: { type: string, nullable: true }
+        members: { type: array, items: { $ref: "#/components/schemas/Member" } }
+        other_endpoints: { type: array, items: { $ref: "#/components/schemas/Endpoint" } }
+        alarms: { type: array, items: { type: object, properties: { member: { type: string }, alarm: { type: string } } } }
+        certificates:
+          type: array
+          items: { type: object, properties: { place: { type: string }, expires: { type: integer, format: int64 }, warn_after: { type: integer, format: int64 } } }
+        backup: { type: object, properties: { age_seconds: { type: integer, nullable: true }, uncertain: { type: boolean } } }
+        not_known: { type: array, items: { type: string } }
+        problems: { type: array, items: { $ref: "#/components/schemas/Problem" } }
+        mailboxes: { type: object, description: By member ID., additionalProperties: { type: array, items: { $ref: "#/components/schemas/Mailbox" } } }
+    Member:
+      type: object
+      properties:
+        id: { type: string }
+        name: { type: string }
+        version: { type: string, nullable: true }
+        role: { type: string }
+        read_seconds: { type: number, nullable: true }
+        behind: { type: integer, format: int64, nullable: true }
+        size: { type: integer, format: int64, nullable: true }
+        quota: { type: integer, format: int64, nullable: true }
+        endpoints: { type: array, items: { $ref: "#/components/schemas/Endpoint" } }
+        snapshot: { type: object, properties: { phase: { type: string }, size: { type: integer, format: int64 }, sent: { type: integer, format: int64 } } }
+        unavailable: { type: string }
+        replica: { type: object, properties: { lag_seconds: { type: number, nullable: true } } }
+    Endpoint: { type: object, properties: { url: { type: string }, error: { type: string } } }
+    Problem:
+      type: object
+      properties:
+        severity: { type: string, enum: [error, warning, advice] }
+        check: { type: string }
+        message: { type: string }
+        explanation: { type: string }
+        steps: { type: array, items: { type: object, properties: { "on": { type: array, items: { type: string } }, command: { type: string } } } }
+    Mailbox:
+      type: object
+      properties:
+        mailbox: { type: string }
+        depth: { type: integer }
+        peak: { type: integer, nullable: true }
+        capacity: { type: integer }
+        overflows: { type: integer, format: int64 }
+        overflows_per_second: { type: number, nullable: true }
+        rejections_per_second: { type: number, nullable: true }
+        waited_seconds: { type: number, nullable: true }
     KeyValue:
       type: object
+      required: [key, mod_revision]
       properties:
         key: { type: string, description: "The key, percent-encoded." }
         create_revision: { type: integer, format: int64 }
@@ -473,12 +693,14 @@ components:
         value_base64: { type: string, format: byte, description: "With `values=text`, replaces `value` if that is not UTF-8." }
     Listing:
       type: object
+      required: [revision, keys]
       properties:
         revision: { type: integer, format: int64 }
         keys: { type: array, items: { $ref: "#/components/schemas/KeyValue" } }
         next: { type: string, description: "The URL of the next page, if there is one." }
     Folder:
       type: object
+      required: [revision, keys, entries]
       properties:
         revision: { type: integer, format: int64 }
         keys: { type: integer, description: The number of keys at any depth below the folder. }
@@ -493,6 +715,7 @@ components:
         next: { type: string, description: "The URL of the next page, if there is one." }
     Changes:
       type: object
+      required: [revision, events]
       properties:
         revision: { type: integer, format: int64 }
         more: { type: boolean, description: "With `limit`, whether further changes are waiting." }

@@ -110,6 +110,7 @@ pub fn plain(data: &[u8]) {
     if let Ok(params) = Params::parse(&input.text()) {
         _ = params.allow_only(&["prefix", "limit"]);
     }
+    _ = rest::patch_body::parse(data, 128);
     _ = rest::is_key(input.chunk());
     let mut headers = HeaderMap::new();
     let mut request = http::Request::builder().method("POST");
@@ -145,6 +146,7 @@ pub fn plain_seeds() -> Vec<Vec<u8>> {
     let header = |name: u8, value: &str| [&[name][..], &chunk(value)].concat();
     let grpc = [header(2, "application/grpc+proto; a=b"), header(3, "5000m"), header(4, "gzip")];
     vec![
+        br#"{"a": 1.10, "b": null, "c": {"value_base64": "/w==", "mod_revision": 7}}"#.to_vec(),
         [head("prefix&limit=10&after=a%20b&rev=3", "/kv/a"), header(0, "\"7\", \"8\"")].concat(),
         [head("wait=true&since=3&list", "/kv"), header(1, "W/\"7\""), header(0, "*")].concat(),
         [head("", "/kv/%"), grpc.concat(), header(6, "Bearer x.y.z")].concat(),

@@ -146,6 +146,9 @@ const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, if-match, if-none-match, last-event-id, grpc-timeout, \
      grpc-metadata-token, grpc-metadata-hasleader, cache-control, x-requested-with",
 );
+/// The methods that pages may use: those of etcd, and `PATCH` for `/kv`.
+const REQUEST_METHODS: HeaderValue =
+    HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE, PATCH");
 /// The headers that pages may read in addition to the CORS-safelisted ones.
 const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
     "ETag, Callboard-Revision, Callboard-Create-Revision, Callboard-Version, Callboard-Lease, \
@@ -176,6 +179,7 @@ pub fn allow(headers: &mut HeaderMap, allowed: Option<AllowedOrigin>) {
         }
         Sender::Preflight => {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
+            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, REQUEST_METHODS);
         }
     }
     if origin != "*" {

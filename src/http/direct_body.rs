@@ -34,6 +34,10 @@ pub fn direct_body(
     mut body: impl MessageBody + Unpin + 'static,
 ) -> BoxBody {
     let mut left = match body.size() {
+        // actix-http discards the body, but waits for its end before it serves the next request.
+        BodySize::Stream if method == Method::HEAD => {
+            return body_fn(BodySize::Stream, |_| Poll::Ready(None));
+        }
         _ if method == Method::HEAD => return body.boxed(),
         BodySize::Sized(len) if len > COPIED_BYTES_MAX as u64 => {
             // With a sized body, actix-http would miss the bytes that it has not written itself.

@@ -132,13 +132,7 @@ impl Drop for PollPermit<'_> {
 pub fn timed_out(revision: i64) -> ApiResponse {
     let mut response = response::empty(StatusCode::NO_CONTENT);
     response::set_number(&mut response, &REVISION, revision as u64);
-    forbid_caching(&mut response);
     response
-}
-
-/// Keeps caches from answering the next poll with this response.
-pub fn forbid_caching(response: &mut ApiResponse) {
-    response::set_header(response, &actix_http::header::CACHE_CONTROL, b"no-store".to_vec());
 }
 
 #[cfg(test)]

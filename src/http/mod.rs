@@ -12,6 +12,7 @@ mod api_set;
 pub mod app;
 mod availability;
 pub(crate) mod body;
+mod caching;
 mod chunked;
 mod cluster;
 pub(crate) mod connection;

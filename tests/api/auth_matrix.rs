@@ -264,7 +264,7 @@ fn every_rpc_over_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 66] = [
+const ROUTES: [(&str, &str, &str, Access); 68] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),
@@ -325,6 +325,8 @@ const ROUTES: [(&str, &str, &str, Access); 66] = [
     ("GET", "/kv/in/?prefix", "", Access::Bob),
     ("GET", "/kv/in/?prefix&wait&since=1", "", Access::Bob),
     ("DELETE", "/kv/in/absent", "", Access::Bob),
+    ("PATCH", "/kv/in/?prefix", r#"{"a":"v"}"#, Access::Bob),
+    ("PATCH", "/kv/?prefix", r#"{"in/a":"v","out":"v"}"#, Access::Root),
     ("PUT", "/kv/out", "v", Access::Root),
     ("GET", "/kv/out", "", Access::Root),
     ("GET", "/kv?prefix", "", Access::Root),

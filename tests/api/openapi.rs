@@ -81,6 +81,16 @@ fn the_documented_paths_are_the_routes() {
 }
 
 #[test]
+fn every_operation_has_a_unique_id() {
+    let (spec, mut ids) = (Spec::load(), BTreeSet::new());
+    for path in spec.paths() {
+        for operation in METHODS.iter().filter_map(|method| spec.operation(path, method)) {
+            assert!(ids.insert(operation["operationId"].as_str().expect(path)), "{path}");
+        }
+    }
+}
+
+#[test]
 fn exactly_the_documented_methods_succeed() {
     let (spec, server) = (Spec::load(), Server::start(&[]));
     for path in spec.paths() {
@@ -92,6 +102,7 @@ fn exactly_the_documented_methods_succeed() {
                 assert_eq!(status, expected, "{method} {target}");
                 continue;
             };
+            let target = &format!("{target}{}", if method == "PATCH" { "prefix" } else { "" });
             let example = operation["requestBody"]["content"]["application/json"].get("example");
             let body = example.map(Value::to_string).unwrap_or_default();
             let status = send(&server, &Request::new(method, target).body(body)).status;
@@ -124,6 +135,7 @@ fn keys_accept_exactly_the_documented_query_parameters() {
                     ("wait&since=0&", "*/*"),
                     ("", "text/event-stream"),
                 ];
+                let modes = if *name == "tag" { &[("wait&", "*/*")][..] } else { &modes };
                 modes.iter().any(|(mode, accept)| {
                     let request = Request::new(method, &format!("{target}{mode}{name}={value}"));
                     send(&server, &request.header("Accept", accept)).status != 400

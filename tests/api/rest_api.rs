@@ -290,7 +290,7 @@ fn invalid_requests_are_rejected_and_write_nothing() {
         (large.as_str(), 413),
         ("PUT /kv/a | Content-Length: 99999999999 | = x", 413),
         ("POST /kv/a | = x", 405),
-        ("PATCH /kv/a | = x", 405),
+        ("PATCH /kv/a | = x", 400),
         ("OPTIONS /kv/a", 200),
     ] {
         let mut client = Client::new(rest.client.addr());
@@ -314,7 +314,7 @@ fn invalid_requests_are_rejected_and_write_nothing() {
             assert_eq!(content_type, Some("text/plain; charset=utf-8"), "{line}");
         }
         let allow = response.header("Allow");
-        assert_eq!(allow, (status == 405).then_some("GET, HEAD, PUT, DELETE"), "{line}");
+        assert_eq!(allow, (status == 405).then_some("GET, HEAD, PUT, PATCH, DELETE"), "{line}");
     }
     rest.check("GET /kv?prefix", (200, None, "{\"revision\":1,\"keys\":[]}\n"));
 }

@@ -156,6 +156,7 @@ pub fn all_headers(head: &Head, base: &Base) -> Vec<String> {
             // These depend on the connection, or are headers for browsers and proxies that etcd
             // does not send.
             "Connection"
+            | "Cache-Control"
             | "Vary"
             | "Access-Control-Expose-Headers"
             | "X-Accel-Buffering"
@@ -165,6 +166,7 @@ pub fn all_headers(head: &Head, base: &Base) -> Vec<String> {
             "Access-Control-Allow-Headers" if value.starts_with(ETCD_ALLOW_HEADERS) => {
                 ETCD_ALLOW_HEADERS.into()
             }
+            "Access-Control-Allow-Methods" => value.trim_end_matches(", PATCH").into(),
             "Date" if value.ends_with(" GMT") => "<date>".into(),
             "X-Etcd-Cluster-Id" => "<cluster>".into(),
             "X-Etcd-Index" => relative_text(value, base),

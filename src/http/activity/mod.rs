@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use self::{members::PartError, query::QueryError};
 use super::{
-    long_poll::{self, LongPoll},
+    long_poll::LongPoll,
     response::{self, ApiResponse},
     rest::{HttpCaller, RestError},
     routing::{Api, get_only},
@@ -107,9 +107,7 @@ async fn respond(
     };
     body.push(b'\n');
     let body = track_response(api, body.into()).map_err(RpcError::from)?;
-    let mut response = response::json(StatusCode::OK, body);
-    long_poll::forbid_caching(&mut response);
-    Ok(response)
+    Ok(response::json(StatusCode::OK, body))
 }
 
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since

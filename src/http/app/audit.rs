@@ -104,6 +104,9 @@ impl HttpAuditGuard {
         if !has_route || (!self.operation.is_logged && !is_rejection(status)) {
             return;
         }
+        if let Some(rest::PatchedKeys(keys)) = response.response().extensions().get() {
+            self.operation.success_writes.clone_from(keys);
+        }
         let header_number =
             |name: &HeaderName| response.headers().get(name)?.to_str().ok()?.parse().ok();
         let revision = header_number(&REVISION).or_else(|| header_number(&X_ETCD_INDEX));

@@ -13,6 +13,7 @@ use actix_web::{
 use super::host_names;
 use crate::{
     http::{
+        caching,
         cors::{self, Cors, HasCertificate},
         path, probes,
         response::{self, ApiResponse},
@@ -22,7 +23,7 @@ use crate::{
     published::Unavailable,
 };
 
-/// Checks a request, and adds the cross-origin headers to whatever response it gets.
+/// Checks a request, and adds the cross-origin and caching headers to whatever response it gets.
 pub async fn check(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -34,12 +35,14 @@ pub async fn check(
     }
     let cors = request.app_data::<Cors>().expect("the application has the policy");
     let allowed_origin = cors.allowed(request.head());
-    let mut response = match early_response(request.request(), cors) {
+    let response = match early_response(request.request(), cors) {
         Some(response) => request.into_response(response.map_into_boxed_body()),
         None => next.call(request).await?.map_into_boxed_body(),
     };
+    let (request, mut response) = response.into_parts();
     cors::allow(response.headers_mut(), allowed_origin);
-    Ok(response)
+    caching::set_cache_control(response.headers_mut(), request.query_string());
+    Ok(ServiceResponse::new(request, response))
 }
 
 fn early_response(request: &HttpRequest, cors: &Cors) -> Option<ApiResponse> {

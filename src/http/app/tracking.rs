@@ -96,8 +96,10 @@ fn log_slow(request: &HttpRequest, took: Duration, status: StatusCode, response_
         [rest::SCOPE, v2::keys::SCOPE, v2::members::SCOPE, v2::auth::SCOPE, services::SCOPE];
     let (path, method) = (decoded_path(request), request.method());
     let scope = SCOPES.into_iter().find_map(|scope| Some((scope, strip_scope(&path, scope)?)));
-    let is_standard =
-        matches!(*method, Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE);
+    let is_standard = matches!(
+        *method,
+        Method::GET | Method::HEAD | Method::PUT | Method::PATCH | Method::POST | Method::DELETE
+    );
     let is_logged = is_standard && !request.extensions().contains::<AwaitedEvent>();
     let Some((scope, key)) = scope.filter(|_| is_logged) else { return };
     let (mut key, mut range_end) = (key.to_vec(), Vec::new());

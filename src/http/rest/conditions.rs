@@ -4,9 +4,12 @@
 use actix_http::header::{self, HeaderMap, HeaderName};
 
 use super::{RestError, folder::FolderTag};
-use crate::http::v3::pb::etcdserverpb::{
-    Compare,
-    compare::{CompareResult, CompareTarget, TargetUnion},
+use crate::http::{
+    caching,
+    v3::pb::etcdserverpb::{
+        Compare,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+    },
 };
 
 /// A revision that matches no key. Represents tags that are not revisions.
@@ -50,6 +53,15 @@ impl Conditions {
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
             folder_tags: folder_tags(headers),
         })
+    }
+
+    /// Replaces `If-None-Match` with the parameter `tag`, if there is one.
+    pub(super) fn with_tag(mut self, tag: Option<&str>) -> Conditions {
+        if let Some(tag) = tag.map(|tag| caching::bare_tag(tag).as_bytes()) {
+            self.if_none_match = Some(EntityTags::Revisions(vec![revision(tag)]));
+            self.folder_tags = FolderTag::parse(tag).into_iter().collect();
+        }
+        self
     }
 
     /// Whether the request has no conditions.
@@ -108,13 +120,7 @@ impl Conditions {
     /// Returns the comparisons for a write. A transaction can compare against only one of the
     /// revisions in `If-Match`, given as `expected`.
     pub fn compares(&self, key: &[u8], expected: Option<i64>) -> Vec<Compare> {
-        let compare = |result: CompareResult, revision| Compare {
-            result: result.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.to_vec().into(),
-            target_union: Some(TargetUnion::ModRevision(revision)),
-            ..Compare::default()
-        };
+        let compare = |result, revision| compare_mod_revision(key, result, revision);
         let mut compares = Vec::new();
         match &self.if_match {
             None => {}
@@ -131,6 +137,17 @@ impl Conditions {
             }
         }
         compares
+    }
+}
+
+/// Returns a comparison with a key's mod revision, which is 0 if the key does not exist.
+pub(super) fn compare_mod_revision(key: &[u8], result: CompareResult, revision: i64) -> Compare {
+    Compare {
+        result: result.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.to_vec().into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Compare::default()
     }
 }
 
@@ -196,7 +213,8 @@ fn next_tag<'a>(list: &mut &'a [u8]) -> Result<Option<Tag<'a>>, ()> {
     if !list.is_empty() && !list.starts_with(b",") {
         return Err(());
     }
-    Ok(Some(Tag { is_weak: strong.is_some(), text: &quoted[..end] }))
+    let text = caching::without_encoding(str::from_utf8(&quoted[..end]).unwrap_or_default());
+    Ok(Some(Tag { is_weak: strong.is_some(), text: text.as_bytes() }))
 }
 
 /// Returns the revision in a tag, `ABSENT` or `NEVER`.

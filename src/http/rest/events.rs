@@ -15,10 +15,7 @@ use std::{
     time::Duration,
 };
 
-use actix_http::{
-    ConnectionType, StatusCode,
-    header::{self, HeaderValue},
-};
+use actix_http::{ConnectionType, StatusCode};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::{
@@ -123,8 +120,6 @@ impl RestRequest {
             // If the stream ends at the bound, a new connection may lead to another member.
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
-        let headers = response.headers_mut();
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         Ok(response)
     }
 

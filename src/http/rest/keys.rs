@@ -198,7 +198,7 @@ pub(super) fn op(request: Request) -> RequestOp {
 }
 
 /// Reads the key without its value, to return its tag if a condition fails.
-fn keys_only(key: &Bytes) -> RangeRequest {
+pub(super) fn keys_only(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() }
 }
 
@@ -263,10 +263,9 @@ fn set_key_headers(response: &mut ApiResponse, key: &Fields<'_>) {
     if key.lease != 0 {
         response::set_header(response, &LEASE, key.lease.to_string().into_bytes());
     }
-    // Browsers must not guess the type of a value, and caches must revalidate it.
+    // Browsers must not guess the type of a value.
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
 }
 
 /// Sets the entity tag for a mod revision.

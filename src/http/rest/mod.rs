@@ -5,7 +5,8 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. All of them apply the same checks as the v3 RPCs, which most of them call.
+//! streams changes. [`patch`] changes several keys atomically. All of them apply the same checks as
+//! the v3 RPCs, which most of them call.
 
 use std::{pin::pin, sync::Arc};
 
@@ -19,11 +20,12 @@ use actix_web::{
 };
 use bytes::Bytes;
 
-pub use self::{caller::HttpCaller, error::RestError};
+pub use self::{caller::HttpCaller, error::RestError, patch::PatchedKeys};
 use self::{conditions::Conditions, params::Params};
 use super::{
     availability,
     body::RequestBody,
+    caching,
     connection::await_event,
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
@@ -49,6 +51,8 @@ mod freshness;
 pub mod keys;
 pub mod listing;
 pub mod params;
+mod patch;
+pub mod patch_body;
 pub mod poll;
 mod recent_events;
 pub mod ttl;
@@ -86,6 +90,7 @@ struct RestRequest {
 pub fn operation(path: &[u8], query: &str, method: &Method) -> AuditedOperation {
     let operation = match *method {
         Method::PUT => AuditedOperation::of("put"),
+        Method::PATCH => AuditedOperation::of("txn"),
         Method::DELETE => AuditedOperation::of("delete"),
         _ => AuditedOperation::rejections_only("read"),
     };
@@ -99,6 +104,7 @@ pub fn operation(path: &[u8], query: &str, method: &Method) -> AuditedOperation 
 enum Verb {
     Get,
     Put,
+    Patch,
     Delete,
 }
 
@@ -111,9 +117,10 @@ async fn handle(
     let (verb, kind) = match *request.method() {
         Method::GET | Method::HEAD => (Verb::Get, V2RequestKind::Read),
         Method::PUT => (Verb::Put, V2RequestKind::Write),
+        Method::PATCH => (Verb::Patch, V2RequestKind::Write),
         Method::DELETE => (Verb::Delete, V2RequestKind::Write),
         _ => {
-            return response::method_not_allowed(Some("GET, HEAD, PUT, DELETE"))
+            return response::method_not_allowed(Some("GET, HEAD, PUT, PATCH, DELETE"))
                 .map_into_boxed_body();
         }
     };
@@ -124,6 +131,7 @@ async fn handle(
     let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
     let max_stale = parsed.params.max_stale.map(MaxStale::new);
     caller.context.max_stale.clone_from(&max_stale);
+    let has_tag = parsed.params.tag.is_some();
     let response = pin!(async {
         let result = async {
             caller.authenticate(&api, parsed.poll).await?;
@@ -133,6 +141,9 @@ async fn handle(
         let (response, kind) = match result.await {
             Ok(mut response) => {
                 stale::mark(&api, max_stale.as_deref(), &mut response);
+                if has_tag {
+                    caching::avoid_not_modified(&mut response);
+                }
                 (response, kind)
             }
             Err(error) => (caller.error_response(&error), V2RequestKind::Rejected),
@@ -167,8 +178,8 @@ fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestReq
         caller: RequestContext::default(),
         key,
         poll: LongPoll::start(params.timeout),
+        conditions: Conditions::parse(headers)?.with_tag(params.tag.as_deref()),
         params,
-        conditions: Conditions::parse(headers)?,
         wants_events: accept.contains("text/event-stream"),
         last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),
         base_path: headers.get("x-forwarded-prefix").and_then(base_path).unwrap_or_default(),
@@ -219,6 +230,8 @@ impl RestRequest {
         if verb == Verb::Put {
             let value = body.read(api.settings.max_request_bytes, Some(api)).await?;
             availability::write(api, pin!(self.put(value))).await
+        } else if verb == Verb::Patch {
+            Box::pin(self.patch(body)).await
         } else if self.params.prefix {
             availability::write(api, pin!(self.delete_all())).await
         } else {

@@ -14,7 +14,7 @@ pub const LIMIT_MAX: i64 = 10_000;
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 18] = [
+pub const PARAMETER_NAMES: [&str; 19] = [
     "after",
     "contains",
     "folders",
@@ -29,6 +29,7 @@ pub const PARAMETER_NAMES: [&str; 18] = [
     "rev",
     "serializable",
     "since",
+    "tag",
     "timeout",
     "ttl",
     "values",
@@ -79,6 +80,8 @@ pub struct Params {
     pub wait: bool,
     /// `since`: changes after this revision.
     pub since: Option<i64>,
+    /// `tag`: the entity tag of the client's copy, in place of `If-None-Match`.
+    pub tag: Option<Box<str>>,
     /// `list`: send the existing keys before the changes.
     pub list: bool,
     /// `folders`: list the direct children of a folder.
@@ -107,6 +110,7 @@ impl Default for Params {
             preview: 0,
             wait: false,
             since: None,
+            tag: None,
             list: false,
             folders: false,
             contains: None,
@@ -135,6 +139,7 @@ impl Params {
             "key" => self.key = Some(value.unwrap_or_default()),
             "after" => self.after = Some(value.unwrap_or_default()),
             "contains" => self.contains = Some(value.unwrap_or_default()),
+            "tag" => self.tag = Some(String::from_utf8_lossy(&value.unwrap_or_default()).into()),
             "prefix" => self.prefix = flag(name, value)?,
             "keys_only" => self.keys_only = flag(name, value)?,
             "serializable" => self.serializable = flag(name, value)?,

@@ -151,13 +151,12 @@ impl RestRequest {
         let mut response = response::json(StatusCode::OK, body);
         trace::attach(listing.receipt(revision));
         response::set_number(&mut response, &REVISION, revision.0);
-        long_poll::forbid_caching(&mut response);
         Ok(response)
     }
 
     /// Returns the key as soon as it does not match `If-None-Match`, or 304 at the timeout.
     pub(super) async fn wait_for_state(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "timeout", "ttl", "max_stale"])?;
+        self.params.allow_only(&["prefix", "wait", "tag", "timeout", "ttl", "max_stale"])?;
         self.params.shows_ttl()?;
         self.authorize_poll().await?;
         let mut range =
@@ -184,7 +183,7 @@ impl RestRequest {
             // This member's state is at least as new as that of the first, linearizable read.
             range = self.read_key(true).await?;
         };
-        let mut response = if let Some(tag) = newer_tag(revision) {
+        let response = if let Some(tag) = newer_tag(revision) {
             let mut response = response::empty(StatusCode::NOT_MODIFIED);
             set_etag(&mut response, tag);
             set_revision_header(&mut response, range.header.as_ref());
@@ -203,7 +202,6 @@ impl RestRequest {
         };
         trace::attach(listing.receipt(revision));
         listing.complete();
-        long_poll::forbid_caching(&mut response);
         Ok(response)
     }
 
@@ -212,6 +210,7 @@ impl RestRequest {
         self.params.allow_only(&[
             "prefix",
             "wait",
+            "tag",
             "timeout",
             "values",
             "keys_only",
@@ -259,7 +258,6 @@ impl RestRequest {
         response::set_number(&mut response, &REVISION, list.revision.0);
         trace::attach(listing.receipt(list.revision));
         listing.complete();
-        long_poll::forbid_caching(&mut response);
         Ok(response)
     }
 
@@ -276,7 +274,7 @@ impl RestRequest {
 fn too_large(limit: usize) -> RestError {
     RestError::bad(format!(
         "the folder does not fit in a page of {limit} keys and 4 MiB\nlist it, and then poll for \
-         its changes with ?prefix&wait&since=REVISION&limit=1000, without If-None-Match"
+         its changes with ?prefix&wait&since=REVISION&limit=1000, without a tag"
     ))
 }
 

@@ -20,6 +20,7 @@ use self::{
     view::{SharedView, View},
 };
 use super::{
+    caching,
     connection::await_event,
     long_poll::{self, LongPoll, PollPermit},
     response::{self, ApiResponse},
@@ -273,10 +274,8 @@ impl ServicesRequest {
         let etag = format!("{}\"{tag}\"", if self.is_etag_weak() { "W/" } else { "" });
         response::set_header(&mut response, &header::ETAG, etag.into_bytes());
         response::set_number(&mut response, &long_poll::REVISION, view.revision.0);
-        if self.query.waits {
-            long_poll::forbid_caching(&mut response);
-        } else {
-            response::set_header(&mut response, &header::CACHE_CONTROL, b"no-cache".to_vec());
+        if self.query.has_etag_parameter {
+            caching::avoid_not_modified(&mut response);
         }
         response
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use actix_http::header::{self, HeaderMap, HeaderName};
 
 use crate::http::{
+    caching::{bare_tag, without_encoding},
     long_poll::parse_timeout,
     stale::parse_max_stale,
     v3::error::{Code, RpcError},
@@ -73,8 +74,10 @@ pub struct ServicesQuery {
     pub timeout: Option<Duration>,
     /// `since`: changes after this revision end the wait.
     pub since: Option<u64>,
-    /// The entity tags in `If-None-Match`, without quotes.
+    /// The entity tags in `etag` or else in `If-None-Match`, without quotes.
     pub known_etags: Vec<String>,
+    /// Whether `etag` is given. It is the `tag` of `/kv`, a name that selects instances here.
+    pub has_etag_parameter: bool,
     /// The entity tags in `If-Match`, without quotes. Weak ones keep their `W/`.
     pub required_etags: Vec<String>,
 }
@@ -94,9 +97,11 @@ impl ServicesQuery {
         let mut parsed = ServicesQuery {
             // Proxies that compress a response mark its tag as weak.
             known_etags: entity_tags(headers, &header::IF_NONE_MATCH)
-                .map(|tag| tag.trim_start_matches("W/").trim_matches('"').to_owned())
+                .map(|tag| bare_tag(tag).to_owned())
                 .collect(),
-            required_etags: entity_tags(headers, &header::IF_MATCH).map(str::to_owned).collect(),
+            required_etags: entity_tags(headers, &header::IF_MATCH)
+                .map(|tag| without_encoding(tag).to_owned())
+                .collect(),
             ..ServicesQuery::default()
         };
         if !name.is_empty() {
@@ -117,7 +122,9 @@ impl ServicesQuery {
             return Err(invalid("parameters timeout and since require the parameter wait".into()));
         }
         if parsed.since.is_some() && !parsed.known_etags.is_empty() {
-            return Err(invalid("parameter since cannot be combined with If-None-Match".into()));
+            return Err(invalid(
+                "parameter since cannot be combined with If-None-Match or etag".into(),
+            ));
         }
         let Selection { services, includes_drained, format, .. } = &parsed.selection;
         if *includes_drained && *format != Format::Json {
@@ -178,6 +185,10 @@ impl ServicesQuery {
                 let bound = parse_max_stale(value.as_bytes());
                 self.max_stale = Some(bound.map_err(|error| invalid(error.to_string()))?);
             }
+            "etag" => {
+                self.known_etags = vec![bare_tag(value).to_owned()];
+                self.has_etag_parameter = true;
+            }
             "wait" => self.waits = flag()?,
             "timeout" => {
                 self.timeout = Some(
@@ -187,7 +198,7 @@ impl ServicesQuery {
             "since" => self.since = Some(value.parse().map_err(|_| expected("a revision"))?),
             _ => {
                 return Err(invalid(format!(
-                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, timeout or since"
+                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, etag, timeout or since"
                 )));
             }
         }
