@@ -1,6 +1,8 @@
 //! `callboard setup` on the workstation, with members that run in place. `packaging/test` covers
 //! the hosts.
 
+mod applications;
+
 use std::{
     env, fs,
     os::unix::fs::PermissionsExt as _,

@@ -18,7 +18,7 @@ use crate::{
     local_data::LocalData,
     output::{Output, Report},
     rpc::{
-        ClientConfigError, RpcError,
+        ClientConfigError, FailureKind, RpcError,
         api::Rpc,
         client::{Client, Credentials},
         discovery,
@@ -248,7 +248,8 @@ impl Context {
         discovery::client_endpoints(domain, name, self.global.insecure_discovery).await.map_err(
             |cause| {
                 let message = format!("cannot discover endpoints for {domain}: {cause}");
-                CommandError::new(ExitStatus::BadConnection, message)
+                let error = CommandError::new(ExitStatus::BadConnection, message);
+                CommandError { kind: Some(FailureKind::Outage), ..error }
             },
         )
     }

@@ -6,7 +6,7 @@ use callboard_common::tls::TlsError;
 use tonic::Code;
 
 use crate::rpc::{
-    ClientConfigError, RpcError, advice,
+    ClientConfigError, FailureKind, RpcError, advice,
     server_error::{ServerErrorKind, is_unknown_outcome},
 };
 
@@ -45,6 +45,8 @@ pub struct CommandError {
     pub etcdctl_status: Option<ExitStatus>,
     /// The kind of error that a server reported, if that is the cause.
     pub server_error: Option<ServerErrorKind>,
+    /// Whether the cause is an outage or a denial, if it is either.
+    pub kind: Option<FailureKind>,
 }
 
 impl CommandError {
@@ -57,6 +59,7 @@ impl CommandError {
             program_status: None,
             etcdctl_status: None,
             server_error: None,
+            kind: None,
         }
     }
 
@@ -67,8 +70,10 @@ impl CommandError {
 
     /// Creates an error for a watch that the server canceled for `reason`.
     pub fn watch_ended(reason: String) -> CommandError {
+        let server_error = ServerErrorKind::parse(&reason);
         CommandError {
-            server_error: ServerErrorKind::parse(&reason),
+            server_error,
+            kind: server_error.filter(|it| it.is_denial()).map(|_| FailureKind::Denial),
             ..CommandError::failure(reason)
         }
     }
@@ -197,7 +202,12 @@ impl From<RpcError> for CommandError {
             RpcError::InvalidConfig(_) => None,
         };
         let server_error = error.server_error();
-        CommandError { explanation, server_error, ..CommandError::new(status, error.to_string()) }
+        CommandError {
+            explanation,
+            server_error,
+            kind: error.kind(),
+            ..CommandError::new(status, error.to_string())
+        }
     }
 }
 

@@ -15,7 +15,10 @@ use std::{
 use callboard_common::tls::Dialer;
 use futures_util::future::LocalBoxFuture;
 use http::uri::PathAndQuery;
-use tokio::time::{sleep, timeout_at};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout_at},
+};
 use tonic::{
     Code, Request, Status,
     client::Grpc,
@@ -30,6 +33,7 @@ use crate::{
             Rpc,
             etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         },
+        connect_error::is_certificate_rejection,
         connection::{ConnectOptions, Connection},
         encoded_call::{BytesCodec, EncodedRequest, EncodedResponse},
         endpoints::split_endpoints,
@@ -62,6 +66,7 @@ pub struct Client {
     waits_for_startup: bool,
     /// Whether every endpoint failed for a reason that retrying cannot fix.
     is_misconfigured: Cell<bool>,
+    certificate_rejections: Notify,
     is_etcdctl: bool,
     /// Limits on the size of a message. 0 means unlimited.
     request_bytes_max: usize,
@@ -125,6 +130,7 @@ impl Client {
             last_token: RefCell::default(),
             waits_for_startup: settings.is_etcdctl,
             is_misconfigured: Cell::new(false),
+            certificate_rejections: Notify::new(),
             is_etcdctl: settings.is_etcdctl,
             request_bytes_max: settings.max_request_bytes,
             response_bytes_max: settings.max_recv_bytes,
@@ -142,6 +148,7 @@ impl Client {
             token: self.token.clone(),
             last_token: self.last_token.clone(),
             is_misconfigured: Cell::new(false),
+            certificate_rejections: Notify::new(),
             ..*self
         }
     }
@@ -171,6 +178,11 @@ impl Client {
     /// as an untrusted certificate.
     pub fn is_misconfigured(&self) -> bool {
         self.is_misconfigured.get()
+    }
+
+    /// Waits until a server has rejected the client's certificate since the previous call.
+    pub async fn certificate_rejected(&self) {
+        self.certificate_rejections.notified().await;
     }
 
     /// Whether the client has a user, but has not reached any server to log in.
@@ -218,7 +230,11 @@ impl Client {
             DialError::Connect(error) => {
                 has_timeout |= error.is_timeout();
                 is_misconfigured &= error.is_misconfiguration();
-                attempts.record(endpoint, error.to_string());
+                let cause = error.to_string();
+                if is_certificate_rejection(&cause) {
+                    self.certificate_rejections.notify_one();
+                }
+                attempts.record(endpoint, cause);
             }
         };
         let selected = self.pool.race(None, &mut on_failure).await;

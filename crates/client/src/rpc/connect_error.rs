@@ -90,3 +90,14 @@ pub fn advice(endpoint: &str, cause: &str) -> &'static str {
         None => "check that the server is running, and that --endpoints is correct",
     }
 }
+
+/// Whether the cause of a failed attempt is the TLS handshake.
+pub(super) fn is_tls_failure(cause: &str) -> bool {
+    cause.starts_with("TLS handshake failed")
+}
+
+/// Whether the cause of a failed attempt is that the server rejects the client's certificate.
+pub(super) fn is_certificate_rejection(cause: &str) -> bool {
+    let alert = cause.split_once("remote error: tls:").map_or("", |(_, alert)| alert);
+    alert.contains("certificate") || alert.contains("access denied")
+}

@@ -5,7 +5,10 @@ use std::{fmt::Display, path::PathBuf, time::Duration};
 use callboard_common::tls::TlsError;
 use tonic::Code;
 
-use super::server_error::ServerErrorKind;
+use super::{
+    connect_error::{is_certificate_rejection, is_tls_failure},
+    server_error::ServerErrorKind,
+};
 
 /// Why an RPC failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -53,6 +56,15 @@ pub enum RpcError {
     /// The connection options are invalid.
     #[error("{0}")]
     InvalidConfig(String),
+}
+
+/// What a failure says about the keys that a command has read earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// No member can serve the request, so those keys are the best that is known.
+    Outage,
+    /// The credentials or the permissions are no longer sufficient to read them.
+    Denial,
 }
 
 /// Why a client cannot be created from the connection options.
@@ -136,6 +148,26 @@ impl RpcError {
             }
             _ => true,
         }
+    }
+
+    /// Returns `None` if the error is neither an outage nor a denial. That includes a server with an
+    /// untrusted certificate, which may belong to another cluster.
+    pub fn kind(&self) -> Option<FailureKind> {
+        if let RpcError::Timeout { attempts, .. } | RpcError::Unreachable { attempts } = self {
+            if attempts.iter().any(|(_, cause)| is_certificate_rejection(cause)) {
+                return Some(FailureKind::Denial);
+            }
+            if attempts.iter().any(|(_, cause)| is_tls_failure(cause)) {
+                return None;
+            }
+        }
+        if self.is_temporary() || self.is(ServerErrorKind::Corrupt) {
+            return Some(FailureKind::Outage);
+        }
+        let is_denial = matches!(self, RpcError::Login { .. })
+            || matches!(self.code(), Some(Code::PermissionDenied | Code::Unauthenticated))
+            || self.server_error().is_some_and(ServerErrorKind::is_denial);
+        is_denial.then_some(FailureKind::Denial)
     }
 
     /// Returns the most recent cause. Unlike `Display`, it never hides one behind a timeout.

@@ -18,4 +18,4 @@ mod status;
 pub mod tls;
 
 pub use connect_error::advice;
-pub use error::{ClientConfigError, RpcError};
+pub use error::{ClientConfigError, FailureKind, RpcError};

@@ -97,6 +97,11 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
 ];
 
 impl ServerErrorKind {
+    /// Whether the request lacks a user or a permission.
+    pub fn is_denial(self) -> bool {
+        matches!(self, ServerErrorKind::NoUser | ServerErrorKind::PermissionDenied)
+    }
+
     /// Parses a server's message, or its reason for ending a watch.
     pub fn parse(message: &str) -> Option<ServerErrorKind> {
         TEXTS.iter().find(|(text, _)| message.contains(text)).map(|(_, server_error)| *server_error)

@@ -47,6 +47,7 @@ pub(crate) fn age_in(metadata: &MetadataMap) -> Option<Duration> {
 pub struct Staleness {
     bound: Option<Duration>,
     state: Cell<State>,
+    last_age: Cell<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,12 +60,17 @@ enum State {
 
 impl Staleness {
     pub(crate) fn new(bound: Option<Duration>) -> Staleness {
-        Staleness { bound, state: Cell::new(State::Current) }
+        Staleness { bound, state: Cell::new(State::Current), last_age: Cell::default() }
     }
 
     /// Whether the latest data came from a member without a leader. It can be older than earlier data.
     pub fn is_stale(&self) -> bool {
         self.state.get() != State::Current
+    }
+
+    /// Returns the age that the latest response has reported; zero if it was current.
+    pub fn last_age(&self) -> Duration {
+        self.last_age.get()
     }
 
     /// Returns how to send a read, or `None` without `--max-stale`.
@@ -76,6 +82,7 @@ impl Staleness {
     /// Records a response, with its age if it is stale.
     pub(crate) fn served(&self, endpoint: &str, age: Option<Duration>) {
         let Some(bound) = self.bound else { return };
+        self.last_age.set(age.unwrap_or_default());
         let stale = |age| State::Stale(Instant::now() + bound.saturating_sub(age));
         match (self.state.replace(age.map_or(State::Current, stale)), age) {
             (State::Current, None) | (State::Stale(_), Some(_)) => {}

@@ -1,5 +1,6 @@
 //! Operations on keys that several commands share: ranges, folders, history, watches and locks.
 
+mod cache;
 pub(crate) mod changes;
 mod cursor;
 pub(crate) mod deletion;
@@ -13,6 +14,7 @@ pub mod lifetime;
 pub(crate) mod range;
 mod readable;
 pub mod revision_times;
+pub(crate) mod source;
 pub mod stale;
 pub(crate) mod transactions;
 pub(crate) mod watched_ranges;

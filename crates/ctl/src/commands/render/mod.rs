@@ -30,6 +30,7 @@ use tokio::time::sleep;
 use self::{reload::Reload, template::Template};
 use super::services::parse_prefix;
 use crate::keys::{
+    source::{CacheArgs, KeySource},
     stale::{StaleArgs, is_outdated},
     watched_ranges::WatchedRanges,
 };
@@ -49,6 +50,7 @@ const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 ///   keys("/app/")            all keys in a folder, each with .key, .name (relative) and .value
 ///   folder("/app/")          the same as nested maps: folder("/app/").db.port
 ///   service("web")           the instances of a service, each with .address, .weight and more
+///   services()               the names of all services
 ///   env("HOSTNAME")          an environment variable
 ///
 /// Values are strings; convert them with the filters `bool`, `int`, `float` and `from_json`.
@@ -79,6 +81,8 @@ pub struct RenderArgs {
     once: bool,
     #[command(flatten)]
     pub stale: StaleArgs,
+    #[command(flatten)]
+    cache: CacheArgs,
     /// The prefix of all services, as configured on the members
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_PREFIX)]
     #[arg(env = "CALLBOARD_SERVICES_PREFIX", value_parser = parse_prefix)]
@@ -103,11 +107,15 @@ impl RenderArgs {
 
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
     let template = Template::load(context, &args.template, &args.services_prefix)?;
+    if args.cache.cache.as_ref() == Some(&args.file) {
+        return Err(CommandError::arguments("--cache must differ from the file to write"));
+    }
+    let mut source = KeySource::new(context, &args.cache)?;
     let task = Box::pin(async {
         if args.is_stream() {
-            print(context, &args.file, &template).await
+            print(context, &mut source, &args.file, &template).await
         } else {
-            keep_current(context, &args, &template).await
+            keep_current(context, &mut source, &args, &template).await
         }
     });
     let usual = [Signal::INT, Signal::TERM];
@@ -120,8 +128,13 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     }
 }
 
-async fn print(context: &Context, device: &Path, template: &Template) -> Result<(), CommandError> {
-    let text = template.render(context).await?.text?;
+async fn print(
+    context: &Context,
+    source: &mut KeySource<'_>,
+    device: &Path,
+    template: &Template,
+) -> Result<(), CommandError> {
+    let text = source.read(async |reader| template.render(context, reader).await).await?.text?;
     if device == Path::new("-") {
         return context.output.write(text.as_bytes());
     }
@@ -131,6 +144,7 @@ async fn print(context: &Context, device: &Path, template: &Template) -> Result<
 
 async fn keep_current(
     context: &Context,
+    source: &mut KeySource<'_>,
     args: &RenderArgs,
     template: &Template,
 ) -> Result<(), CommandError> {
@@ -138,7 +152,8 @@ async fn keep_current(
     let (mut is_first, mut revision) = (true, 0);
     let mut ranges = WatchedRanges::default();
     loop {
-        let rendered = match ranges.during(template.render(context)).await {
+        let rendering = source.read(async |reader| template.render(context, reader).await);
+        let rendered = match ranges.during(rendering).await {
             Err(error) if !is_first => {
                 context.note_error(&error);
                 sleep(RETRY_DELAY).await;
@@ -151,7 +166,7 @@ async fn keep_current(
             continue;
         }
         revision = rendered.revision;
-        if !args.once {
+        if !args.once && !source.is_cached() {
             ranges.watch(context, rendered.requests, rendered.revision).await?;
         }
         let mut may_retry = false;
@@ -186,7 +201,7 @@ async fn keep_current(
             }
         };
         tokio::select! {
-            changed = ranges.changed() => if let Err(error) = changed {
+            changed = source.changed(&mut ranges) => if let Err(error) = changed {
                 context.note_error(&error);
                 sleep(RETRY_DELAY).await;
             },

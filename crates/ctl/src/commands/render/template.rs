@@ -17,13 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use callboard_client::{
-    context::Context,
-    error::CommandError,
-    input::encoding,
-    rpc::{
-        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-        server_error::ServerErrorKind,
-    },
+    context::Context, error::CommandError, input::encoding, rpc::api::etcdserverpb::RangeRequest,
 };
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
@@ -36,7 +30,7 @@ use super::{
 };
 use crate::{
     commands::services::note_unreadable_drains, documents::reader::suspect_character,
-    keys::range::Pages,
+    keys::source::RangeReader,
 };
 
 /// The stack size of the rendering thread, which matches that of a main thread.
@@ -100,8 +94,12 @@ impl Template {
         !self.unreadable_drains.borrow().is_empty()
     }
 
-    /// Renders the template with the current keys. Fails if they cannot be read.
-    pub async fn render(&self, context: &Context) -> Result<Rendered, CommandError> {
+    /// Renders the template with the keys of `reader`. Fails if they cannot be read.
+    pub async fn render(
+        &self,
+        context: &Context,
+        reader: &mut RangeReader<'_>,
+    ) -> Result<Rendered, CommandError> {
         let (sender, mut fetches) = mpsc::channel(1);
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
         functions::add_to(
@@ -118,30 +116,28 @@ impl Template {
         let renderer = thread::Builder::new().stack_size(STACK_BYTES).spawn(render);
         renderer.map_err(|error| CommandError::io("cannot start a thread", &error))?;
         let noted = self.unreadable_drains.take();
-        let (mut requests, mut revision) = (Vec::new(), 0);
+        let mut requests = Vec::new();
         loop {
             tokio::select! {
                 Some(Fetch { request, is_drains, reply }) = fetches.recv() => {
-                    let denied = Some(ServerErrorKind::PermissionDenied);
-                    match read(context, &request, &mut revision).await {
-                        Err(error) if is_drains && error.server_error == denied => {
-                            let is_new = self.unreadable_drains.borrow_mut().insert(request.key.clone());
-                            if is_new && !noted.contains(&request.key) {
-                                note_unreadable_drains(context, &request.key);
-                            }
-                            _ = reply.send(Vec::new());
+                    let keys = if is_drains {
+                        reader.read_if_permitted(&request).await?
+                    } else {
+                        Some(reader.read(&request).await?)
+                    };
+                    if keys.is_none() {
+                        let is_new = self.unreadable_drains.borrow_mut().insert(request.key.clone());
+                        if is_new && !noted.contains(&request.key) {
+                            note_unreadable_drains(context, &request.key);
                         }
-                        keys => {
-                            _ = reply.send(keys?);
-                            if !is_drains || !requests.contains(&request) {
-                                requests.push(request);
-                            }
-                        }
+                    } else if !requests.contains(&request) {
+                        requests.push(request);
                     }
+                    _ = reply.send(keys.unwrap_or_default());
                 }
                 text = &mut rendered => {
                     let text = text.expect("the rendering thread does not panic");
-                    return Ok(Rendered { text, requests, revision });
+                    return Ok(Rendered { text, requests, revision: reader.revision() });
                 }
             }
         }
@@ -181,23 +177,6 @@ fn load_included(directory: &Path, name: &str) -> Result<Option<String>, Error> 
     };
     let text = encoding::decode(&bytes).map_err(|error| failed(format!("{name}, {error}")))?;
     Ok(Some(text.into_owned()))
-}
-
-/// Reads keys at `revision`. If it is 0, reads at the current revision and sets `revision` to it.
-async fn read(
-    context: &Context,
-    request: &RangeRequest,
-    revision: &mut i64,
-) -> Result<Vec<KeyValue>, CommandError> {
-    let request = RangeRequest { revision: *revision, ..request.clone() };
-    let (mut pages, mut keys) = (Pages::new(context, request), Vec::new());
-    while let Some(page) = pages.next().await? {
-        if *revision == 0 {
-            *revision = page.header.map_or(0, |header| header.revision);
-        }
-        keys.extend(page.kvs);
-    }
-    Ok(keys)
 }
 
 /// Formats an error with its location, which may be in an included template.

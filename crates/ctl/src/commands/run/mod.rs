@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use self::variables::Variables;
 use crate::keys::{
     folders::{folder_prefix, missing, range_of},
-    range::Pages,
+    source::{CacheArgs, KeySource},
     stale::{StaleArgs, is_outdated},
     watched_ranges::WatchedRanges,
 };
@@ -52,6 +52,8 @@ pub struct RunArgs {
     stop_timeout: Duration,
     #[command(flatten)]
     pub stale: StaleArgs,
+    #[command(flatten)]
+    cache: CacheArgs,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -60,7 +62,8 @@ pub struct RunArgs {
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     let name = to_bytes(&args.folder);
     let folder = folder_prefix(&name);
-    let (keys, revision) = read(context, &folder).await?;
+    let mut source = KeySource::new(context, &args.cache)?;
+    let (keys, revision) = read(&mut source, &folder).await?;
     if keys.is_empty() {
         return Err(missing(context, &folder).await);
     }
@@ -73,20 +76,15 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
         let error = callboard_client::system::huge_pages::with_original_setting(|| program.exec());
         return Err(start_failed(&args.command[0], &error));
     }
-    supervise(context, &folder, &args, variables, revision).await
+    supervise(context, &mut source, &folder, &args, variables, revision).await
 }
 
 /// Reads the keys in a folder and returns them with their revision.
-async fn read(context: &Context, folder: &Bytes) -> Result<(Vec<KeyValue>, i64), CommandError> {
-    let (mut pages, mut keys, mut revision) =
-        (Pages::new(context, range_of(folder)), Vec::new(), 0);
-    while let Some(page) = pages.next().await? {
-        if revision == 0 {
-            revision = page.header.map_or(0, |header| header.revision);
-        }
-        keys.extend(page.kvs);
-    }
-    Ok((keys, revision))
+async fn read(
+    source: &mut KeySource<'_>,
+    folder: &Bytes,
+) -> Result<(Vec<KeyValue>, i64), CommandError> {
+    source.read(async |reader| Ok((reader.read(&range_of(folder)).await?, reader.revision()))).await
 }
 
 fn command(words: &[OsString], variables: &Variables) -> Command {
@@ -98,6 +96,7 @@ fn command(words: &[OsString], variables: &Variables) -> Command {
 /// Runs the program as a subprocess, and restarts it if requested.
 async fn supervise(
     context: &Context,
+    source: &mut KeySource<'_>,
     folder: &Bytes,
     args: &RunArgs,
     mut variables: Variables,
@@ -111,7 +110,7 @@ async fn supervise(
             .map_err(|error| start_failed(name, &error))?;
         variables = tokio::select! {
             status = program.supervise(&mut signals, args.stop_timeout) => return exit_with(status),
-            changed = next_variables(context, folder, &variables, &mut revision, &mut ranges),
+            changed = next_variables(context, source, folder, &variables, &mut revision, &mut ranges),
                 if args.restart => changed,
         };
         // A change must not bring back a program that is already shutting down.
@@ -143,6 +142,7 @@ async fn supervise(
 /// Waits until the variables change.
 async fn next_variables<'a>(
     context: &'a Context,
+    source: &mut KeySource<'_>,
     folder: &Bytes,
     before: &Variables,
     revision: &mut i64,
@@ -153,10 +153,12 @@ async fn next_variables<'a>(
         let changed = async {
             // After a failure, a change may already have been reported.
             if !has_failed {
-                ranges.watch(context, vec![range_of(folder)], *revision).await?;
-                ranges.changed().await?;
+                if !source.is_cached() {
+                    ranges.watch(context, vec![range_of(folder)], *revision).await?;
+                }
+                source.changed(ranges).await?;
             }
-            ranges.during(read(context, folder)).await
+            ranges.during(read(source, folder)).await
         };
         let changed = changed.await;
         has_failed = changed.is_err();

@@ -1,0 +1,267 @@
+//! Gives `run` and `render` their keys: from the cluster or, with `--cache`, from a file until a
+//! member can serve them.
+
+use std::{fmt::Display, future::pending, mem, path::PathBuf, time::Duration};
+
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    output::shown,
+    rpc::{
+        FailureKind,
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        server_error::ServerErrorKind,
+    },
+};
+use callboard_common::go_values::format_duration;
+use tokio::time::{sleep, timeout};
+
+use crate::keys::{
+    cache::{CacheFile, CachedKeys, CachedRange},
+    range::Pages,
+    watched_ranges::WatchedRanges,
+};
+
+/// The shortest time between two reads that no change has caused.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often unchanged keys are confirmed, unless `--max-stale` is short.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
+
+#[derive(clap::Args, Debug)]
+pub struct CacheArgs {
+    /// Keep the keys in this private file, and start from it if no member can serve them and it is
+    /// within --max-stale. Give each command a separate file
+    #[arg(long, value_name = "FILE", requires = "max_stale")]
+    pub cache: Option<PathBuf>,
+}
+
+/// Reads ranges at one revision, either all from the cluster or all from the cache.
+pub struct RangeReader<'a> {
+    context: &'a Context,
+    record: CachedKeys,
+    is_cached: bool,
+}
+
+impl RangeReader<'_> {
+    /// Returns the revision of the keys, or 0 if none have been read.
+    pub fn revision(&self) -> i64 {
+        self.record.revision
+    }
+
+    pub async fn read(&mut self, request: &RangeRequest) -> Result<Vec<KeyValue>, CommandError> {
+        if let Some(range) = self.recorded(request).filter(|range| !range.is_denied) {
+            return Ok(range.keys.clone());
+        }
+        if self.is_cached {
+            return Err(CommandError::failure(format!("it does not have {}", shown(&request.key))));
+        }
+        let (context, record) = (self.context, &mut self.record);
+        let pinned = RangeRequest { revision: record.revision, ..request.clone() };
+        let (mut pages, mut keys) = (Pages::new(context, pinned), Vec::new());
+        while let Some(page) = pages.next().await? {
+            if record.revision == 0 {
+                let header = page.header.unwrap_or_default();
+                (record.revision, record.cluster_id) = (header.revision, header.cluster_id);
+                record.stale_seconds = context.client().await?.staleness.last_age().as_secs();
+            }
+            keys.extend(page.kvs);
+        }
+        self.add(request, keys.clone(), false);
+        Ok(keys)
+    }
+
+    /// Like [`read`](Self::read), but returns `None` if the user lacks the permission.
+    pub async fn read_if_permitted(
+        &mut self,
+        request: &RangeRequest,
+    ) -> Result<Option<Vec<KeyValue>>, CommandError> {
+        if self.recorded(request).is_some_and(|range| range.is_denied) {
+            return Ok(None);
+        }
+        match self.read(request).await {
+            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                self.add(request, Vec::new(), true);
+                Ok(None)
+            }
+            keys => keys.map(Some),
+        }
+    }
+
+    fn recorded(&self, request: &RangeRequest) -> Option<&CachedRange> {
+        let mut ranges = self.record.ranges.iter();
+        ranges.find(|range| range.key == request.key && range.range_end == request.range_end)
+    }
+
+    fn add(&mut self, request: &RangeRequest, keys: Vec<KeyValue>, is_denied: bool) {
+        let (key, range_end) = (request.key.clone(), request.range_end.clone());
+        self.record.ranges.push(CachedRange { key, range_end, keys, is_denied });
+    }
+}
+
+/// Where a command's keys have come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Cached,
+    /// A member has served or denied the keys, so this process no longer reads the cache.
+    Connected,
+}
+
+/// Reads a command's keys, and maintains its cache.
+pub struct KeySource<'a> {
+    context: &'a Context,
+    cache: Option<CacheFile>,
+    phase: Phase,
+    /// The result of the last read.
+    ranges: Vec<CachedRange>,
+    /// The last problem with the cache, which is not reported again.
+    last_warning: Option<&'static str>,
+}
+
+impl<'a> KeySource<'a> {
+    pub fn new(context: &'a Context, args: &CacheArgs) -> Result<KeySource<'a>, CommandError> {
+        let cache = args.cache.as_ref().map(|path| CacheFile::new(path, &context.global));
+        let (cache, phase) = (cache.transpose()?, Phase::Starting);
+        Ok(KeySource { context, cache, phase, ranges: Vec::new(), last_warning: None })
+    }
+
+    /// Whether the last keys came from the cache. Their revision is then no start for a watch.
+    pub fn is_cached(&self) -> bool {
+        self.phase == Phase::Cached
+    }
+
+    /// Runs `work` on the cluster's keys. If no member can serve them, runs it again on the cache.
+    pub async fn read<T>(
+        &mut self,
+        work: impl AsyncFn(&mut RangeReader<'a>) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        let mut reader = self.cluster_reader();
+        let error = match Box::pin(work(&mut reader)).await {
+            Ok(result) => {
+                if mem::replace(&mut self.phase, Phase::Connected) == Phase::Cached {
+                    self.context.note("a member serves the keys again; no longer using the cache");
+                }
+                self.save(reader.record);
+                return Ok(result);
+            }
+            Err(error) => error,
+        };
+        self.check_denial(&error);
+        let may_use = error.kind == Some(FailureKind::Outage) && self.phase != Phase::Connected;
+        let Some(cache) = self.cache.as_ref().filter(|_| may_use) else { return Err(error) };
+        let path = cache.path.display();
+        let unusable =
+            |cause: &dyn Display| error.with_hint(format!("cannot use the cache {path}: {cause}"));
+        let (record, age) = match cache.load() {
+            Ok(loaded) => loaded,
+            Err(cause) => return Err(unusable(&cause)),
+        };
+        let mut reader = RangeReader { context: self.context, record, is_cached: true };
+        let result = Box::pin(work(&mut reader)).await.map_err(|cause| unusable(&cause))?;
+        if mem::replace(&mut self.phase, Phase::Cached) == Phase::Starting {
+            self.context.note(format_args!(
+                "no member can serve the keys; using the cache {path}, which was current {} ago",
+                format_duration(age)
+            ));
+        }
+        self.ranges = reader.record.ranges;
+        Ok(result)
+    }
+
+    /// Waits until the keys should be read again: after a change or, if they came from the cache,
+    /// once a member responds.
+    pub async fn changed(&mut self, watched: &mut WatchedRanges<'_>) -> Result<(), CommandError> {
+        if self.is_cached() {
+            Box::pin(self.wait_for_member()).await;
+            return Ok(());
+        }
+        let result = tokio::select! {
+            result = watched.changed() => result,
+            result = Box::pin(self.keep_fresh()) => result,
+        };
+        result.inspect_err(|error| self.check_denial(error))
+    }
+
+    async fn wait_for_member(&mut self) {
+        let mut has_warned = false;
+        loop {
+            sleep(RETRY_DELAY).await;
+            if !self.refresh().await.is_err_and(|error| error.kind == Some(FailureKind::Outage)) {
+                return;
+            }
+            if !has_warned && let Some(Err(cause)) = self.cache.as_ref().map(CacheFile::load) {
+                self.warn("still running with the keys from", &cause);
+                has_warned = true;
+            }
+        }
+    }
+
+    /// Confirms the cache from time to time, so that keys that never change do not expire from it.
+    async fn keep_fresh(&mut self) -> Result<(), CommandError> {
+        let Some(cache) = &self.cache else { return pending().await };
+        let interval = (cache.max_stale / 10).min(REFRESH_INTERVAL).saturating_sub(RETRY_DELAY);
+        let client = self.context.client().await?;
+        loop {
+            // A watch retries after this denial, instead of returning it.
+            if timeout(interval, client.certificate_rejected()).await.is_ok() {
+                self.discard();
+            }
+            sleep(RETRY_DELAY).await;
+            _ = self.refresh().await; // the watches report failures
+        }
+    }
+
+    /// Reads the last ranges from the cluster into the cache.
+    async fn refresh(&mut self) -> Result<(), CommandError> {
+        let mut reader = self.cluster_reader();
+        for CachedRange { key, range_end, is_denied, .. } in self.ranges.clone() {
+            let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+            let result = if is_denied {
+                reader.read_if_permitted(&request).await.map(drop)
+            } else {
+                reader.read(&request).await.map(drop)
+            };
+            result.inspect_err(|error| self.check_denial(error))?;
+        }
+        self.save(reader.record);
+        Ok(())
+    }
+
+    fn cluster_reader(&self) -> RangeReader<'a> {
+        let record = self.cache.as_ref().map(CacheFile::start_record).unwrap_or_default();
+        RangeReader { context: self.context, record, is_cached: false }
+    }
+
+    /// Writes the cache. A failure is only a warning, because the command has its keys.
+    fn save(&mut self, record: CachedKeys) {
+        let Some(cache) = self.cache.as_ref().filter(|_| record.revision > 0) else { return };
+        match cache.save(&record) {
+            Ok(()) => self.last_warning = None,
+            Err(cause) => self.warn("cannot write", &cause),
+        }
+        self.ranges = record.ranges;
+    }
+
+    fn check_denial(&mut self, error: &CommandError) {
+        if error.kind == Some(FailureKind::Denial) {
+            self.discard();
+        }
+    }
+
+    fn discard(&mut self) {
+        self.phase = Phase::Connected;
+        match self.cache.as_ref().map(CacheFile::discard) {
+            Some(Ok(true)) => self.warn("removed", &"access was denied"),
+            Some(Err(cause)) => self.warn("cannot remove", &cause),
+            Some(Ok(false)) | None => {}
+        }
+    }
+
+    fn warn(&mut self, action: &'static str, cause: &dyn Display) {
+        if let Some(cache) = &self.cache
+            && self.last_warning.replace(action) != Some(action)
+        {
+            self.context.note(format_args!("{action} the cache {}: {cause}", cache.path.display()));
+        }
+    }
+}
