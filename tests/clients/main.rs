@@ -4,7 +4,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use test_support::{etcd, process::free_addr, programs};
+use test_support::{etcd, matrix, process::free_addr, programs};
 
 /// How many events run concurrently. An event mostly waits for a TTL to pass.
 const CLUSTERS: usize = 4;
@@ -54,4 +54,17 @@ fn clients_keep_working_through_events() {
 #[test]
 fn manual_matches_the_expectations() {
     assert!(script("manual.py").status().unwrap().success(), "a table is outdated; see the output");
+}
+
+#[test]
+fn applications_work_with_a_generated_client_and_through_proxies() {
+    let mut command = script("applications.py");
+    command.args((0..2).map(|_| free_addr().port().to_string()));
+    for program in
+        matrix::few_or_all(&["nginx", "haproxy"][..], &["nginx", "haproxy", "varnishd", "apache2"])
+    {
+        command.env(program.to_uppercase(), programs::require(program));
+    }
+    let status = command.env("CLIENTS_SERVER", programs::callboard()).status();
+    assert!(status.unwrap().success(), "see the output");
 }

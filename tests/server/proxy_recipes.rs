@@ -82,7 +82,7 @@ fn reads_are_repeated_and_writes_are_not() {
     let member = FakeEndpoint::new();
     for proxy in Proxy::both([member.addr(); 3]) {
         for (fail, expected) in [(time_out as fn(ReceivedRequest), 503), (drop, 502)] {
-            for (method, body) in [("PUT", "x"), ("DELETE", ""), ("POST", "x")] {
+            for (method, body) in [("PUT", "x"), ("PATCH", "x"), ("DELETE", ""), ("POST", "x")] {
                 let request = Request::new(method, "/kv/k").body(body);
                 let status = proxy.status(&request, || fail(member.next()));
                 assert_eq!(status, expected, "{} {method}", proxy.program);
