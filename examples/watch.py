@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Prints the keys under a prefix, and then each change. Usage: watch.py [URL[,URL...] [PREFIX]]
+"""Prints the keys under a prefix, and then their changes. Usage: watch.py [URL[,URL...] [PREFIX]]
 
-Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT and _KEY.
+Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY and _MAX_STALE.
 """
 
 import json
@@ -14,22 +14,18 @@ from http.client import HTTPException
 from itertools import cycle
 from os import getenv
 from urllib.error import HTTPError
-from urllib.parse import quote, unquote
+from urllib.parse import unquote, urlencode
 from urllib.request import Request, urlopen
 
 servers = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:2379"
 prefix = sys.argv[2] if len(sys.argv) > 2 else "/app/"
-keys = f"key={quote(prefix)}&prefix&values=text"
-values = {}  # by percent-encoded key
 
 
-def update(key, value):
-    """Handles a change. The value of a deleted key is None."""
-    if value is None:
-        values.pop(key, None)
+def update(old, new):
+    """Handles a new state of the folder. Both arguments map percent-encoded keys to values."""
+    for key in sorted(old.keys() - new.keys()):
         print("delete", unquote(key))
-    elif values.get(key) != value:
-        values[key] = value
+    for key, value in sorted(new.items() - old.items()):
         print("put", unquote(key), value)
 
 
@@ -39,66 +35,55 @@ def value_of(item):
     return json.dumps(item["value"], ensure_ascii=False)
 
 
-def connect(server):
-    """Returns a function that sends a query to this server."""
+def tls_context():
+    tls = ssl.create_default_context(cafile=getenv("CALLBOARD_CACERT"))
+    if getenv("CALLBOARD_CERT"):
+        tls.load_cert_chain(getenv("CALLBOARD_CERT"), getenv("CALLBOARD_KEY") or None)
+    return tls
+
+
+def get(server, tls, query, headers):
     # The login is taken out of the URL, which error messages can quote.
     scheme, login, address = re.match(r"(\w+://|)(?:(.*)@)?(.*)", server).groups("")
     variables = filter(None, [getenv("CALLBOARD_USER"), getenv("CALLBOARD_PASSWORD")])
     login = unquote(login) or ":".join(variables)
-    tls = ssl.create_default_context(cafile=getenv("CALLBOARD_CACERT"))
-    if getenv("CALLBOARD_CERT"):
-        tls.load_cert_chain(getenv("CALLBOARD_CERT"), getenv("CALLBOARD_KEY") or None)
-
-    def get(query):
-        request = Request(f"{scheme}{address.rstrip('/')}/kv?{query}")
-        if login:
-            request.add_unredirected_header("Authorization", b"Basic " + b64encode(login.encode()))
-        return urlopen(request, timeout=40, context=tls)
-
-    return get
-
-
-def list_keys(get):
-    """Returns the current revision, and the changes that bring `values` up to date."""
-    changes = dict.fromkeys(values)  # a key that is not listed has been deleted
-    query = keys
-    while query:
-        with get(query) as response:
-            page = json.load(response)
-        changes.update((item["key"], value_of(item)) for item in page["keys"])
-        query = page.get("next", "").partition("?")[2]
-    return page["revision"], changes.items()
-
-
-def poll(get, since, limit="&limit=1000"):
-    """Waits for changes after `since`, and returns the next `since` and the changes in order."""
+    request = Request(f"{scheme}{address.rstrip('/')}/kv?{urlencode(query)}", headers=headers)
+    if login:
+        request.add_unredirected_header("Authorization", b"Basic " + b64encode(login.encode()))
     try:
-        with get(f"{keys}&wait&timeout=30s{limit}&since={since}") as response:
-            events = [] if response.status == 204 else json.load(response)["events"]
-    except HTTPError as error:
-        if error.code == 400 and limit:  # Callboard 0.5.0
-            return poll(get, since, limit="")
-        raise
-    changes = [(it["key"], value_of(it) if it["type"] == "put" else None) for it in events]
-    return response.headers["Callboard-Revision"], changes
+        return urlopen(request, timeout=40, context=tls)
+    except HTTPError as response:
+        return response
 
 
 def watch():
-    """Yields the changes, and moves to the next server after an error."""
-    revision = None
+    """Yields each state of the folder, and moves to the next server after an error."""
+    tag = '"0"'
     for server in cycle(re.split(r",(?=https?://)", servers)):
         try:
-            get = connect(server)
+            tls = tls_context()
             while True:
-                revision, changes = list_keys(get) if revision is None else poll(get, revision)
-                yield from changes
+                query = {"key": prefix, "prefix": 1, "values": "text", "wait": 1, "timeout": "30s"}
+                if tag == '"0"':  # at startup, old keys are better than none
+                    query["max_stale"] = getenv("CALLBOARD_MAX_STALE") or "24h"
+                response = get(server, tls, {**query, "tag": tag}, {})
+                if response.code == 400:  # Callboard 0.6.0
+                    response = get(server, tls, query, {"If-None-Match": tag})
+                if response.code == 200:
+                    age = response.headers["Callboard-Stale"]
+                    if age:
+                        print(f"the keys were current {age} seconds ago", file=sys.stderr)
+                    yield {item["key"]: value_of(item) for item in json.load(response)["keys"]}
+                    tag = response.headers["ETag"]
+                elif response.code not in (204, 304):
+                    raise ValueError(f"{response.code} {response.read().decode().strip()}")
         except (OSError, HTTPException, ValueError, KeyError) as error:
-            if isinstance(error, HTTPError) and error.code == 410:  # compacted or restored
-                revision = None
             print(f"{error}; retrying", file=sys.stderr)
             time.sleep(1)
 
 
 sys.stdout.reconfigure(encoding="utf-8", line_buffering=True)
-for key, value in watch():
-    update(key, value)
+values = {}
+for folder in watch():
+    update(values, folder)
+    values = folder

@@ -87,26 +87,38 @@ fn the_page_pauses_and_changes_the_server_after_every_error() {
     let page = browser.open(&page_url(&endpoints));
     page.allow_problem("network: ");
     let mut first = next_get(&servers[0]);
+    assert!(first.line().contains("max_stale=24h"));
     for status in ["410 Gone", "503 Service Unavailable", "200 OK"] {
-        assert_eq!(first.header("If-None-Match"), Some("\"0\""));
+        assert!(first.line().ends_with("tag=%220%22"));
         respond(first, "200 OK\r\nETag: W/\"a\"", r#"{"revision":5,"keys":[]}"#);
-        respond(next_get(&servers[0]), "304 Not Modified\r\nETag: W/\"a\"", "");
+        respond(next_get(&servers[0]), "204 No Content\r\nETag: W/\"a\"", "");
         let (request, start) = (next_get(&servers[0]), now());
-        assert_eq!(request.header("If-None-Match"), Some("W/\"a\""));
+        assert!(request.line().ends_with("timeout=30s&tag=W%2F%22a%22"));
         respond(request, status, "");
         servers.reverse();
         first = next_get(&servers[0]);
         assert!(now() - start > Duration::from_millis(900), "{status}");
     }
 
-    // Status 400 comes from Callboard 0.5.0, or for a folder that is too large.
+    // Callboard 0.6.0 does not have the parameter.
     respond(first, "400 Bad Request", "");
-    for (key, next) in [("a", Some("/kv?second")), ("b", None)] {
-        let list = json!({"revision": 7, "keys": [{"key": key, "value": ""}], "next": next});
-        respond(next_get(&servers[0]), "200 OK", &list.to_string());
+    let request = next_get(&servers[0]);
+    assert_eq!(request.header("If-None-Match"), Some("\"0\""));
+    respond(request, "200 OK\r\nCallboard-Stale: 9", r#"{"revision":7,"keys":[]}"#);
+    page.wait_text("at revision 7, current 9 seconds ago");
+}
+
+#[test]
+fn the_documented_script_discards_an_interrupted_list() {
+    let (browser, member) = (Browser::shared(), FakeEndpoint::new());
+    let page = browser.open(&page_url(&free_addr().to_string()));
+    page.allow_problem("network: ");
+    page.eval(&documented("new EventSource").replace("127.0.0.1:2379", &member.addr().to_string()));
+    let put = |key: &str| format!("event: put\ndata: {}\n\n", json!({"key": key, "value": ""}));
+    for events in [put("deleted"), put("kept") + "event: synced\nid: 5\ndata: {}\n\n"] {
+        respond(next_get(&member), "200 OK\r\nContent-Type: text/event-stream", &events);
     }
-    wait_for_keys(&page, &[r#"a """#, r#"b """#]);
-    assert!(next_get(&servers[0]).line().ends_with("since=7"));
+    page.wait_until("[...keys.keys()].join() === 'kept'");
 }
 
 #[test]

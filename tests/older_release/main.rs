@@ -3,7 +3,6 @@
 
 #[path = "../mixed_versions/commands.rs"]
 mod commands;
-mod examples;
 mod folders;
 mod replicas;
 

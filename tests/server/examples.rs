@@ -10,26 +10,32 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use test_support::{
     certs::{CertificateSpec, TestCa, VALID},
     clock::{now, poll},
+    cluster::Cluster,
     fake::FakeEndpoint,
     http::{Request, Response, escape},
     process::{Process, WAIT, free_addr},
-    programs::{previous_release, require},
+    programs::{previous_release, require, require_built},
     recipes::documented,
     server::Server,
 };
 
+const RUST: &str = "watch.rs";
 const PREFIX: &str = "/ä +&/";
 
 /// Has characters that are special in a URL, in a list of URLs, and in the shell.
 const PASSWORD: &str = r#"s3cret ,:@/#?"\n$ä s3cret"#;
 
 fn command(file: &str, urls: &str) -> Command {
-    let mut command = Command::new(path::absolute(format!("examples/{file}")).unwrap());
+    let mut command = Command::new(match file {
+        RUST => require_built("examples", "debug/examples/watch"),
+        _ => path::absolute(format!("examples/{file}")).unwrap(),
+    });
     command.args([urls, PREFIX]).env("no_proxy", "*").process_group(0).stderr(Stdio::null());
     command
 }
@@ -61,7 +67,7 @@ fn expect(watcher: &Process, lines: impl IntoIterator<Item: Into<String>>) {
 
 fn follows_changes(file: &str) {
     let mut server = Server::start(&["--max-txn-ops=1001"]);
-    // The listing has two pages.
+    // This is more than the default page of a list.
     let keys = (0..1001).map(|number| STANDARD.encode(format!("{PREFIX}n{number}")));
     let puts: Vec<_> = keys.map(|key| json!({"request_put": {"key": key}})).collect();
     send(&server, "POST", "/v3/kv/txn", json!({"success": puts}).to_string());
@@ -81,14 +87,13 @@ fn follows_changes(file: &str) {
     send(&server, "DELETE", &(target("n100") + "&prefix"), "");
     expect(&watcher, ["delete n100", "delete n1000"]);
 
-    // No change is lost in a graceful restart.
+    // The watcher outlasts a graceful restart.
     server.terminate();
     server.restart();
     for value in ["1", "2"] {
         send(&server, "PUT", &target("é"), value);
+        expect(&watcher, [format!("put é \"{value}\"")]);
     }
-    expect(&watcher, [r#"put é "1""#]);
-    expect(&watcher, [r#"put é "2""#]);
 
     // After a crash, the changes are compacted before the watcher can request them.
     let group = Pid::from_raw(watcher.pid().try_into().unwrap()).unwrap();
@@ -108,23 +113,21 @@ fn follows_changes(file: &str) {
 fn pauses_after_every_error(file: &str) {
     let endpoint = FakeEndpoint::new();
     let _watcher = start(file, endpoint.addr());
-    endpoint.next().respond("200 OK", r#"{"revision":5,"keys":[]}"#);
-    endpoint.next().respond("204 No Content\r\nCallboard-Revision: 7", "");
+    endpoint.next().respond("200 OK\r\nETag: first", r#"{"revision":5,"keys":[]}"#);
+    endpoint.next().respond("204 No Content", "");
     let mut request = endpoint.next();
-    for (status, body, is_polling) in [
-        ("503 Service Unavailable", "no leader", true),
-        ("200 OK", "", true),
-        ("200 OK", r#"{"revision":8,"events":["#, true),
-        ("410 Gone", "compacted", false),
-        ("410 Gone", "compacted", false),
-        ("401 Unauthorized", "", false),
-        ("200 OK", "<html>", false),
+    for (status, body) in [
+        ("503 Service Unavailable", "no leader"),
+        ("200 OK\r\nETag: lost", ""),
+        ("200 OK\r\nETag: lost", r#"{"revision":8,"keys":["#),
+        ("401 Unauthorized", ""),
+        ("200 OK", "<html>"),
     ] {
         let start = now();
         request.respond(status, body);
         request = endpoint.next();
         assert!(now() - start > Duration::from_millis(900), "{status} {body}");
-        assert_eq!(request.line().ends_with("since=7"), is_polling, "{}", request.line());
+        assert!(request.line().ends_with("tag=first"), "{}", request.line());
     }
 }
 
@@ -138,32 +141,30 @@ fn survives_a_connection_that_closes_before_the_request(file: &str) {
 fn continues_on_the_next_server(file: &str) {
     let [first, second] = [FakeEndpoint::new(), FakeEndpoint::new()];
     let urls = format!("http://{},http://{}/", first.addr(), second.addr());
-    let watcher = Process::spawn_piped(&mut command(file, &urls));
-    let next_poll = |endpoint: &FakeEndpoint, since: &str, has_limit: bool| {
+    let _watcher = Process::spawn_piped(command(file, &urls).env("CALLBOARD_MAX_STALE", "5m"));
+    let request = first.next();
+    assert!(request.line().contains("max_stale=5m"), "{}", request.line());
+    request.respond("200 OK\r\nETag: first", r#"{"revision":5,"keys":[]}"#);
+    // A watcher that has keys must leave a stale member.
+    for endpoint in [&first, &second, &first] {
         let request = endpoint.next();
         let line = request.line();
-        assert!(line.starts_with("GET /kv?") && line.ends_with(since), "{line}");
-        assert_eq!(line.contains("limit="), has_limit, "{line}");
-        assert_eq!(request.header("Authorization"), None);
-        request
-    };
-    first.next().respond("200 OK", r#"{"revision":5,"keys":[]}"#);
-    next_poll(&first, "since=5", true).respond("503 Service Unavailable", "no leader");
-
-    // A batch can change a key several times.
-    let put = json!({"type": "put", "key": "k", "value": "1"});
-    let events = json!([put, {"type": "delete", "key": "k"}, put]);
-    let batch = json!({"revision": 8, "events": events, "more": false}).to_string();
-    next_poll(&second, "since=5", true).respond("200 OK\r\nCallboard-Revision: 8", &batch);
-    for line in [r#"put k "1""#, "delete k", r#"put k "1""#] {
-        expect(&watcher, [line]);
+        assert!(line.starts_with("GET /kv?") && line.ends_with("tag=first"), "{line}");
+        assert!(!line.contains("max_stale") && request.header("Authorization").is_none());
+        request.respond("503 Service Unavailable", "no leader");
     }
+}
 
-    // Callboard 0.5.0 rejects `limit`, but may be upgraded at any time.
-    next_poll(&second, "since=8", true).respond("400 Bad Request", "");
-    next_poll(&second, "since=8", false).respond("204 No Content\r\nCallboard-Revision: 9", "");
-    drop(next_poll(&second, "since=9", true));
-    next_poll(&first, "since=9", true);
+fn starts_without_a_quorum(file: &str) {
+    let mut members = Cluster::start(2, &[]).into_members();
+    send(&members[0], "PUT", &target("k"), "x");
+    send(&members[0], "GET", &target("k"), "");
+    members[1].kill();
+    let mut command = command(file, &format!("http://{}", members[0].client_addr()));
+    let watcher = Process::spawn_logged(&mut command, members[0].dir().join("watcher.log"));
+    poll(WAIT, || watcher.log().find("put "));
+    let log = watcher.log();
+    assert!(log.contains("seconds ago") && log.contains(r#"k "x""#), "{log}");
 }
 
 fn follows_the_previous_release(file: &str) {
@@ -201,7 +202,11 @@ fn logs_in(file: &str) {
     let cases: [(String, &[_], &str); 10] = [
         (format!("http://{plain}"), &[("USER", "root"), ("PASSWORD", PASSWORD)], "put "),
         (format!("http://{plain}"), &[("USER", &login)], "put "),
-        (format!("http://root:{}@{plain}", escape(PASSWORD).replace('+', "%20")), &[], "put "),
+        (
+            format!("http://root:{}@{plain}", utf8_percent_encode(PASSWORD, NON_ALPHANUMERIC)),
+            &[],
+            "put ",
+        ),
         (format!("http://{login}@{plain}"), &[], "put "),
         (format!("https://{tls}"), &certificate, "put "),
         (format!("https://{tls}"), &certificate[..2], "retrying"),
@@ -211,6 +216,9 @@ fn logs_in(file: &str) {
         (format!("{login}@{}", free_addr()), &[], "retrying"),
     ];
     for (index, (url, variables, expected)) in cases.into_iter().enumerate() {
+        if file == RUST && url.contains(PASSWORD) {
+            continue; // its URL parser requires percent-encoding
+        }
         let mut command = command(file, &url);
         command.envs(variables.iter().map(|(name, value)| (format!("CALLBOARD_{name}"), value)));
         let log = dir.path().join(format!("log-{index}"));
@@ -228,7 +236,10 @@ fn check(file: &str, programs: &[&str]) {
     follows_changes(file);
     pauses_after_every_error(file);
     continues_on_the_next_server(file);
-    follows_the_previous_release(file);
+    starts_without_a_quorum(file);
+    if file != RUST {
+        follows_the_previous_release(file);
+    }
     logs_in(file);
     survives_a_connection_that_closes_before_the_request(file);
 }
@@ -249,10 +260,15 @@ fn the_node_watcher_keeps_watching() {
 }
 
 #[test]
+fn the_rust_watcher_keeps_watching() {
+    check(RUST, &[]);
+}
+
+#[test]
 fn the_documented_folder_loop_prints_each_state() {
     require("curl");
     let server = Server::start(&[]);
-    let script = documented(r#"tag='"0"'"#).replace("127.0.0.1:2379", &server.endpoint());
+    let script = documented("tag=0\n").replace("127.0.0.1:2379", &server.endpoint());
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).current_dir(server.dir()).process_group(0);
     let shell = Process::spawn_piped(&mut shell);
