@@ -4,12 +4,15 @@
 use actix_http::header::{self, HeaderMap, HeaderName};
 
 use super::{RestError, folder::FolderTag};
-use crate::http::{
-    caching,
-    v3::pb::etcdserverpb::{
-        Compare,
-        compare::{CompareResult, CompareTarget, TargetUnion},
+use crate::{
+    http::{
+        caching, stale,
+        v3::pb::etcdserverpb::{
+            Compare,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+        },
     },
+    types::Revision,
 };
 
 /// A revision that matches no key. Represents tags that are not revisions.
@@ -25,6 +28,8 @@ pub struct Conditions {
     if_none_match: Option<EntityTags>,
     /// The tags of folders in `If-None-Match`.
     pub(super) folder_tags: Vec<FolderTag>,
+    /// The revision at which the client has seen that the key does not exist, from `tag=0@REVISION`.
+    pub(super) absent_at: Option<Revision>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,14 +57,17 @@ impl Conditions {
             if_match: parse_tags(headers, &header::IF_MATCH, false)?,
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
             folder_tags: folder_tags(headers),
+            absent_at: None,
         })
     }
 
     /// Replaces `If-None-Match` with the parameter `tag`, if there is one.
     pub(super) fn with_tag(mut self, tag: Option<&str>) -> Conditions {
-        if let Some(tag) = tag.map(|tag| caching::bare_tag(tag).as_bytes()) {
-            self.if_none_match = Some(EntityTags::Revisions(vec![revision(tag)]));
-            self.folder_tags = FolderTag::parse(tag).into_iter().collect();
+        if let Some(tag) = tag.map(caching::bare_tag) {
+            self.absent_at = stale::split_tag(tag).1.filter(|_| tag.starts_with("0@"));
+            let known = if self.absent_at.is_some() { ABSENT } else { revision(tag.as_bytes()) };
+            self.if_none_match = Some(EntityTags::Revisions(vec![known]));
+            self.folder_tags = FolderTag::parse(tag.as_bytes()).into_iter().collect();
         }
         self
     }

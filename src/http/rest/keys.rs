@@ -269,8 +269,8 @@ fn set_key_headers(response: &mut ApiResponse, key: &Fields<'_>) {
 }
 
 /// Sets the entity tag for a mod revision.
-pub(super) fn set_etag(response: &mut ApiResponse, revision: i64) {
-    response::set_header(response, &header::ETAG, format!("\"{revision}\"").into_bytes());
+pub(super) fn set_etag(response: &mut ApiResponse, tag: impl std::fmt::Display) {
+    response::set_header(response, &header::ETAG, format!("\"{tag}\"").into_bytes());
 }
 
 /// Sets the header with the store's revision at the time of the response.

@@ -19,6 +19,7 @@ use crate::{
     http::{
         long_poll::{self, PollPermit, REVISION},
         response::{self, ApiResponse},
+        stale,
         v3::{
             error::RpcError,
             pb::{KeyValue, etcdserverpb::RangeRequest},
@@ -164,8 +165,11 @@ impl RestRequest {
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
         // A stale member must not replace a copy that the client has from a later state.
         let newer_tag = |revision: Revision| {
-            let tag = self.conditions.known_after(revision.0 as i64);
-            tag.filter(|&tag| self.caller.is_ahead_of(revision, Revision(tag as u64)))
+            let is_ahead = |known: &Revision| self.caller.is_ahead_of(revision, *known);
+            let written =
+                self.conditions.known_after(revision.0 as i64).map(|tag| Revision(tag as u64));
+            let absent = self.conditions.absent_at.filter(is_ahead).map(|at| absent_tag(Some(at)));
+            absent.or_else(|| written.filter(is_ahead).map(|tag| tag.to_string()))
         };
         let revision = loop {
             let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
@@ -195,7 +199,9 @@ impl RestRequest {
             } else {
                 not_found(None)
             };
-            set_etag(&mut response, 0);
+            // Clients of `If-None-Match` rely on the plain tag.
+            let has_suffix = self.params.tag.is_some() && self.max_stale().is_some();
+            set_etag(&mut response, absent_tag(has_suffix.then_some(revision)));
             set_revision_header(&mut response, range.header.as_ref());
             response
         } else {
@@ -272,6 +278,11 @@ impl RestRequest {
         pacing::wait_for_slice().await;
         Ok(Revision(header.revision as u64))
     }
+}
+
+/// Returns the tag of a key that does not exist. With a revision, no stale member brings the key back.
+fn absent_tag(revision: Option<Revision>) -> String {
+    format!("0{}", stale::tag_suffix(revision))
 }
 
 fn too_large(limit: usize) -> RestError {

@@ -124,6 +124,7 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
         for (target, header) in [
             ("/kv/services/db/1?", "If-None-Match: \"42\""),
             ("/kv/services/?prefix", "If-None-Match: W/\"2-9-00000000@42\""),
+            ("/kv/services/db/1?tag=0@42", ""),
             ("/kv/services/?prefix&since=42", ""),
             ("/services/db?", "If-None-Match: W/\"0@42\""),
             ("/services/db?since=42", ""),
@@ -144,6 +145,8 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
             let status = poll.read_head().await.status;
             assert!(matches!(status, 204 | 304), "{target} in {state:?}: {status}");
         }
+        let deleted = send(&member, "GET /kv/gone?wait&tag=2&max_stale=1h", "", "").await;
+        assert_eq!((deleted.status, deleted.header("etag")), (404, Some("\"0@3\"")));
         // A linearizable read shows that the store was restored.
         let line = "GET /kv/services/db/1?wait&max_stale=1h";
         assert_eq!(send(&member, line, "If-None-Match: \"42\"", "").await.status, 200);
