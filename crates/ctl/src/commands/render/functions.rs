@@ -13,7 +13,7 @@ use callboard_client::{
 use callboard_common::services::{DRAINS_NAME, Instance};
 use minijinja::{
     Environment, Error, ErrorKind, Value,
-    value::{Enumerator, Kwargs, Object, Rest, ValueKind},
+    value::{Kwargs, Rest, ValueKind},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -66,11 +66,7 @@ impl KeyReader {
                 self.fetch(request, false)?.first().map(|found| to_value(&found.value))
             }
             Query::Keys(prefix) => Some(list(&self.fetch(range_of(prefix), false)?, prefix)),
-            Query::Folder(prefix) => {
-                let folder = tree(&self.fetch(range_of(prefix), false)?, prefix);
-                let has_services = *prefix == self.services_prefix;
-                Some(if has_services { Value::from_object(ServicesFolder(folder)) } else { folder })
-            }
+            Query::Folder(prefix) => Some(tree(&self.fetch(range_of(prefix), false)?, prefix)),
             Query::Services => Some(self.service_names()?),
             // A template may have found this name among the keys.
             Query::Service(name, _) if name == DRAINS_NAME => Some(Vec::<Value>::new().into()),
@@ -233,21 +229,6 @@ fn tree(keys: &[KeyValue], prefix: &[u8]) -> Value {
         node.value = Some(to_value(&found.value));
     }
     root.into()
-}
-
-/// The folder of all services. Loops skip the drains, which remain accessible by name.
-#[derive(Debug)]
-struct ServicesFolder(Value);
-
-impl Object for ServicesFolder {
-    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
-        self.0.get_item(name).ok().filter(|value| !value.is_undefined())
-    }
-
-    fn enumerate(self: &Arc<Self>) -> Enumerator {
-        let names = self.0.try_iter().into_iter().flatten();
-        Enumerator::Values(names.filter(|name| name.as_str() != Some(DRAINS_NAME)).collect())
-    }
 }
 
 /// A folder, a key, or both.
