@@ -112,6 +112,22 @@ fn the_age_of_a_cache_includes_that_of_a_stale_member() {
 }
 
 #[test]
+fn a_stale_member_does_not_take_a_command_back_behind_its_cache() {
+    let (station, mut cluster) = (Workstation::new(), Cluster::start(1, &[]));
+    cluster.put(0, "/app/color", "green");
+    let r = cluster.start_replica(0, &[]);
+    cluster.isolate(r);
+    cluster.put(0, "/app/color", "blue");
+    let callboard =
+        format!("callboard --endpoints {},{}", cluster[0].endpoint(), cluster[r].endpoint());
+    let run = run_cached("").replace("./app", &callboard);
+    station.eventually(&format!("{run} | grep blue"));
+    cluster[0].kill();
+    station.eventually(&format!("{} | grep green", run.replace("c/run", "c/other")));
+    assert!(station.ok(&run).ends_with("blue\n"));
+}
+
+#[test]
 fn a_cache_is_renewed_until_access_is_denied() {
     let (station, mut member) = start(22);
     station.ok(&run_cached(PASSWORD));
@@ -170,7 +186,12 @@ fn a_drain_does_not_break_a_loop_over_all_services() {
         let template = "{% for it in NAMES %}{{ it }}={{ service(it) | length }} {% endfor %}\
                         {{ folder('/services/')._drained | length }}{{ service('_drained') }}";
         write(&station, "all.j2", &template.replace("NAMES", names));
-        assert_eq!(station.ok("callboard render all.j2 -"), "api=0 web=1 1[]", "{names}");
+        let drains = if names == "services()" { "" } else { "_drained=0 " };
+        assert_eq!(
+            station.ok("callboard render all.j2 -"),
+            format!("{drains}api=0 web=1 1[]"),
+            "{names}"
+        );
     }
 }
 

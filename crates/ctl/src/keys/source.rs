@@ -136,7 +136,10 @@ impl<'a> KeySource<'a> {
         work: impl AsyncFn(&mut RangeReader<'a>) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         let mut reader = self.cluster_reader();
-        let error = match Box::pin(work(&mut reader)).await {
+        let error = match Box::pin(work(&mut reader))
+            .await
+            .and_then(|result| self.check_not_older(&reader.record).map(|()| result))
+        {
             Ok(result) => {
                 if mem::replace(&mut self.phase, Phase::Connected) == Phase::Cached {
                     self.context.note("a member serves the keys again; no longer using the cache");
@@ -223,8 +226,21 @@ impl<'a> KeySource<'a> {
             };
             result.inspect_err(|error| self.check_denial(error))?;
         }
+        self.check_not_older(&reader.record)?;
         self.save(reader.record);
         Ok(())
+    }
+
+    /// Treats a stale member like an outage if it would take the command back behind its cache.
+    fn check_not_older(&self, record: &CachedKeys) -> Result<(), CommandError> {
+        if self.phase == Phase::Connected
+            || !self.cache.as_ref().is_some_and(|it| it.is_newer_than(record))
+        {
+            return Ok(());
+        }
+        let mut error = CommandError::failure("the member's copy is older than the cache");
+        error.kind = Some(FailureKind::Outage);
+        Err(error)
     }
 
     fn cluster_reader(&self) -> RangeReader<'a> {

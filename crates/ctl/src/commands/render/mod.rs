@@ -107,7 +107,12 @@ impl RenderArgs {
 
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
     let template = Template::load(context, &args.template, &args.services_prefix)?;
-    if args.cache.cache.as_ref() == Some(&args.file) {
+    if args
+        .cache
+        .cache
+        .as_ref()
+        .is_some_and(|it| std::path::absolute(it).ok() == std::path::absolute(&args.file).ok())
+    {
         return Err(CommandError::arguments("--cache must differ from the file to write"));
     }
     let mut source = KeySource::new(context, &args.cache)?;

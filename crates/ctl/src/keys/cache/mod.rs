@@ -79,14 +79,26 @@ impl CacheFile {
         if age > self.max_stale { Err(CacheError::Expired(age)) } else { Ok((keys, age)) }
     }
 
-    /// Replaces the file, unless `keys` come from a stale member and the file has newer ones.
+    /// Whether `keys` come from a stale member, and the file has a later state of all their ranges.
+    pub fn is_newer_than(&self, keys: &CachedKeys) -> bool {
+        keys.stale_seconds > 0
+            && self.load().is_ok_and(|(saved, _)| {
+                let is_saved = |range: &CachedRange| {
+                    saved
+                        .ranges
+                        .iter()
+                        .any(|it| it.key == range.key && it.range_end == range.range_end)
+                };
+                saved.cluster_id == keys.cluster_id
+                    && saved.revision > keys.revision
+                    && keys.ranges.iter().all(is_saved)
+            })
+    }
+
+    /// Replaces the file, unless it [is newer](Self::is_newer_than).
     pub fn save(&self, keys: &CachedKeys) -> Result<(), CacheError> {
         self.check_contents()?;
-        if keys.stale_seconds > 0
-            && let Ok((saved, _)) = self.load()
-            && saved.cluster_id == keys.cluster_id
-            && saved.revision > keys.revision
-        {
+        if self.is_newer_than(keys) {
             return Ok(());
         }
         DirBuilder::new().recursive(true).mode(0o700).create(self.directory())?;
