@@ -25,8 +25,11 @@ use super::{
     write_monitor::WriteMonitor,
     zero_copy::TrackedBytes,
 };
-use crate::service::{
-    activity::connection::TrackedConnection, auth::certificate::ClientInfo, limits::Limiter,
+use crate::{
+    published::{PublishedState, Unavailable},
+    service::{
+        activity::connection::TrackedConnection, auth::certificate::ClientInfo, limits::Limiter,
+    },
 };
 
 /// How long the client may take to send the connection preface and its settings.
@@ -61,6 +64,9 @@ pub async fn serve<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
+    if is_last_choice(&context.api.published) {
+        Box::pin(tokio::time::sleep(LAST_CHOICE_DELAY)).await;
+    }
     let activity = Rc::new(ConnectionActivity::default());
     let (io, is_write_incomplete) = WriteMonitor::new(io);
     let write_buffer = WriteBuffer::new(io);
@@ -84,6 +90,18 @@ pub async fn serve<S>(
         activity,
     )
     .await;
+}
+
+/// How long a member that is the last choice delays its handshake. Clients with several endpoints use those that are ready
+/// first, and the others give up after two seconds.
+const LAST_CHOICE_DELAY: std::time::Duration = std::time::Duration::from_millis(1200);
+
+/// Whether this is a voter that has not caught up since startup, although the others have had a leader.
+fn is_last_choice(published: &PublishedState) -> bool {
+    published.availability().is(Unavailable::CatchingUp)
+        && published.raft.leader_changes.load(std::sync::atomic::Ordering::Relaxed) > 0
+        && published.freshness.state().is_stale()
+        && !published.is_replica()
 }
 
 /// Returns the per-connection stream limit. As in grpc-go, 0 means that no limit is configured.
