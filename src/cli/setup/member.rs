@@ -86,7 +86,7 @@ pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), Co
     print_missing_options(&dir, name, console);
     console.print(if may_be_running {
         format!(
-            "\nIf {name} is still running, it now rejoins by itself. Then install its new files:"
+            "\nIf {name} is running 0.7.0 or later, it now rejoins by itself. Then install its files:"
         )
     } else {
         format!("\nInstall Callboard on the host, and start the {role}:")

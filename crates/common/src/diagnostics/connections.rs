@@ -1,7 +1,7 @@
 //! Explains why a server does not respond and how to fix it.
 
 use super::{Problem, RepairStep, Severity};
-use crate::cluster::{EndpointState, ProbeError};
+use crate::cluster::EndpointState;
 use crate::tls::SETUP_MEMBER_PREFIX;
 
 /// The remedy for a connection error.
@@ -101,6 +101,9 @@ impl Remedy {
 pub const READ_LOG_FIRST: &str = "Read the log before a restart: if it repeats \"cannot apply a log \
     entry\", follow \"An entry crashes every member\" in troubleshooting.md instead";
 
+/// Parts of the errors that do not show whether a server is down.
+const SILENCES: [&str; 4] = ["timed out", " within ", "unreachable", "No route"];
+
 /// Returns the problem to report when none of the user's endpoints responds.
 pub fn no_member(endpoints: &[EndpointState]) -> Problem {
     let causes = endpoints.iter().map(|EndpointState { url, error }| match error {
@@ -112,10 +115,11 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
         Problem::new(Severity::Error, "majority", format!("no member is responding: {causes}"));
     match remedy(&causes) {
         Some(remedy) => remedy.add_to(problem, ""),
-        None if causes.ends_with(&ProbeError::Deadline.to_string()) => problem
+        None if SILENCES.iter().any(|text| causes.contains(text)) && !causes.contains("refused") => problem
             .because(
                 "Check the network and --endpoints. A member that is starting or waiting for its \
-                 peers keeps its clients waiting too, and its log says why",
+                 peers keeps its clients waiting too, and its log says why. At a site that may be cut \
+                 off, pass its replica in --endpoints",
             )
             .on([], "journalctl -u callboard -u etcd -n 20"),
         None => problem

@@ -94,6 +94,12 @@ pub async fn probe_cluster(
                 if let Err(error @ RpcError::Login { .. }) = report.status {
                     return Err(error.into());
                 }
+                // On a long link, the first request for the list may have timed out.
+                if list.is_none() && report.status.is_ok() {
+                    events.push(Box::pin(
+                        probe.list_members(report.endpoint.clone(), report.address.clone()),
+                    ));
+                }
                 reports.push(*report);
             }
             Event::Members(endpoint, Some(response)) if list.is_none() => {
