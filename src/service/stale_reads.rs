@@ -81,7 +81,7 @@ impl ApiContext {
                 Some(max_stale) if max_stale.is_implied => max_stale.exceeded(&api).await,
                 // Only its headers say that a stream is stale, so it ends even if a leader returns.
                 Some(_) if is_stale => {
-                    tokio::time::sleep(CUT_OFF_TIMEOUTS * api.settings.election_timeout).await
+                    tokio::time::sleep(CUT_OFF_TIMEOUTS * api.settings.election_timeout).await;
                 }
                 Some(_) => api.published.freshness.until(|it| it.state.is_stale()).await,
                 None => api.gives_up(RequestKind::FailFast).await,

@@ -303,15 +303,17 @@ fn restarted_members_serve_their_copy_while_they_wait_for_a_snapshot() {
     };
     stop(&mut cluster[voter]);
     let r = cluster.start_replica(l, &[]); // while a voter is down
+    // The lag is infinite until the leader has measured it.
+    let lag = |cluster: &Cluster| {
+        let of = |n: usize| metric(&cluster[n], "callboard_replica_lag_seconds");
+        cluster.running().into_iter().filter_map(of).find(|seconds| seconds.is_finite())
+    };
+    poll(SETTLE, || lag(&cluster)).unwrap();
     stop(&mut cluster[r]);
     // The leader retains entries for a member until it has been silent for a while.
     let is_given_up = || {
         cluster.put(l, "/app/a", "new");
-        let lags = cluster
-            .running()
-            .into_iter()
-            .filter_map(|n| metric(&cluster[n], "callboard_replica_lag_seconds"));
-        lags.reduce(f64::min).filter(|&seconds| seconds > 12.0)
+        lag(&cluster).filter(|&seconds| seconds > 12.0)
     };
     poll(2 * SETTLE, is_given_up).unwrap();
     cluster.links.block_snapshots();

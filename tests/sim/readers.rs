@@ -30,7 +30,7 @@ pub const WITHHELD: &str = "older state withheld";
 pub struct Readers {
     random: Random,
     /// The revision that each reader has, and its poll.
-    readers: Vec<(Revision, Option<Poll>)>,
+    clients: Vec<(Revision, Option<Poll>)>,
     /// When each index had been acknowledged, at the latest.
     acknowledged: BTreeMap<u64, u64>,
     /// Each member's record. It survives faults of the disk, so it can be ahead of the log.
@@ -66,7 +66,7 @@ impl Readers {
     pub fn new(seed: u64) -> Readers {
         Readers {
             random: Random::of(seed, "readers", 0),
-            readers: (0..READERS).map(|_| (Revision(0), None)).collect(),
+            clients: (0..READERS).map(|_| (Revision(0), None)).collect(),
             acknowledged: BTreeMap::new(),
             records: BTreeMap::new(),
         }
@@ -97,8 +97,8 @@ impl World {
             self.check_member(m);
         }
         for r in 0..READERS {
-            let poll = self.readers.readers[r].1.take().unwrap_or_else(|| self.new_poll());
-            self.readers.readers[r].1 = self.advance_poll(r, poll);
+            let poll = self.readers.clients[r].1.take().unwrap_or_else(|| self.new_poll());
+            self.readers.clients[r].1 = self.advance_poll(r, poll);
         }
         if !self.ending {
             let delay = self.readers.random.between(10 * MS, 150 * MS);
@@ -163,7 +163,7 @@ impl World {
 
     /// Returns the poll if it continues.
     fn advance_poll(&mut self, r: usize, mut poll: Poll) -> Option<Poll> {
-        let (m, known) = (poll.m, self.readers.readers[r].0);
+        let (m, known) = (poll.m, self.readers.clients[r].0);
         let view = self.view_of(m).filter(|_| self.members[m].life == poll.life)?;
         let mut is_over = self.now >= poll.deadline;
         if let Stage::Waiting(from) = poll.stage {
@@ -197,7 +197,7 @@ impl World {
             );
             self.check(Err(Invariant::PollsMoveForward.broken(what)));
         }
-        self.readers.readers[r].0 = known.max(view.revision);
+        self.readers.clients[r].0 = known.max(view.revision);
         None
     }
 

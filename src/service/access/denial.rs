@@ -56,7 +56,7 @@ impl ApiContext {
             match confirm {
                 Confirm::Always => read.await?,
                 Confirm::IfPossible if !self.published.freshness.state().is_stale() => {
-                    _ = read.await
+                    _ = read.await;
                 }
                 Confirm::IfPossible | Confirm::Briefly => _ = timeout(OPERATOR_WAIT, read).await,
             }

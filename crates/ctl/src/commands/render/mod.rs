@@ -58,6 +58,7 @@ const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// such as one mounted into a container, is overwritten in place.
 #[derive(clap::Args, Debug)]
 #[command(verbatim_doc_comment)]
+#[expect(clippy::doc_markdown, reason = "the comment is the help text")]
 #[command(after_help = "Examples:
   callboard render app.conf.j2 - --once    # to standard output
   callboard render app.conf.j2 app.conf --check './server --test {}' --reload 'pkill -HUP server'")]
