@@ -25,7 +25,7 @@ mod operation;
 mod writer;
 
 pub use line::AuditEvent;
-pub use operation::{AuditedKeys, AuditedOperation};
+pub use operation::{AuditedKeys, AuditedOperation, KeepAlive};
 
 /// The maximum number of queued lines.
 const LINES_MAX: usize = 16_384;
@@ -202,7 +202,7 @@ mod tests {
     fn queued_bytes_are_bounded() {
         let (log, commands) = AuditLog::without_writer(1 << 20, BYTES_MAX);
         let mut operation = AuditedOperation::of("txn");
-        for _ in 0..operation::WRITES_MAX {
+        for _ in 0..32 {
             operation.success_writes.push(AuditedKeys::new("put", &[0xff; 1000], b""));
         }
         let len = line::encode(&event(&operation)).len();

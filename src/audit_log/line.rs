@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use super::operation::{AuditedKeys, AuditedOperation, WRITES_MAX};
+use super::operation::{AuditedKeys, AuditedOperation, FAILED_WRITES_MAX};
 use crate::types::UnixNanos;
 
 /// A change or a rejected request.
@@ -83,9 +83,10 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
         line.raw("succeeded", if succeeded { "true" } else { "false" });
     }
     if !writes.is_empty() {
+        let listed = if event.result == "ok" { writes.len() } else { FAILED_WRITES_MAX };
         line.name("writes");
         line.0.push(b'[');
-        for (at, write) in writes.iter().take(WRITES_MAX).enumerate() {
+        for (at, write) in writes.iter().take(listed).enumerate() {
             if at > 0 {
                 line.0.push(b',');
             }
@@ -95,8 +96,8 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
             line.0.extend(inner.finish());
         }
         line.0.push(b']');
-        if writes.len() > WRITES_MAX {
-            line.raw("writes_left_out", &(writes.len() - WRITES_MAX).to_string());
+        if writes.len() > listed {
+            line.raw("writes_left_out", &(writes.len() - listed).to_string());
         }
     }
     line.text("result", event.result);
@@ -227,7 +228,7 @@ mod tests {
     #[test]
     fn transaction_lists_the_writes_of_the_executed_branch() {
         let mut operation = AuditedOperation::of("txn");
-        operation.success_writes = (0..40).map(|_| AuditedKeys::new("put", b"a", b"")).collect();
+        operation.success_writes = (0..2000).map(|_| AuditedKeys::new("put", b"a", b"")).collect();
         operation.failure_writes = vec![AuditedKeys::new("delete", b"b", b"c")];
         let event =
             AuditEvent { operation: &operation, succeeded: Some(false), ..AuditEvent::default() };
@@ -238,11 +239,11 @@ mod tests {
             ),
             "{text}"
         );
-        let text = encoded(&AuditEvent { succeeded: Some(true), ..event.clone() });
-        assert!(text.contains(r#""writes_left_out":8"#) && !text.contains("delete"), "{text}");
-        let text = encoded(&AuditEvent { succeeded: None, ..event });
-        assert!(text.contains(r#""writes_left_out":9"#), "{text}");
+        let text = encoded(&AuditEvent { succeeded: Some(true), result: "ok", ..event.clone() });
+        assert_eq!((text.matches("put").count(), text.matches("delete").count()), (2000, 0));
+        let text = encoded(&AuditEvent { succeeded: None, result: "PermissionDenied", ..event });
+        assert!(text.contains(r#""writes_left_out":1873"#), "{text}");
         let parsed: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(parsed["writes"].as_array().unwrap().len(), WRITES_MAX);
+        assert_eq!(parsed["writes"].as_array().unwrap().len(), FAILED_WRITES_MAX);
     }
 }

@@ -1,10 +1,13 @@
 //! Describes a request for the audit log. The description is created before the request is handled,
 //! so it holds truncated copies of keys and names.
 
-/// The maximum number of writes listed for a transaction.
-pub const WRITES_MAX: usize = 32;
+/// The maximum number of writes listed for a transaction that has not succeeded. Anyone can send one.
+pub const FAILED_WRITES_MAX: usize = 128;
 /// The maximum number of bytes logged for a key or name.
 pub const TEXT_BYTES_MAX: usize = 1024;
+
+/// Marks the response to a write that has only renewed a TTL, which is not recorded.
+pub struct KeepAlive;
 
 /// An operation, with the keys and names that it affects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use actix_web::{
 };
 
 use crate::{
-    audit_log::{AuditEvent, AuditLog, AuditedOperation},
+    audit_log::{AuditEvent, AuditLog, AuditedOperation, KeepAlive},
     clock::wall_clock,
     http::{
         credentials, gateway,
@@ -101,7 +101,9 @@ impl HttpAuditGuard {
         self.is_recorded = true;
         let status = response.status();
         let has_route = matched_len(response.request()) > 0;
-        if !has_route || (!self.operation.is_logged && !is_rejection(status)) {
+        let is_logged =
+            self.operation.is_logged && !response.response().extensions().contains::<KeepAlive>();
+        if !has_route || !(is_logged || is_rejection(status)) {
             return;
         }
         if let Some(rest::PatchedKeys(keys)) = response.response().extensions().get() {

@@ -19,6 +19,7 @@ use super::{
     keys::{LEASE, TTL, op, precondition_failed, previous_key, write_response},
 };
 use crate::{
+    audit_log::KeepAlive,
     clock::wall_clock,
     command::{KeyRange, V3Op, V3Put},
     http::{
@@ -57,10 +58,19 @@ struct TtlPut {
 
 /// The outcome of a write of a key with a TTL.
 enum Outcome {
-    /// The key was written, or only its lease was renewed.
-    Stored { is_created: bool, lease: i64, mod_revision: i64, revision: i64 },
+    /// The key has the value and the TTL.
+    Stored { effect: Effect, lease: i64, mod_revision: i64, revision: i64 },
     /// `If-Match` or `If-None-Match` was not satisfied.
     PreconditionFailed { mod_revision: Option<i64>, revision: i64 },
+}
+
+/// What a successful write has done to its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Created,
+    Replaced,
+    /// Only the lease was renewed.
+    Renewed,
 }
 
 impl RestRequest {
@@ -135,8 +145,8 @@ impl RestRequest {
         let is_renewed =
             is_reusable && (is_same_value || is_guarded) && self.renew(old_lease).await?;
         if let (true, true, Some(mod_revision)) = (is_renewed, is_same_value, mod_revision) {
-            let lease = old_lease;
-            return Ok(Some(Outcome::Stored { is_created: false, lease, mod_revision, revision }));
+            let (effect, lease) = (Effect::Renewed, old_lease);
+            return Ok(Some(Outcome::Stored { effect, lease, mod_revision, revision }));
         }
         let lease = if is_renewed { old_lease } else { self.grant(put).await? };
         self.write(put, lease, old_lease, is_guarded).await
@@ -171,8 +181,8 @@ impl RestRequest {
         };
         self.revoke_if_unused(previous_lease.filter(|&old| is_key_lease(&put.key, old))).await;
         let revision = header.map_or(0, |header| header.revision);
-        let is_created = previous_lease.is_none();
-        Ok(Some(Outcome::Stored { is_created, lease, mod_revision: revision, revision }))
+        let effect = if previous_lease.is_none() { Effect::Created } else { Effect::Replaced };
+        Ok(Some(Outcome::Stored { effect, lease, mod_revision: revision, revision }))
     }
 
     /// Checks that the caller may write the key and all other keys of `lease`.
@@ -270,8 +280,9 @@ impl TtlPut {
             Outcome::PreconditionFailed { mod_revision, revision } => {
                 precondition_failed(Some(&header(revision)), mod_revision)
             }
-            Outcome::Stored { is_created, lease, mod_revision, revision } => {
-                let status = if is_created { StatusCode::CREATED } else { StatusCode::OK };
+            Outcome::Stored { effect, lease, mod_revision, revision } => {
+                let status =
+                    if effect == Effect::Created { StatusCode::CREATED } else { StatusCode::OK };
                 // A caller without read access must not learn about the key's earlier state.
                 let mut response = response::empty(status);
                 if self.may_read {
@@ -280,6 +291,9 @@ impl TtlPut {
                 }
                 response::set_number(&mut response, &REVISION, revision as u64);
                 response::set_number(&mut response, &TTL, self.ttl as u64);
+                if effect == Effect::Renewed {
+                    response.extensions_mut().insert(KeepAlive);
+                }
                 response
             }
         }

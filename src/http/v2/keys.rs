@@ -18,6 +18,7 @@ use super::{
     watch,
 };
 use crate::{
+    audit_log::KeepAlive,
     clock::wall_clock,
     command::{Command, KeyRange, V2Command, V2Compare, V2Op, V2Write, V3Range},
     http::{
@@ -46,6 +47,7 @@ use crate::{
         },
         v2_tree::{
             V2Event, V2StoreError,
+            expiry::only_renews_ttl,
             permissions::{self, RequestPath},
             read, target,
         },
@@ -402,6 +404,7 @@ async fn write(
             check_target(api, &command).await?;
         }
         command.caller = grant.is_checked_in_log.then(|| grant.caller.clone());
+        let is_keep_alive = only_renews_ttl(&api.published.state.load(), &command);
         let result = match api.propose(Command::V2(command.clone())).await? {
             Applied::V2(result) => result,
             Applied::V2Denied => continue,
@@ -426,7 +429,11 @@ async fn write(
                 record.shows_key(event_of(&record)),
             )
         });
-        return Ok(write_response(api, &record, no_value_on_success, may_read));
+        let mut response = write_response(api, &record, no_value_on_success, may_read);
+        if is_keep_alive {
+            response.extensions_mut().insert(KeepAlive);
+        }
+        return Ok(response);
     }
     Err(RequestError::MailboxFull.into()) // users or roles changed during every attempt
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Bound};
 use bytes::Bytes;
 
 use crate::{
-    command::KeyRange,
+    command::{KeyRange, V2Command, V2Op},
     storage::mvcc::{State, record::DirBefore},
     types::{ClusterVersion, Revision},
 };
@@ -68,4 +68,17 @@ pub fn covered_directories(state: &State, keys: &KeyRange) -> Vec<Bytes> {
         })
         .map(|dir| dir.path.clone())
         .collect()
+}
+
+/// Returns whether a command refreshes a key or directory with the TTL that it already has.
+pub fn only_renews_ttl(state: &State, command: &V2Command) -> bool {
+    let (V2Op::Set(write) | V2Op::Update(write) | V2Op::CompareAndSwap { write, .. }) = &command.op
+    else {
+        return false;
+    };
+    let lease = || {
+        let of_directory = || state.dirs.get(&command.path[..]).map(|dir| dir.lease);
+        state.lease(state.key(&command.path).map(|key| key.lease).or_else(of_directory)?)
+    };
+    write.refresh && lease().is_some_and(|lease| !lease.is_v3() && Some(lease.ttl) == write.ttl)
 }

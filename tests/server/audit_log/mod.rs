@@ -12,7 +12,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3lockpb::LockRequest};
 use prost::Message;
-use serde_json::Value;
+use serde_json::{Value, json};
 use test_support::{
     clock::poll,
     grpc::{Call, Grpc, Status},
@@ -348,4 +348,29 @@ fn an_unwritable_log_file_prevents_startup() {
     assert!(!server.wait_exit().success());
     let log = server.log();
     assert!(log.contains("audit-log") && log.contains("/nowhere/audit.log"), "{log}");
+}
+
+#[test]
+fn heartbeats_are_left_out_and_every_key_of_a_transaction_is_recorded() {
+    let fixture = Fixture::start(&["--max-txn-ops=2000"]);
+    let send = |method, target: &str, body: &str| {
+        let response = fixture.http().send(&Request::new(method, target).body(body)).unwrap();
+        assert!(response.status() < 300, "{target}: {}", response.text());
+    };
+    for (ttl, value) in [(600, "a"), (600, "a"), (600, "a"), (600, "b"), (500, "b"), (500, "b")] {
+        send("PUT", &format!("/kv/plain?ttl={ttl}"), value);
+    }
+    send("PUT", "/v2/keys/v2?ttl=600&value=a", "");
+    for ttl in [600, 600, 500, 500] {
+        send("PUT", &format!("/v2/keys/v2?ttl={ttl}&refresh=true&prevExist=true"), "");
+    }
+    let put = |n: u32| json!({"request_put": {"key": STANDARD.encode(n.to_string())}});
+    send(
+        "POST",
+        "/v3/kv/txn",
+        &json!({"success": (0..1500).map(put).collect::<Value>()}).to_string(),
+    );
+    let txn = fixture.wait_for_line(&[("op", "txn")]);
+    assert_eq!(txn["writes"].as_array().unwrap().len(), 1500);
+    assert_eq!(["/plain", "/v2"].map(|key| fixture.count(&[("key", key)])), [3, 2]);
 }
