@@ -18,13 +18,14 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "v3lock.proto",
     "v3election.proto",
     "history.proto",
+    "tracking.proto",
     "backup.proto",
     "migration.proto",
     "cluster_version.proto",

@@ -38,6 +38,8 @@ paths:
         - { name: keys_only, in: query, allowEmptyValue: true, description: Lists the keys without their values., schema: { type: boolean } }
         - { name: folders, in: query, allowEmptyValue: true, description: "Lists what is directly below a folder.", schema: { type: boolean } }
         - { name: contains, in: query, description: "Lists only keys that contain this text. Needs `prefix` and `keys_only`.", schema: { type: string } }
+        - { name: history, in: query, allowEmptyValue: true, description: "Lists past changes, newest first.", schema: { type: boolean } }
+        - { name: before, in: query, description: "With `history`, lists the changes before this revision. `next` adds a dot and a position within the revision.", schema: { type: string } }
         - { name: preview, in: query, description: "Adds this many bytes of each value to a `folders` listing.", schema: { type: integer, minimum: 1, maximum: 256 } }
         - { name: ttl, in: query, allowEmptyValue: true, description: "Adds the remaining TTL of keys that have one.", schema: { type: boolean } }
         - { name: values, in: query, description: "The encoding of values in lists and events; `base64` by default.", schema: { type: string, enum: [base64, text] } }
@@ -81,6 +83,7 @@ paths:
                   - { $ref: "#/components/schemas/Listing" }
                   - { $ref: "#/components/schemas/Folder" }
                   - { $ref: "#/components/schemas/Changes" }
+                  - { $ref: "#/components/schemas/History" }
             text/event-stream: { schema: { type: string } }
         "204": { $ref: "#/components/responses/timedOut" }
         "304": &notModified { description: The key or the folder still matches `If-None-Match`., headers: { Callboard-Stale: *stale } }
@@ -713,6 +716,24 @@ components:
                   - { $ref: "#/components/schemas/KeyValue" }
                   - { type: object, required: [size], properties: { size: { type: integer }, preview: { type: string, format: byte } } }
         next: { type: string, description: "The URL of the next page, if there is one." }
+    History:
+      type: object
+      required: [revision, tracked, changes]
+      properties:
+        revision: { type: integer, format: int64 }
+        tracked: { type: boolean, description: "Whether all of the keys keep their versions beyond compaction." }
+        changes: { type: array, items: { $ref: "#/components/schemas/PastChange" } }
+        next: { type: string, description: "The URL of the next page, if there is one." }
+    PastChange:
+      allOf:
+        - { $ref: "#/components/schemas/KeyValue" }
+        - type: object
+          required: [revision, time, user, type]
+          properties:
+            revision: { type: integer, format: int64 }
+            time: { type: string, format: date-time, nullable: true }
+            user: { type: string, nullable: true }
+            type: { type: string, enum: [put, delete] }
     Changes:
       type: object
       required: [revision, events]

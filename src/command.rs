@@ -9,6 +9,7 @@ mod hashes;
 mod key_range;
 mod kind;
 pub(crate) mod msgpack;
+mod tracking;
 mod v2_auth;
 mod v3;
 mod versions;
@@ -21,6 +22,7 @@ use crate::types::{Index, LeaseId, MemberId, Revision, UnixNanos};
 
 pub use hashes::{PasswordHash, TokenHash};
 pub use key_range::{KeyRange, prefix_range_end};
+pub use tracking::TrackingChange;
 pub use v2_auth::{V2AuthChange, V2Permissions, V2RolePut, V2UserPut};
 pub use v3::{
     AuthChange, AuthInfo, CompareResult, CompareTarget, Permission, SortOrder, SortTarget,
@@ -203,6 +205,27 @@ pub enum Command {
     /// another command, whose name keeps it from members that do not support it.
     #[serde(rename = "RaiseClusterVersion@0.5.0")]
     RaiseClusterVersion,
+    /// Changes which keys keep their versions after a compaction.
+    #[serde(rename = "Track@0.7.0")]
+    Track {
+        /// The user that made the request, or `None` if authentication is disabled.
+        caller: Option<AuthInfo>,
+        change: TrackingChange,
+    },
+}
+
+impl Command {
+    /// Returns the name of the user that made the request, if it is known.
+    pub fn user(&self) -> Option<&str> {
+        let caller = match self {
+            Command::V2(V2Command { caller: Some(V2AuthInfo::User(caller)), .. }) => Some(caller),
+            Command::V3(V3Command { caller, .. })
+            | Command::RaiseRevision { caller, .. }
+            | Command::Track { caller, .. } => caller.as_ref(),
+            _ => None,
+        };
+        caller.map(|caller| caller.user.as_str())
+    }
 }
 
 /// A membership change. At most one is in progress at a time.

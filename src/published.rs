@@ -27,7 +27,7 @@ pub use self::{
 
 use crate::{
     storage::{mvcc::State, roster::Roster},
-    types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
+    types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos, Version},
     wire::introduction::Acquaintances,
 };
 
@@ -77,6 +77,8 @@ pub struct PublishedState {
     pub peer_port: PeerPortMetrics,
     /// The size of the store within which each member wants the default history to stay.
     store_limits: ArcSwap<BTreeMap<MemberId, u64>>,
+    /// The release that each member has last advertised.
+    peer_versions: ArcSwap<BTreeMap<MemberId, Version>>,
     /// The users of valid tokens.
     pub sessions: Sessions,
     pub identity: MemberIdentity,
@@ -101,6 +103,7 @@ impl PublishedState {
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
             store_limits: ArcSwap::default(),
+            peer_versions: ArcSwap::default(),
             sessions: Sessions::default(),
             identity,
         })
@@ -119,6 +122,20 @@ impl PublishedState {
     pub fn store_limit(&self) -> Option<u64> {
         let (limits, state) = (self.store_limits.load(), self.state.load());
         state.members().iter().filter_map(|member| limits.get(&member.id)).min().copied()
+    }
+
+    /// Records the release that a member advertises.
+    pub fn set_peer_version(&self, member: MemberId, version: Version) {
+        self.peer_versions.rcu(|versions| {
+            let mut versions = BTreeMap::clone(versions);
+            versions.insert(member, version);
+            versions
+        });
+    }
+
+    /// Returns a member's last known release. `None` if it has never connected to this member.
+    pub fn peer_version(&self, member: MemberId) -> Option<Version> {
+        self.peer_versions.load().get(&member).copied()
     }
 
     /// Returns whether this member is a replica.

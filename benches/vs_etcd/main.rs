@@ -8,7 +8,7 @@
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
 //!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
-//!   `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
+//!   `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2` and `mailboxes-NAME` select one part. So do
 //!   `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
 //!   `-folder`, `-consul` or `-etcd` can be appended.
@@ -49,6 +49,7 @@ mod results;
 #[path = "../support/mod.rs"]
 mod support;
 mod tls;
+mod tracking;
 mod v2;
 mod v3;
 
@@ -151,6 +152,9 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("overhead") {
         overhead::features(bench).await;
+    }
+    if is_wanted("tracking") {
+        tracking::run(bench).await;
     }
     if let Some(etcd) = etcd.filter(|_| is_wanted("adoption")) {
         for _ in 0..bench.rounds {

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use callboard::http::v3::pb::{
     KeyValue,
     etcdserverpb::{
-        Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
-        LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-        TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+        CompactionRequest, CompactionResponse, Compare, LeaseGrantRequest, LeaseGrantResponse,
+        LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+        WatchResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
         watch_request::RequestUnion,
@@ -37,6 +38,8 @@ const CLIENTS_PER_CONNECTION: usize = 8;
 #[derive(Clone, Copy)]
 pub enum Op {
     Put,
+    /// A put of a value that differs from the previous one.
+    Change,
     /// A linearizable read of this many keys.
     Range(usize),
     /// Puts a key if it has not changed since it was read, like an update by the Kubernetes API
@@ -150,6 +153,19 @@ pub async fn put(channel: &Channel, key: Bytes, lease: i64) {
     assert!(response.header.is_some_and(|header| header.revision > 1));
 }
 
+/// Puts a value that ends with `number`.
+pub async fn change(channel: &Channel, key: Bytes, number: u64) {
+    let value = [&VALUE[size_of::<u64>()..], &number.to_le_bytes()].concat().into();
+    let request = PutRequest { key, value, ..PutRequest::default() };
+    channel.call::<PutResponse>(PUT, &request).await.expect("a put");
+}
+
+pub async fn compact(channel: &Channel, revision: i64) {
+    let request = CompactionRequest { revision, physical: true };
+    let response = channel.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &request);
+    response.await.expect("a compaction");
+}
+
 /// Reads `count` keys starting at key `number`. Returns the revision of the first.
 pub async fn range(channel: &Channel, number: usize, count: usize) -> i64 {
     let range_end = if count == 1 { Bytes::new() } else { key(number + count) };
@@ -176,6 +192,9 @@ async fn run(channel: &Channel, recorder: &Recorder, client: usize, op: Op, keys
         let started = now();
         match op {
             Op::Put => put(channel, key(random.below(keys)), 0).await,
+            Op::Change => {
+                change(channel, key(random.below(keys)), random.below(1 << 30) as u64).await;
+            }
             Op::Range(count) => _ = range(channel, random.below(keys - count), count).await,
             Op::Update => {
                 revision = Some(match revision {

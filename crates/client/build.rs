@@ -6,13 +6,14 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "v3lock.proto",
     "v3election.proto",
     "history.proto",
+    "tracking.proto",
     "backup.proto",
     "migration.proto",
     "cluster_version.proto",
@@ -20,7 +21,7 @@ const FILES: [&str; 10] = [
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.
-const READS: [&str; 17] = [
+const READS: [&str; 20] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -37,6 +38,9 @@ const READS: [&str; 17] = [
     "Leader",
     "RevisionTimes",
     "ExpiringDirectories",
+    "Changes",
+    "Differences",
+    "ListTracked",
     "GetClusterVersion",
 ];
 

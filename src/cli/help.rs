@@ -35,7 +35,7 @@ const TASKS: [(&str, &str, &[&str]); 9] = [
         "callboard tree /app/",
         &["ls", "tree", "cp", "mv", "edit", "export", "import", "apply"],
     ),
-    ("History", "callboard revert /app/ --to 1200", &["history", "diff", "revert", "log"]),
+    ("History", "callboard revert /app/ --to 1200", &["history", "diff", "revert", "track", "log"]),
     ("Programs", "callboard run /app/ --restart -- ./server", &["run", "render", "lock", "elect"]),
     ("Services", "callboard register web 10.0.0.5:8080 -- ./server", &["register", "services"]),
     (

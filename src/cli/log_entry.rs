@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::{
     command::{
         AuthChange, Command, CompareResult, CompareTarget, KeyRange, MemberChange, Permission,
-        Proposal, V2AuthInfo, V2Command, V2Op, V2Write, V3Compare, V3DeleteRange, V3Op, V3Put,
+        Proposal, TrackingChange, V2Command, V2Op, V2Write, V3Compare, V3DeleteRange, V3Op, V3Put,
         V3Range, V3RequestOp, V3Txn,
     },
     http::v3::pb::{
@@ -31,7 +31,7 @@ pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDat
         let time = jiff::Timestamp::from_nanosecond(proposal.time.0.into());
         line["time"] = time.map_or(Value::Null, |time| time.to_string().into());
         line["member"] = format!("{:x}", proposal.member).into();
-        if let Some(user) = user(&proposal.command) {
+        if let Some(user) = proposal.command.user() {
             line["user"] = user.into();
         }
         let keys = changed_keys(&proposal.command);
@@ -41,15 +41,6 @@ pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDat
         line["request"] = request(proposal.command);
     }
     Ok(line.to_string())
-}
-
-fn user(command: &Command) -> Option<&str> {
-    match command {
-        Command::V3(command) => command.caller.as_ref().map(|caller| caller.user.as_str()),
-        Command::RaiseRevision { caller, .. } => caller.as_ref().map(|caller| caller.user.as_str()),
-        Command::V2(V2Command { caller: Some(V2AuthInfo::User(caller)), .. }) => Some(&caller.user),
-        _ => None,
-    }
 }
 
 /// Returns the keys that a command may change, in readable form. `/app/*` stands for all keys with
@@ -116,6 +107,7 @@ fn request(command: Command) -> Value {
             json!({ "raise_revision": { "revision": revision.to_string() } })
         }
         Command::RaiseClusterVersion => json!({ "cluster_version_set": { "ver": "0.5" } }),
+        Command::Track { change, .. } => json!({ "track": tracking_request(&change) }),
         Command::Checkpoint => json!({ "checkpoint": {} }),
         Command::Alarm { member, kind, raised } => json!({
             "alarm": {
@@ -127,6 +119,17 @@ fn request(command: Command) -> Value {
                 },
             }
         }),
+    }
+}
+
+fn tracking_request(change: &TrackingChange) -> Value {
+    match change {
+        TrackingChange::Start { prefix, versions } => {
+            json!({ "action": "START", "prefix": readable(prefix), "versions_max": versions })
+        }
+        TrackingChange::Stop { prefix } => json!({ "action": "STOP", "prefix": readable(prefix) }),
+        TrackingChange::Purge { key } => json!({ "action": "PURGE", "key": readable(key) }),
+        TrackingChange::Limit { bytes } => json!({ "action": "LIMIT", "bytes_max": bytes }),
     }
 }
 

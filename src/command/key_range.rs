@@ -33,6 +33,12 @@ impl KeyRange {
         KeyRange { key: key.into(), range_end: Bytes::new() }
     }
 
+    /// Returns the range of all keys that begin with `prefix`, which may be empty.
+    pub fn of_prefix(prefix: &[u8]) -> KeyRange {
+        let key = Bytes::copy_from_slice(if prefix.is_empty() { b"\0" } else { prefix });
+        KeyRange { key, range_end: prefix_range_end(prefix).into() }
+    }
+
     /// Returns the range of all keys that begin with `name` and a slash.
     pub fn children_of(name: &[u8]) -> KeyRange {
         let key = Bytes::from([name, b"/"].concat());

@@ -40,6 +40,7 @@ impl Command {
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
             Command::RaiseClusterVersion => "cluster version change",
+            Command::Track { .. } => "tracking change",
         }
     }
 
@@ -52,6 +53,7 @@ impl Command {
                 | Command::Members(_)
                 | Command::Checkpoint
                 | Command::RaiseClusterVersion
+                | Command::Track { .. }
                 | Command::Alarm { .. }
                 | Command::V3(V3Command {
                     op: V3Op::Compact { .. }

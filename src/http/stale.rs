@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use actix_http::{ConnectionType, header::HeaderName};
+use actix_http::{ConnectionType, StatusCode, header::HeaderName};
 
 use super::{
     long_poll::parse_seconds_or_duration,
     response::{self, ApiResponse},
 };
 use crate::{
+    clock::moment,
     service::{ApiContext, activity::trace, staleness::MaxStale},
     types::Revision,
 };
@@ -36,6 +37,17 @@ pub fn mark(api: &ApiContext, max_stale: Option<&MaxStale>, response: &mut ApiRe
     response::set_number(response, &STALE, age);
     if api.published.freshness.state().is_stale() && trace::connection_age() >= CONNECTION_AGE_MIN {
         response.head_mut().set_connection_type(ConnectionType::Close);
+    }
+}
+
+/// Adds the age to the response to a serializable read, if it says that nothing has changed although
+/// this member knows that it is stale.
+pub fn mark_not_modified(api: &ApiContext, response: &mut ApiResponse) {
+    let freshness = api.published.freshness.get();
+    if response.status() == StatusCode::NOT_MODIFIED
+        && let Some(confirmation) = freshness.confirmation.filter(|_| freshness.state.is_stale())
+    {
+        response::set_number(response, &STALE, confirmation.age_seconds(moment()));
     }
 }
 

@@ -222,8 +222,11 @@ impl PeerRuntime {
         read_index: Mailbox<ReadIndex>,
         stop: StopSignal,
     ) -> io::Result<JoinHandle<()>> {
-        let to_raft = raft_node.clone();
-        let advertised = move |peer, version| to_raft.do_send(PeerVersion(peer, version));
+        let (to_raft, published) = (raft_node.clone(), Arc::clone(&self.published));
+        let advertised = move |peer, version| {
+            published.set_peer_version(peer, version);
+            to_raft.do_send(PeerVersion(peer, version));
+        };
         for (&peer, &version) in known_peers.versions() {
             advertised(peer, version);
         }

@@ -100,6 +100,7 @@ impl RequestClass {
             | Command::Checkpoint
             | Command::RaiseClusterVersion
             | Command::RaiseRevision { .. }
+            | Command::Track { .. }
             | Command::Alarm { .. } => None,
         }
     }

@@ -97,6 +97,7 @@ impl State {
             leases: SmallVec::new(),
         };
         let Some(Proposal { time, command, .. }) = proposal else { return outcome };
+        let dirs_before = self.directories_if_tracking();
         outcome.applied = match command {
             Command::V2(V2Command { path, op, caller: Some(caller) })
                 if !permissions::is_authorized(self, caller, |permissions| {
@@ -157,7 +158,15 @@ impl State {
             Command::RaiseRevision { caller, revision } => {
                 Applied::V3(v3::raise_revision(self, caller.as_ref(), *revision))
             }
+            Command::Track { caller, change } => {
+                Applied::V3(v3::track(self, caller.as_ref(), *time, change))
+            }
         };
+        if let Some(dirs_before) = dirs_before {
+            for record in &outcome.records {
+                self.keep_changes(record, command.user(), &dirs_before);
+            }
+        }
         outcome
     }
 }

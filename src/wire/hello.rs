@@ -2,7 +2,10 @@
 //! by the accepting member. docs/internals/peer-protocol.md describes the full request.
 
 use super::introduction::Introduction;
-use crate::types::{ClusterId, ClusterVersion, MemberId, Version};
+use crate::{
+    storage::mvcc::State,
+    types::{ClusterId, ClusterVersion, MemberId, Version},
+};
 
 /// The version of the peer protocol.
 pub const PROTOCOL: u32 = 1;
@@ -112,6 +115,13 @@ pub enum HelloError {
     #[error("the cluster version is {cluster}, which callboard {theirs} does not support; install \
          callboard {} or later", .cluster.oldest_release())]
     Outdated { cluster: ClusterVersion, theirs: Version },
+    /// The connecting member could not load the cluster's state.
+    #[error(
+        "the cluster has used `callboard track`, which callboard {theirs} does not support; install \
+         callboard {} or later",
+        Version::TRACKING
+    )]
+    OutdatedForTracking { theirs: Version },
     /// No member has this id.
     #[error("{from:x} is not a member of this cluster")]
     UnknownMember {
@@ -151,6 +161,7 @@ impl HelloError {
             | HelloError::NotAddressed { .. }
             | HelloError::Protocol { .. }
             | HelloError::Outdated { .. }
+            | HelloError::OutdatedForTracking { .. }
             | HelloError::Orphan
             | HelloError::DifferentHistory => 412,
             HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
@@ -207,11 +218,15 @@ impl Hello {
         })
     }
 
-    /// Rejects a member whose release is known to be too old for the cluster version.
-    pub fn check_release(&self, cluster: ClusterVersion) -> Result<(), HelloError> {
+    /// Rejects a member whose release is known to be too old for the cluster's state.
+    pub fn check_release(&self, state: &State) -> Result<(), HelloError> {
+        let cluster = state.cluster_version();
         match Version::parse(&self.server_version) {
             Some(theirs) if theirs < cluster.oldest_release() => {
                 Err(HelloError::Outdated { cluster, theirs })
+            }
+            Some(theirs) if theirs < Version::TRACKING && state.kept().is_some() => {
+                Err(HelloError::OutdatedForTracking { theirs })
             }
             _ => Ok(()),
         }

@@ -132,6 +132,7 @@ fn keys_accept_exactly_the_documented_query_parameters() {
                     ("prefix&", "*/*"),
                     ("prefix&keys_only&", "*/*"),
                     ("folders&", "*/*"),
+                    ("history&", "*/*"),
                     ("wait&since=0&", "*/*"),
                     ("", "text/event-stream"),
                 ];

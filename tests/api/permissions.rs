@@ -8,9 +8,10 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
         callboardpb::{
-            AddReplicaRequest, ExpiringDirectoriesRequest, GetClusterVersionRequest,
-            ImportUserRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest,
+            AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
+            GetClusterVersionRequest, ImportUserRequest, ListTrackedRequest,
+            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
+            StoreCopyRequest, TrackRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -99,6 +100,10 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::ExpiringDirectories => {
             of!(Bob ExpiringDirectoriesRequest { key: key(), ..Default::default() })
         }
+        Unary::Changes => of!(Bob ChangesRequest { key: key(), ..Default::default() }),
+        Unary::Differences => of!(Bob DifferencesRequest { key: key(), ..Default::default() }),
+        Unary::ListTracked => of!(Root ListTrackedRequest {}),
+        Unary::Track => of!(Root TrackRequest { action: 1, ..Default::default() }),
         Unary::GetClusterVersion => of!(Root GetClusterVersionRequest {}),
         Unary::RaiseClusterVersion => of!(Root RaiseClusterVersionRequest {}),
         Unary::StoreCopy => of!(Root StoreCopyRequest {}),

@@ -93,7 +93,9 @@ pub fn check_session(server: &Server, text: &str) {
         }
         let script = format!("{{ {script}\n}} 2>&1");
         let output = output_of(prepared("sh", server, &["-c", &script]).env("PATH", &path), b"");
-        let printed = output.stdout.split_inclusive('\n');
+        let source = format!("reported by {}", server.client_addr());
+        let printed = output.stdout.replace(&source, "reported by MEMBER");
+        let printed = printed.split_inclusive('\n');
         actual.extend(printed.filter(|line| !line.starts_with("{\"level\":")).map(without_ids));
         if output.status != 0 {
             _ = writeln!(actual, "[exit status {}]", output.status);

@@ -46,6 +46,7 @@ fn a_folder_needs_no_slash_for_a_user_who_may_read_only_it() {
         "--user=root:root history /app",
         "--user=ann:ann history /app",
         "--user=ann:ann diff /app",
+        "--user=ann:ann diff /app --rev=2",
         "--user=root:root revert /app",
         "--user=root:root mv /app/a /app/b",
     ] {

@@ -28,6 +28,7 @@ mod screens;
 mod separate_stores;
 mod snapshots;
 mod templates;
+mod tracking;
 mod users;
 mod v2;
 mod watches;

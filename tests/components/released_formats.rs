@@ -59,6 +59,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Remove { .. }) => "member-remove",
         Command::Members(MemberChange::Update { .. }) => "member-update",
         Command::RaiseClusterVersion => "raise-cluster-version",
+        Command::Track { .. } => "track-start",
         Command::Checkpoint => "checkpoint",
         Command::RaiseRevision { .. } => "raise-revision",
         Command::Alarm { .. } => "alarm-no-space",

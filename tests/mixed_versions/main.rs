@@ -6,6 +6,7 @@ mod commands;
 mod generated;
 mod replicas;
 mod requests;
+mod tracking;
 
 use std::path::Path;
 use std::sync::Arc;

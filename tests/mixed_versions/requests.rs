@@ -22,7 +22,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 /// Returns a request and the name of its API. `None` for the commands that members propose by
-/// themselves, and for those that would lock the test out of the cluster or change its version.
+/// themselves, and for those that would lock the test out of the cluster or change its version or format.
 pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Request)> {
     Some(match command {
         Command::V2(command) => ("v2", v2(command, random.pick(&["", "/"]))),
@@ -34,6 +34,7 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
             ("v3", post("migration/raiserevision", json!({"revision": revision.0})))
         }
         Command::RaiseClusterVersion
+        | Command::Track { .. }
         | Command::Expire { .. }
         | Command::Compact { .. }
         | Command::PublishMember { .. }

@@ -11,6 +11,7 @@ use super::world::World;
 /// The names of the counters in the summary.
 pub const AT_OLD_VERSION: &str = "generated commands at cluster version 0.4";
 pub const AT_LATEST_VERSION: &str = "generated commands at cluster version 0.5";
+pub const WITH_VERSIONS: &str = "generated commands while versions are kept";
 
 /// The source of all clients' generated commands.
 pub struct Workload {
@@ -39,6 +40,9 @@ impl World {
         }
         let counter = if is_latest { AT_LATEST_VERSION } else { AT_OLD_VERSION };
         *self.stats.notices.entry(counter).or_default() += 1;
+        if state.kept().is_some_and(|kept| kept.count() > 0) {
+            *self.stats.notices.entry(WITH_VERSIONS).or_default() += 1;
+        }
         Some(generator.command(state))
     }
 }

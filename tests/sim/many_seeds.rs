@@ -44,7 +44,9 @@ fn no_seed_breaks_an_invariant() {
         for kind in ["leader suspected", "leader stepped aside"] {
             assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
         }
-        for kind in [generated::AT_OLD_VERSION, generated::AT_LATEST_VERSION] {
+        for kind in
+            [generated::AT_OLD_VERSION, generated::AT_LATEST_VERSION, generated::WITH_VERSIONS]
+        {
             assert!(stats.notices.get(kind) > Some(&1000), "too rare: {kind}: {}", summary.text());
         }
         let takeovers = stats.faults.get(callboard_sim::backup::TAKEOVER);

@@ -74,6 +74,9 @@ pub fn changes_data(matches: &ArgMatches) -> bool {
         // `drain` and `resume` need a host or further words.
         return args.contains_id("host") || args.get_raw("words").is_some_and(|it| it.len() > 1);
     }
+    if name == "track" {
+        return ["prefix", "purge", "max_bytes"].iter().any(|id| args.contains_id(id));
+    }
     let full_name = format!("{name} {}", args.subcommand_name().unwrap_or_default());
     let is_set = |id: &&str| matches!(args.try_get_one::<bool>(id), Ok(Some(true)));
     !READ_ONLY_COMMANDS.iter().any(|&known| known == name || known == full_name)

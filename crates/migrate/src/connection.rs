@@ -99,7 +99,7 @@ pub async fn connect(context: &Context, cluster: &mut V3Cluster<'_>) -> Result<(
     }
     cluster.identity.id = format!("{:x}", response.header.unwrap_or_default().cluster_id);
     (cluster.version, cluster.identity.is_blockable) = (version, version != (3, 2));
-    let request = RevisionTimesRequest { revisions: vec![1], last_until: 0 };
+    let request = RevisionTimesRequest { revisions: vec![1], ..Default::default() };
     cluster.is_callboard = cluster.call(request).await.is_ok();
     Ok(())
 }

@@ -464,7 +464,7 @@ impl RaftDriver {
     fn track_catch_up(&mut self) {
         let published = &self.config.published;
         let state = published.state.load();
-        let scaled = WAL_RETENTION_PER_STATE * (state.live_bytes() + state.history_bytes());
+        let scaled = WAL_RETENTION_PER_STATE * state.data_bytes();
         self.engine.retention_mut().wal_bytes = scaled.max(RetentionLimits::default().wal_bytes);
         if let bytes @ 1.. = published.memory.raft_log_bytes.load(Ordering::Relaxed) {
             self.engine.retention_mut().reduced_memory_bytes = bytes;

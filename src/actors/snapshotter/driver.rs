@@ -266,7 +266,7 @@ impl SnapshotterDriver {
             || policy.is_due(Growth {
                 log_bytes: wal.bytes_since_snapshot.load(Ordering::Acquire),
                 entries: state.applied_index.0.saturating_sub(self.last.0),
-                state_bytes: state.live_bytes() + state.history_bytes(),
+                state_bytes: state.data_bytes(),
             })
     }
 

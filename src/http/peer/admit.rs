@@ -26,7 +26,7 @@ pub(super) async fn accepted(
     }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     // An outdated member is not recorded, so that it can still take its ID after an upgrade.
-    hello.check_release(published.state.load().cluster_version())?;
+    hello.check_release(&published.state.load())?;
     api.registry.record(&hello, published).await?;
     published.history.record_founding(hello.from, hello.is_founding);
     if !api.knows(hello.from) {

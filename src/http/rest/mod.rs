@@ -5,7 +5,7 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. [`patch`] changes several keys atomically. All of them apply the same checks as
+//! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes. All of them apply the same checks as
 //! the v3 RPCs, which most of them call.
 
 use std::{pin::pin, sync::Arc};
@@ -48,6 +48,7 @@ mod error;
 pub mod events;
 mod folder;
 mod freshness;
+mod history;
 pub mod keys;
 pub mod listing;
 pub mod params;
@@ -96,8 +97,7 @@ pub fn operation(path: &[u8], query: &str, method: &Method) -> AuditedOperation 
     };
     let params = Params::parse(query).unwrap_or_default();
     let path_key = strip_scope(path, SCOPE).unwrap_or_default();
-    let key = params.key.as_deref().unwrap_or(path_key);
-    if params.prefix { operation.range(key, &prefix_range_end(key)) } else { operation.key(key) }
+    operation.key_or_prefix(params.key.as_deref().unwrap_or(path_key), params.prefix)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ async fn handle(
     let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
     let max_stale = parsed.params.max_stale.map(MaxStale::new);
     caller.context.max_stale.clone_from(&max_stale);
-    let has_tag = parsed.params.tag.is_some();
+    let (has_tag, is_serializable) = (parsed.params.tag.is_some(), parsed.params.serializable);
     let response = pin!(async {
         let result = async {
             caller.authenticate(&api, parsed.poll).await?;
@@ -140,6 +140,9 @@ async fn handle(
         };
         let (response, kind) = match result.await {
             Ok(mut response) => {
+                if is_serializable {
+                    stale::mark_not_modified(&api, &mut response);
+                }
                 stale::mark(&api, max_stale.as_deref(), &mut response);
                 if has_tag {
                     caching::avoid_not_modified(&mut response);
@@ -263,7 +266,9 @@ impl RestRequest {
 
     async fn read(mut self) -> Result<ApiResponse, RestError> {
         let Params { prefix, wait, folders, .. } = self.params;
-        if wait && !prefix && self.conditions.is_only_none_match() {
+        if self.params.history {
+            Box::pin(self.history()).await
+        } else if wait && !prefix && self.conditions.is_only_none_match() {
             Box::pin(self.wait_for_state()).await
         } else if wait && self.conditions.is_only_none_match() {
             Box::pin(self.wait_for_folder()).await

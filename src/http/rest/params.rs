@@ -14,10 +14,12 @@ pub const LIMIT_MAX: i64 = 10_000;
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 19] = [
+pub const PARAMETER_NAMES: [&str; 21] = [
     "after",
+    "before",
     "contains",
     "folders",
+    "history",
     "key",
     "keys_only",
     "lease",
@@ -88,6 +90,10 @@ pub struct Params {
     pub folders: bool,
     /// `contains`: list the keys that contain this substring.
     pub contains: Option<Vec<u8>>,
+    /// `history`: list past changes.
+    pub history: bool,
+    /// `before`: that list starts before this position of this revision.
+    pub before: Option<(i64, i64)>,
     given_names: Vec<&'static str>,
 }
 
@@ -114,6 +120,8 @@ impl Default for Params {
             list: false,
             folders: false,
             contains: None,
+            history: false,
+            before: None,
             given_names: Vec::new(),
         }
     }
@@ -146,6 +154,8 @@ impl Params {
             "wait" => self.wait = flag(name, value)?,
             "list" => self.list = flag(name, value)?,
             "folders" => self.folders = flag(name, value)?,
+            "history" => self.history = flag(name, value)?,
+            "before" => self.before = Some(change_position(&value.unwrap_or_default())?),
             "limit" => self.limit = number(name, value, 1)?.min(LIMIT_MAX),
             "rev" => self.rev = number(name, value, 0)?,
             "since" => self.since = Some(number(name, value, 0)?),
@@ -242,6 +252,13 @@ fn number(name: &'static str, value: Option<Vec<u8>>, min: i64) -> Result<i64, R
     })
 }
 
+/// Parses a revision, optionally followed by a dot and a position among its changes.
+fn change_position(value: &[u8]) -> Result<(i64, i64), RestError> {
+    let mut parts = value.splitn(2, |&byte| byte == b'.').map(<[u8]>::to_vec);
+    let revision = number("before", parts.next(), 1)?;
+    Ok((revision, parts.next().map_or(Ok(0), |position| number("before", Some(position), 0))?))
+}
+
 fn value_format(value: &[u8]) -> Result<ValueFormat, RestError> {
     match &value.to_ascii_lowercase()[..] {
         b"base64" => Ok(ValueFormat::Base64),
@@ -304,6 +321,8 @@ mod tests {
             "rev=1.5",
             "rev=99999999999999999999",
             "since=",
+            "before=0",
+            "before=5.",
             "lease=0x",
             "lease=",
             "timeout",

@@ -9,7 +9,7 @@ use crate::{
         Page,
     },
     service::ApiContext,
-    storage::mvcc::auth::GUEST,
+    storage::mvcc::{auth::GUEST, kept::KeptVersions},
     types::ClusterVersion,
 };
 
@@ -47,10 +47,15 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "Approximate bytes that only history uses. Compaction frees them.",
         state.history_bytes(),
     );
+    page.gauge(
+        "callboard_tracked_bytes",
+        "Approximate bytes of the versions of tracked keys. Compaction does not free them.",
+        state.kept().map_or(0, KeptVersions::size_bytes),
+    );
     let memory = &api.published.memory;
     page.gauge(
         "callboard_memory_data_bytes",
-        "Estimated memory of the keys, leases, history and service catalog.",
+        "Estimated memory of the keys, leases, history, kept versions and service catalog.",
         memory.data_bytes(&state),
     );
     page.gauge(

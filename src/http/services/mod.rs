@@ -79,6 +79,9 @@ async fn handle(api: Api, request: HttpRequest, mut caller: HttpCaller) -> HttpR
             let caller = std::mem::take(&mut caller.context);
             let mut request = ServicesRequest { api: Arc::clone(&api), caller, poll, query, keys };
             let mut response = request.respond().await?;
+            if request.query.is_serializable {
+                stale::mark_not_modified(&api, &mut response);
+            }
             stale::mark(&api, max_stale.as_deref(), &mut response);
             Ok(response)
         };

@@ -452,6 +452,7 @@ fn apply_error(change: &V2AuthChange, error: V3Error) -> V2AuthHttpError {
             V2AuthHttpError::new(error.row().2, error.to_string())
         }
         V3Error::Auth(_)
+        | V3Error::Tracking(_)
         | V3Error::KeyNotFound
         | V3Error::LeaseNotFound
         | V3Error::LeaseExists

@@ -54,7 +54,10 @@ impl RpcHandlers {
     }
 
     /// Requires the `root` role, also by the latest users and roles.
-    async fn require_current_root(&self, caller: &RequestContext) -> Result<(), RpcError> {
+    pub(super) async fn require_current_root(
+        &self,
+        caller: &RequestContext,
+    ) -> Result<(), RpcError> {
         self.api.require_root(caller, Confirm::Always).await?;
         self.api.admin_read_index(caller).await?;
         self.api.require_root(caller, Confirm::Always).await?;

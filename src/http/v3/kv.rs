@@ -192,7 +192,7 @@ impl RpcHandlers {
     }
 
     /// Checks `--max-request-bytes`.
-    fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
+    pub(super) fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
         if bytes > self.api.settings.max_request_bytes {
             Err(RpcError::RequestTooLarge)
         } else {

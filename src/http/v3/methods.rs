@@ -231,6 +231,10 @@ unary! {
     HashKV "/etcdserverpb.Maintenance/HashKV" ["/v3/maintenance/hashkv"] hash_kv;
     RevisionTimes "/callboardpb.History/RevisionTimes" ["/v3/history/revisiontimes"] revision_times;
     ExpiringDirectories "/callboardpb.History/ExpiringDirectories" ["/v3/history/expiringdirectories"] expiring_directories;
+    Changes "/callboardpb.History/Changes" ["/v3/history/changes"] changes;
+    Differences "/callboardpb.History/Differences" ["/v3/history/differences"] differences;
+    ListTracked "/callboardpb.Tracking/ListTracked" ["/v3/tracking/listtracked"] list_tracked;
+    Track "/callboardpb.Tracking/Track" ["/v3/tracking/track"] track;
     StoreCopy "/callboardpb.Backup/StoreCopy" ["/v3/backup/storecopy"] store_copy;
     RaiseRevision "/callboardpb.Migration/RaiseRevision" ["/v3/migration/raiserevision"] raise_revision;
     ImportUser "/callboardpb.Migration/ImportUser" ["/v3/migration/importuser"] import_user;

@@ -34,6 +34,7 @@ mod election;
 pub mod error;
 mod expiring_directories;
 pub(crate) mod hash;
+mod key_history;
 #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
 mod kv;
 mod lease;
@@ -47,6 +48,7 @@ pub mod pb;
 mod range_stream;
 mod revision_times;
 mod slow;
+mod tracking;
 mod watch;
 
 /// Whether a transaction passes the stateless checks.
@@ -108,7 +110,7 @@ impl RpcHandlers {
 
     /// Returns an error if this member is an ordinary learner. As in etcd, it serves only its status,
     /// serializable ranges and snapshots, all of which may be stale.
-    fn reject_learner(&self) -> Result<(), RpcError> {
+    pub(super) fn reject_learner(&self) -> Result<(), RpcError> {
         let published = &self.api.published;
         let state = published.state.load();
         let own = state.membership().member(published.identity.member_id);

@@ -7,8 +7,11 @@ use super::{
 };
 use crate::{
     service::{access::Confirm, caller::RequestContext},
-    storage::mvcc::State,
-    types::Revision,
+    storage::{
+        mvcc::{State, kept::Stamp},
+        v3,
+    },
+    types::{Revision, UnixNanos},
 };
 
 /// Maximum number of revisions in a request.
@@ -35,6 +38,20 @@ fn last_until(state: &State, time: i64) -> Option<RevisionTime> {
     Some(RevisionTime { revision: record.revision.0 as i64, time })
 }
 
+/// Returns the last compacted revision that the kept versions place at or before `time`. `untimed` is
+/// a later revision whose time is unknown.
+fn last_compacted_until(
+    state: &State,
+    time: i64,
+    untimed: Option<RevisionTime>,
+) -> Option<RevisionTime> {
+    let Stamp { revision, time } = v3::last_kept_until(state, UnixNanos(time.try_into().ok()?))?;
+    // Untracked keys can still be read at the compacted revision, so it must be the right one for them.
+    let is_usable =
+        revision < state.compacted || (revision == state.compacted && untimed.is_none());
+    is_usable.then_some(RevisionTime { revision: revision.0 as i64, time: time.0 as i64 })
+}
+
 impl RpcHandlers {
     /// Returns the timestamps of revisions, or the last revision at or before a given time.
     pub async fn revision_times(
@@ -49,7 +66,11 @@ impl RpcHandlers {
         self.api.read_index().await?;
         let find = move |state: &State| {
             let found = if request.revisions.is_empty() {
-                last_until(state, request.last_until).map(|found| vec![found])
+                let found = last_until(state, request.last_until);
+                let is_unknown = request.uses_versions && found.is_none_or(|it| it.time == 0);
+                let kept =
+                    is_unknown.then(|| last_compacted_until(state, request.last_until, found));
+                kept.flatten().or(found).map(|found| vec![found])
             } else {
                 Some(times(state, &request.revisions))
             };
@@ -66,8 +87,7 @@ mod tests {
     use super::*;
     use crate::{
         command::{V3Command, V3Op, V3Put},
-        storage::v3,
-        types::{Term, UnixNanos},
+        types::Term,
     };
 
     #[test]

@@ -2,13 +2,14 @@
 //!
 //! Each record is a MessagePack array whose first element is the record type. The order is: one
 //! head, the leases, the directory markers, the compacted revision, the revisions in the history,
-//! the keys, and one tail with record counts. A key version that is part of the history is written
-//! only there; other records refer to it by its revision and its position among that revision's
+//! the keys, the kept versions, and one tail with record counts. A key or revision refers to a version
+//! that is part of the history by its revision and its position among that revision's
 //! changes. See docs/internals/on-disk-format.md for the layout.
 
 mod delta;
 mod extras;
 mod fast_path;
+mod kept;
 mod loader;
 mod parts;
 mod scanner;
@@ -65,6 +66,8 @@ const REVISION: u8 = 4;
 const KEY: u8 = 5;
 const TAIL: u8 = 6;
 const COMPACTED: u8 = 7;
+const TRACKING: u8 = 8;
+const KEPT_CHANGE: u8 = 9;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -91,6 +94,9 @@ struct Tail {
     dirs: u64,
     revisions: u64,
     keys: u64,
+    /// The number of kept changes. Omitted if nothing was ever tracked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kept: Option<u64>,
 }
 
 /// A key version: either stored inline, or a reference into the history.
@@ -224,12 +230,14 @@ fn encode_with<E>(
     for key in &state.keys {
         put(&(KEY, key_wire(state, key)))?;
     }
+    let kept = kept::encode(state, &mut put)?;
     put(&Tail {
         kind: TAIL,
         leases: state.leases.len() as u64,
         dirs: state.dirs.len() as u64,
         revisions,
         keys: state.keys.len() as u64,
+        kept,
     })
 }
 

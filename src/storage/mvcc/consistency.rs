@@ -1,11 +1,12 @@
 //! Checks that the parts of a state agree with each other, and with the rule in
 //! docs/internals/keyspace.md.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use super::{
     State,
     footprint::Footprint,
+    kept::After,
     record::LeaseHolder,
     watch::{ancestors, is_tree_key},
 };
@@ -31,6 +32,7 @@ impl State {
         self.check_directories()?;
         self.check_leases()?;
         self.check_history()?;
+        self.check_kept()?;
         self.check_sizes()
     }
 
@@ -108,6 +110,31 @@ impl State {
             let name = key.escape_ascii();
             require!(self.key(key) == version, "the key {name} differs from its history");
         }
+        Ok(())
+    }
+
+    /// Checks that each tracked key has an unbroken chain of changes within the limits.
+    fn check_kept(&self) -> Result<(), Inconsistency> {
+        let Some(kept) = self.kept() else { return Ok(()) };
+        let (mut count, mut bytes) = (0, 0);
+        for entry in kept.keys(Bound::Unbounded) {
+            let name = entry.key.escape_ascii();
+            let versions = kept.prefix_of(&entry.key).map_or(0, |it| it.versions);
+            require!(entry.ids.len() as u64 <= versions, "the key {name} has too many versions");
+            let mut previous = None;
+            for change in entry.ids.iter().filter_map(|&id| kept.change(id)) {
+                let is_next =
+                    previous.replace(change.stamp()).is_none_or(|it| it == change.previous);
+                let has_value = !matches!(change.after, After::Permanent { .. })
+                    || self.written_by(kept, change).is_some();
+                require!(is_next && has_value, "the versions of {name} have a gap");
+                bytes += change.size_bytes();
+            }
+            count += entry.ids.len();
+            bytes += entry.size_bytes();
+        }
+        let is_counted = (count, bytes) == (kept.count(), kept.size_bytes());
+        require!(is_counted && bytes <= kept.bytes_max, "the versions are miscounted");
         Ok(())
     }
 

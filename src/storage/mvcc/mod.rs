@@ -11,13 +11,16 @@ pub mod codec;
 mod compact;
 mod consistency;
 mod footprint;
+pub mod kept;
 mod membership;
 pub mod reconfig;
 pub mod record;
 mod state;
+mod tracking;
 pub mod watch;
 
 pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};
 pub use consistency::Inconsistency;
 pub use membership::{Member, MemberError, Membership};
 pub use state::State;
+pub use tracking::TrackingError;

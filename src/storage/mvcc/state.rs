@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     auth::{AuthState, KeySpan},
     footprint::{self, Footprint},
+    kept::KeptVersions,
     membership::{Member, Membership},
     record::{Attached, DirRecord, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord},
     watch::{bounds_below, is_tree_key},
@@ -43,6 +44,8 @@ pub struct State {
     pub(crate) attached: Tree<Attached>,
     /// The revisions after `compacted`, and possibly earlier ones that have not been freed yet.
     pub(crate) history: Tree<Arc<RevisionRecord>>,
+    /// The versions that outlast compaction. `None` until the first `track`, and never afterward.
+    pub(crate) kept: Option<Arc<KeptVersions>>,
     pub(crate) membership: Arc<Membership>,
     /// The active alarms.
     pub(crate) alarms: Arc<BTreeSet<(MemberId, AlarmKind)>>,
@@ -74,6 +77,7 @@ impl State {
             leases: Tree::new(),
             attached: Tree::new(),
             history: Tree::new(),
+            kept: None,
             membership: Arc::new(Membership::new(members)),
             alarms: Arc::default(),
             auth: Arc::default(),
@@ -204,20 +208,32 @@ impl State {
         self.history.len()
     }
 
+    /// Returns the estimated bytes of the keys, the history and the kept versions.
+    pub fn data_bytes(&self) -> u64 {
+        self.live_bytes + self.history_bytes + self.kept.as_ref().map_or(0, |it| it.size_bytes())
+    }
+
     /// Returns the estimated size of the state in bytes, which is compared with the quota.
     pub fn size_bytes(&self) -> u64 {
         /// Overhead in bytes of a record and its tree entries, excluding the key and value.
         const KEY_BYTES: u64 = 128;
         const LEASE_BYTES: u64 = 128;
+        const EMPTY_BYTES: u64 = 256;
         let records = KEY_BYTES * (self.keys.len() + self.dirs.len()) as u64
             + LEASE_BYTES * (self.leases.len() + self.attached.len()) as u64;
-        self.live_bytes + self.history_bytes + records + size_of::<State>() as u64
+        self.data_bytes() + records + EMPTY_BYTES
     }
 
     /// Returns the estimated memory of the state in bytes, which is compared with the capacity.
     pub fn memory_bytes(&self) -> u64 {
         let leases = footprint::LEASE_BYTES * self.leases.len() as u64;
-        self.live_footprint.total() + self.history_memory_bytes() + leases
+        let kept = self.kept_footprint().total();
+        self.live_footprint.total() + self.history_memory_bytes() + kept + leases
+    }
+
+    /// A value that the history has too is counted in both, until it is compacted.
+    fn kept_footprint(&self) -> Footprint {
+        self.kept.as_ref().map(|kept| kept.footprint).unwrap_or_default()
     }
 
     /// Returns the part of [`Self::memory_bytes`] that a compaction of all history would free.
@@ -225,9 +241,11 @@ impl State {
         self.history_footprint.total()
     }
 
-    /// Returns the part of [`KeyRecord::allocated_bytes`] that the keys and the history hold.
+    /// Returns the part of [`KeyRecord::allocated_bytes`] that the state holds.
     pub fn version_bytes(&self) -> u64 {
-        self.live_footprint.versions + self.history_footprint.versions
+        self.live_footprint.versions
+            + self.history_footprint.versions
+            + self.kept_footprint().versions
     }
 
     /// Returns the oldest revision that can be replayed.

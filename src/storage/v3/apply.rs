@@ -7,7 +7,7 @@ use super::{
     write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
-    command::{AlarmKind, AuthChange, AuthInfo, V3Command, V3Op},
+    command::{AlarmKind, AuthChange, AuthInfo, TrackingChange, V3Command, V3Op},
     storage::mvcc::State,
     types::{Revision, Term, UnixNanos},
 };
@@ -54,14 +54,29 @@ pub fn raise_revision(
     caller: Option<&AuthInfo>,
     revision: Revision,
 ) -> V3Applied {
-    let compaction = V3Command { caller: caller.cloned(), op: V3Op::Compact { revision: 0 } };
-    let allowed =
-        auth::authorize(state, &compaction).and_then(|()| check_alarms(state, &compaction.op));
+    let allowed = may_compact(state, caller);
     let outcome = V3Outcome::RaisedFrom(state.revision);
     if allowed.is_ok() {
         state.skip_to_revision(revision);
     }
     V3Applied { revision: state.revision, result: allowed.map(|()| outcome) }
+}
+
+/// Changes which keys are tracked. The same permissions and alarms apply as for a compaction.
+pub fn track(
+    state: &mut State,
+    caller: Option<&AuthInfo>,
+    time: UnixNanos,
+    change: &TrackingChange,
+) -> V3Applied {
+    let result = may_compact(state, caller)
+        .and_then(|()| state.change_tracking(change, time).map_err(V3Error::Tracking));
+    V3Applied { revision: state.revision, result: result.map(V3Outcome::Discarded) }
+}
+
+fn may_compact(state: &State, caller: Option<&AuthInfo>) -> Result<(), V3Error> {
+    let compaction = V3Command { caller: caller.cloned(), op: V3Op::Compact { revision: 0 } };
+    auth::authorize(state, &compaction).and_then(|()| check_alarms(state, &compaction.op))
 }
 
 fn execute(

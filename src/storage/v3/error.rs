@@ -1,6 +1,6 @@
 //! Errors of v3 operations. The API converts them to etcd's codes and messages.
 
-use crate::storage::mvcc::auth::AuthError;
+use crate::storage::mvcc::{TrackingError, auth::AuthError};
 
 /// The reason that a v3 operation failed. Nothing was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,4 +38,6 @@ pub enum V3Error {
     /// The change to users or roles is invalid.
     #[error(transparent)]
     Auth(AuthError),
+    #[error(transparent)]
+    Tracking(TrackingError),
 }

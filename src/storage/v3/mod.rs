@@ -4,6 +4,8 @@
 mod apply;
 mod auth;
 mod browse;
+mod change_list;
+mod differences;
 mod error;
 mod expiry;
 mod historical_range;
@@ -15,12 +17,14 @@ mod txn;
 mod txn_reads;
 mod write_txn;
 
-pub use apply::{apply, raise_revision};
+pub use apply::{apply, raise_revision, track};
 pub(super) use apply::{apply_unchecked, apply_with};
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
 };
 pub use browse::{FolderEntry, Page, count_keys, list_folder, search_keys};
+pub use change_list::{ListedChange, Selection, list_changes};
+pub use differences::{Comparison, Difference, UnknownState, last_kept_until};
 pub use error::V3Error;
 pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;

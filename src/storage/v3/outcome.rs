@@ -42,6 +42,8 @@ pub enum V3Outcome {
     V2Auth(V2AuthOutcome),
     /// The revision before it was raised.
     RaisedFrom(Revision),
+    /// The number of kept versions that were discarded.
+    Discarded(usize),
     /// The command has no further result.
     Done,
 }

@@ -27,8 +27,10 @@ const KEY: &str = r#"{"key":"L2E="}"#;
 /// The table of docs/internals/freshness.md: a request line, a header, a body, and the outcome in each
 /// of `STATES`. This member's log always responds, so a request that waits for the leader is `ok`.
 #[rustfmt::skip] // a table is read by its rows
-const TABLE: [(&str, &str, &str, &str); 20] = [
+const TABLE: [(&str, &str, &str, &str); 22] = [
     ("GET /kv/a?serializable", "", "", "ok ok ok ok ok ok"),
+    ("GET /kv/a?serializable", "If-None-Match: *", "", "stale stale ok ok stale stale"),
+    ("GET /services?serializable", "If-None-Match: *", "", "stale stale ok ok stale stale"),
     ("GET /v2/keys/a", "", "", "ok ok ok ok ok ok"),
     ("GET /v2/keys/a?wait=true&waitIndex=2", "", "", "ok ok ok ok ok ok"),
     ("POST /v3/watch", "", r#"{"create_request":{"key":"L2E="}}"#, "ok ok ok ok ok ok"),

@@ -235,8 +235,9 @@ fn a_long_record_is_read_in_parts_and_verified() {
 #[test]
 fn commands_version_1_stay_readable() {
     use callboard::command::{
-        AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Proposal, ProposalId, V2AuthChange,
-        V2AuthInfo, V2Command, V2Op, V2Permissions, V2RolePut, V2UserPut, V2Write, V3Command, V3Op,
+        AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Proposal, ProposalId,
+        TrackingChange, V2AuthChange, V2AuthInfo, V2Command, V2Op, V2Permissions, V2RolePut,
+        V2UserPut, V2Write, V3Command, V3Op,
     };
     use callboard::types::UnixNanos;
 
@@ -261,8 +262,13 @@ fn commands_version_1_stay_readable() {
         grant: V2Permissions { read: Vec::new(), write: vec![keys] },
         revoke: V2Permissions::default(),
     };
+    let track = |change| Command::Track { caller: Some(root()), change };
     for (name, command) in [
         ("raise-cluster-version", Command::RaiseClusterVersion),
+        ("track-start", track(TrackingChange::Start { prefix: "/a/".into(), versions: 20 })),
+        ("track-stop", track(TrackingChange::Stop { prefix: "/a/".into() })),
+        ("track-purge", track(TrackingChange::Purge { key: "/a/b".into() })),
+        ("track-limit", track(TrackingChange::Limit { bytes: 70_000 })),
         ("v2-without-caller", v2(None)),
         ("v2-guest", v2(Some(V2AuthInfo::Guest))),
         ("v2-user", v2(Some(V2AuthInfo::User(root())))),

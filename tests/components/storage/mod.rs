@@ -9,4 +9,5 @@ mod install;
 mod salvage;
 mod shared_paths;
 mod start;
+mod tracking;
 mod wal;

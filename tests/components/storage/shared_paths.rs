@@ -5,8 +5,8 @@ use std::{fs, path::Path, sync::Arc};
 use bytes::Bytes;
 use callboard::{
     command::{
-        AuthChange, Command, KeyRange, Permission, Proposal, ProposalId, V2Command, V2Op, V2Write,
-        V3Command, V3DeleteRange, V3Op, V3Put,
+        AuthChange, AuthInfo, Command, KeyRange, Permission, Proposal, ProposalId, TrackingChange,
+        V2AuthInfo, V2Command, V2Op, V2Write, V3Command, V3DeleteRange, V3Op, V3Put,
     },
     storage::{
         apply::Applied,
@@ -32,8 +32,20 @@ fn command(state: &State, step: &'static str) -> Command {
     let dir = |ttl| V2Write { dir: true, ttl, ..V2Write::default() };
     let file = |ttl| V2Write { value: Bytes::from("2"), ttl, ..V2Write::default() };
     let keys = KeyRange::children_of(path.as_bytes());
+    let track = |change| Command::Track { caller: None, change };
     match verb {
         "raise" => Command::RaiseClusterVersion,
+        "track" => track(TrackingChange::Start { prefix: path.into(), versions: 20 }),
+        "purge" => track(TrackingChange::Purge { key: path.into() }),
+        "compact" => Command::Compact { revision: state.revision },
+        "set-as-ann" => {
+            let caller = V2AuthInfo::User(AuthInfo { user: "ann".to_owned(), auth_revision: 1 });
+            Command::V2(V2Command {
+                path: path.into(),
+                op: V2Op::Set(file(None)),
+                caller: Some(caller),
+            })
+        }
         "mkdir" => v2(V2Op::Set(dir(None))),
         "mkdir-ttl" => v2(V2Op::Set(dir(Some(9)))),
         "update-dir" => v2(V2Op::Update(dir(Some(9)))),
@@ -54,15 +66,17 @@ fn command(state: &State, step: &'static str) -> Command {
     }
 }
 
+pub(super) fn apply(state: &mut State, step: &'static str) -> Applied {
+    let command = command(state, step);
+    let proposal = Proposal { id: ProposalId(1), member: MemberId(1), time: UnixNanos(1), command };
+    state.apply(state.applied_index.next(), Term(1), Some(&proposal)).applied
+}
+
 /// Applies the steps. Returns their v2 errors and the resulting tree, in which `*` marks a TTL.
-fn run(state: &mut State, steps: &'static str) -> String {
+pub(super) fn run(state: &mut State, steps: &'static str) -> String {
     let mut words = Vec::new();
     for step in steps.split(", ") {
-        let command = command(state, step);
-        let proposal =
-            Proposal { id: ProposalId(1), member: MemberId(1), time: UnixNanos(1), command };
-        let outcome = state.apply(state.applied_index.next(), Term(1), Some(&proposal));
-        if let Applied::V2(Err(error)) = outcome.applied {
+        if let Applied::V2(Err(error)) = apply(state, step) {
             words.push((error.code as u16).to_string());
         }
         assert_eq!(state.check_consistency(), Ok(()), "{step} of {steps}");
@@ -121,7 +135,7 @@ fn the_watcher_of_an_implied_directory_sees_its_parent_removed() {
 }
 
 /// Checks that `state` is saved as the golden snapshot `name`, and loads that.
-fn through_golden_snapshot(state: &State, name: &str) -> State {
+pub(super) fn through_golden_snapshot(state: &State, name: &str) -> State {
     let (sim, dir) = (SimDisk::new(), Path::new("/snapshots"));
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     disk.create_dir(dir).unwrap();

@@ -109,7 +109,7 @@ fn v3_result(applied: &V3Applied) -> Result<Outcome, V3Error> {
         Ok(V3Outcome::Txn(outcome)) => txn(outcome),
         Ok(V3Outcome::TxnWithoutResults { .. }) => panic!("small results were dropped"),
         Ok(V3Outcome::RaisedFrom(revision)) => Outcome::RaisedFrom(revision.0),
-        Ok(V3Outcome::Done | V3Outcome::V2Auth(_)) => Outcome::Done,
+        Ok(V3Outcome::Done | V3Outcome::V2Auth(_) | V3Outcome::Discarded(_)) => Outcome::Done,
         Err(V3Error::Auth(error)) if *error != AuthError::UserEmpty => Outcome::InvalidAuthChange,
         Err(error) => return Err(*error),
     })

@@ -5,6 +5,7 @@ mod convert;
 mod follower;
 mod permissions;
 mod reads;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use callboard::command::{Command, Proposal, ProposalId};
 use callboard::storage::apply::LeaseChange;
 use callboard::storage::mvcc::watch::{Topic, WatchPattern};
 use callboard::storage::mvcc::{State, codec};
+use callboard::storage::v3::Selection;
 use callboard::types::{LeaseId, Term, UnixNanos};
 
 use crate::generator::{Generator, MEMBER};
@@ -135,6 +137,19 @@ impl Comparison {
             follower.append(index, term, &proposal);
         }
 
+        let (mut known, mut unknown) = (false, false);
+        if state.kept().is_some() {
+            versions::check_list(state, model, self.generator.prefix());
+            let is_prefix = self.random.percent(60);
+            let key = if is_prefix { self.generator.prefix() } else { self.generator.path() };
+            let keys = Selection { key: key.into(), is_prefix };
+            for revision in model.compacted.saturating_sub(8).max(1)..model.compacted {
+                let is_known = versions::check_past(state, model, &keys, revision);
+                known |= is_known;
+                unknown |= !is_known && keys.is_tracked(state);
+            }
+        }
+
         let (is_shared, is_raise) = (model.has_shared_path(), model.is_raised && !was_raised);
         let has_lost_orphan = had_orphan && !model.has_orphaned_lease();
         let has_ended_dir = matches!(expected, Response::V3(it, _) if it < model.revision);
@@ -148,6 +163,9 @@ impl Comparison {
             ("expiries of an orphaned lease", has_lost_orphan && !is_raise),
             ("directory TTLs ended by v3", has_ended_dir),
             ("v2 expiries", matches!(expected, Response::Expired(1..))),
+            ("states with kept versions", !model.versions.all.is_empty()),
+            ("compacted states that are known", known),
+            ("compacted states that are unknown", unknown),
             ("v2 denials", expected == Response::V2Denied),
         ]);
     }

@@ -31,7 +31,9 @@ mod v2;
 mod v3;
 
 use bytes::Bytes;
-use callboard::command::{AlarmKind, AuthChange, Command, MemberChange, V3Command, V3Op};
+use callboard::command::{
+    AlarmKind, AuthChange, Command, MemberChange, TrackingChange, V3Command, V3Op,
+};
 use callboard::storage::mvcc::State;
 use callboard::types::{LeaseId, MemberId, Revision};
 
@@ -57,6 +59,8 @@ pub struct Generator {
     write_factor: u64,
     /// The weight of changes to users and roles.
     auth_weight: u64,
+    /// The weight of changes to the tracked prefixes. Most seeds never track.
+    track_weight: u64,
     /// See [`Generator::of_requests`].
     is_confined: bool,
     /// The changes that set up the users, in reverse order.
@@ -90,8 +94,10 @@ impl Generator {
         let write_factor = random.pick(&[1, 1, 3, 6]);
         let v2_weight = random.pick(&[0, 40, 80, 80, 100, 100, 120, 160]);
         let (v3_weight, setup) = (160 - v2_weight, Vec::new());
+        let track_weight = random.pick(&[0, 0, 0, 4, 12]);
         Generator {
             random,
+            track_weight,
             paths,
             v2_weight,
             v3_weight,
@@ -112,13 +118,15 @@ impl Generator {
         // An alarm blocks most writes, so it is cleared soon.
         let alarm = state.alarms().first().map(|alarm| alarm.1);
         let alarm_weight = if alarm.is_some() { 60 } else { 2 };
+        let is_tracking = state.kept().is_some_and(|kept| !kept.prefixes().is_empty());
+        let track_weight = self.track_weight * if is_tracking { 1 } else { 20 };
         variant! { self.random,
             self.v2_weight, Command::V2(_) => Command::V2(self.v2_command(state));
             self.v3_weight, Command::V3(_) => Command::V3(self.v3_command(state));
             14 * rare, Command::Expire { .. } => {
                 Command::Expire { leases: self.several(3, |it| it.any_lease(state)) }
             };
-            3 * rare, Command::Compact { .. } => {
+            (3 + 2 * self.track_weight) * rare, Command::Compact { .. } => {
                 Command::Compact { revision: Revision(self.revision(state)) }
             };
             rare, Command::PublishMember { .. } => {
@@ -139,7 +147,29 @@ impl Generator {
                 Command::RaiseRevision { caller: self.caller(state), revision }
             };
             4 * rare, Command::RaiseClusterVersion => Command::RaiseClusterVersion;
+            track_weight, Command::Track { .. } => {
+                Command::Track { caller: self.caller(state), change: self.tracking_change() }
+            };
         }
+    }
+
+    fn tracking_change(&mut self) -> TrackingChange {
+        variant! { self.random,
+            6, TrackingChange::Start { .. } => {
+                let versions = self.random.pick(&[0, 1, 2, 3, 20, 20, 20]);
+                TrackingChange::Start { prefix: self.prefix().into(), versions }
+            };
+            2, TrackingChange::Stop { .. } => TrackingChange::Stop { prefix: self.prefix().into() };
+            2, TrackingChange::Purge { .. } => TrackingChange::Purge { key: self.path().into() };
+            2, TrackingChange::Limit { .. } => {
+                TrackingChange::Limit { bytes: self.random.pick(&[0, 300, 700, 1500, 100_000]) }
+            };
+        }
+    }
+
+    /// Returns one of a few prefixes that contain each other.
+    pub fn prefix(&mut self) -> &'static str {
+        self.random.pick(&["", "/", "/a", "/a", "/a/", "/a/b"])
     }
 
     pub fn path(&mut self) -> &'static str {

@@ -10,18 +10,20 @@ pub mod tree;
 mod users;
 mod v2;
 pub mod v3;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::rc::Rc;
 
-use callboard::command::{AlarmKind, Command, MemberChange, Proposal, V3Op};
+use callboard::command::{AlarmKind, Command, MemberChange, Proposal, V2AuthInfo, V2Command, V3Op};
 use callboard::storage::v3::V3Error;
 
 use events::{Change, Event, Record};
 use tree::{V2Error, ancestors};
 use users::Accounts;
 use v3::Outcome;
+use versions::Versions;
 
 /// A version of a key.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -84,6 +86,7 @@ pub struct Model {
     /// All revisions, including compacted ones.
     pub history: Vec<Rc<Record>>,
     past_keys: BTreeMap<u64, Keys>,
+    pub versions: Versions,
     /// The changes of the next revision.
     changes: Vec<Change>,
     /// The time of the current command.
@@ -100,6 +103,18 @@ impl Model {
     }
 
     pub fn apply(&mut self, term: u64, proposal: &Proposal) -> Response {
+        let (first, dirs_before) = (self.history.len(), self.expiring_dirs());
+        let response = self.execute_command(term, proposal);
+        let caller = match &proposal.command {
+            Command::V2(V2Command { caller: Some(V2AuthInfo::User(caller)), .. }) => Some(caller),
+            Command::V3(command) => command.caller.as_ref(),
+            _ => None,
+        };
+        self.keep_versions(first, caller.map(|it| it.user.as_str()), &dirs_before);
+        response
+    }
+
+    fn execute_command(&mut self, term: u64, proposal: &Proposal) -> Response {
         self.now = proposal.time.0;
         match &proposal.command {
             Command::V2(command) if !self.permits_v2(command) => return Response::V2Denied,
@@ -119,6 +134,11 @@ impl Model {
                     self.past_keys.insert(self.revision, self.keys.clone());
                 }
                 return Response::V3(self.revision, result);
+            }
+            Command::Track { caller, change } => {
+                let admitted = self.admit_v3(caller.as_ref(), &V3Op::Compact { revision: 0 });
+                let result = admitted.and_then(|()| self.track(change).map_err(V3Error::Tracking));
+                return Response::V3(self.revision, result.map(|()| Outcome::Done));
             }
             Command::RaiseClusterVersion => self.raise_version(),
             Command::Alarm { member, kind, raised: true } => {
@@ -184,6 +204,7 @@ impl Model {
         self.revision += 1;
         let changes = mem::take(&mut self.changes);
         self.history.push(Rc::new(Record { revision: self.revision, changes, events }));
+        self.note_revision();
         self.past_keys.insert(self.revision, self.keys.clone());
     }
 

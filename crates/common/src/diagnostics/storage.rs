@@ -13,6 +13,9 @@ const QUOTA_USED_MAX: f64 = 0.8;
 /// The fraction of the store below which the history is not worth compacting.
 const HISTORY_SHARE_MIN: f64 = 0.01;
 
+/// The fraction of the store from which the kept versions are named as a cause.
+const TRACKED_SHARE_MIN: f64 = 0.1;
+
 /// The number of revisions after which history should have been compacted at least once. Callboard
 /// retains this many by default.
 const REVISIONS_MAX: f64 = 100_000.0;
@@ -187,16 +190,30 @@ pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
 
 /// Whether a compaction may free a noticeable share of the store. etcd does not report that.
 fn has_history(state: &ClusterState) -> bool {
+    share_of_store(state, "callboard_mvcc_history_bytes").is_none_or(|it| it >= HISTORY_SHARE_MIN)
+}
+
+/// Returns the largest fraction of a member's store that a metric in bytes accounts for.
+fn share_of_store(state: &ClusterState, metric: &str) -> Option<f64> {
     let share = |member: &MemberState| {
         let value = |name| member.metrics.value(name);
-        Some(value("callboard_mvcc_history_bytes")? / value("etcd_mvcc_db_total_size_in_bytes")?)
+        Some(value(metric)? / value("etcd_mvcc_db_total_size_in_bytes")?)
     };
-    state.members.iter().filter_map(share).reduce(f64::max).is_none_or(|it| it >= HISTORY_SHARE_MIN)
+    state.members.iter().filter_map(share).reduce(f64::max)
 }
 
 /// Adds the commands that reclaim space from history and, for etcd, from deleted data, or else the
 /// one that shows which keys use it.
-fn free_space(problem: Problem, state: &ClusterState) -> Problem {
+fn free_space(mut problem: Problem, state: &ClusterState) -> Problem {
+    if let Some(share @ TRACKED_SHARE_MIN..) = share_of_store(state, "callboard_tracked_bytes") {
+        problem.explanation = format!(
+            "{}. The versions of tracked keys are {:.0}% of the data, and outlast deletions and \
+             compactions; `track --max-bytes` limits them",
+            problem.explanation,
+            share * 100.0
+        );
+        problem = problem.client("track");
+    }
     if !has_history(state) {
         return problem.client("usage --sort size");
     }

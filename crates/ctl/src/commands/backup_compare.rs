@@ -139,7 +139,7 @@ async fn covers(
 ) -> Result<bool, CommandError> {
     // This is linearizable. The status of an isolated member could be as stale as the backup.
     let revisions = vec![backup.revision.saturating_add(1)];
-    let request = RevisionTimesRequest { revisions, last_until: 0 };
+    let request = RevisionTimesRequest { revisions, ..Default::default() };
     let response = context.client().await?.call(request, context.global.command_timeout()).await?;
     let header = response.header.unwrap_or_default();
     if header.cluster_id != backup.cluster || header.revision < backup.revision {

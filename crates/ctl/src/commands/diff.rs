@@ -13,7 +13,8 @@ use callboard_client::{
 
 use crate::keys::{
     folders::missing,
-    history::{self, HistoryTarget, RevisionDiff, revision_of},
+    history::{self, HistoryTarget, RevisionDiff},
+    kept::{TRACK_HINT, revision_of},
     revision_times::RevisionOrTime,
 };
 
@@ -44,11 +45,11 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
     }
     let name = to_bytes(&args.name);
     let to = match args.to {
-        Some(to) => to.revision(context).await?,
+        Some(to) => to.revision_with_versions(context).await?,
         None => 0,
     };
     let (target, from) = if let Some(from) = args.rev {
-        let from = from.revision(context).await?;
+        let from = from.revision_with_versions(context).await?;
         (find_target(context, &name, &[to, from]).await?, from)
     } else {
         before_last_change(context, &name).await?
@@ -93,11 +94,12 @@ pub(super) async fn before_last_change(
     context: &Context,
     name: &Bytes,
 ) -> Result<(HistoryTarget, i64), CommandError> {
-    let (target, events) = history::find_with_changes(context, name, 1).await?;
-    if let Some(last) = events.first() {
+    let (target, log) = history::find_with_changes(context, name, 1).await?;
+    if let Some(last) = log.changes.first() {
         return Ok((target, revision_of(last) - 1));
     }
     find_target(context, name, &[0]).await?;
     let message = format!("the history contains no changes to {}", shown(&target.name));
-    Err(CommandError::failure(message).with_hint("its last change has been compacted"))
+    let error = CommandError::failure(message).with_hint("its last change has been compacted");
+    Err(if log.is_tracked { error } else { error.with_hint(TRACK_HINT) })
 }

@@ -1,20 +1,25 @@
 //! `callboard history`: lists recent changes to a key or folder.
 
-use std::{collections::HashMap, ffi::OsString, fmt::Write as _};
+use std::{ffi::OsString, fmt::Write as _};
 
 use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
     output::{Report, Text, diff::KeyDiff, to_json},
-    rpc::api::mvccpb::Event,
+    rpc::api::{
+        callboardpb::KeyChange,
+        mvccpb::{Event, event::EventType},
+    },
 };
 use jiff::{Timestamp, tz::TimeZone};
 use ratatui::crossterm::terminal;
+use serde::Serialize;
 
 use super::diff::find_target;
 use crate::keys::{
-    history::{self, is_deletion, revision_of},
+    history,
+    kept::{ChangeLog, TRACK_HINT, revision_of},
     revision_times,
     transactions::read_keys,
 };
@@ -30,7 +35,8 @@ Examples:
   callboard history /app/ -p     also show the lines that changed
   callboard revert /app/db/host --to 1234
 
-The history is available back to the last compaction.")]
+The history is available back to the last compaction. `callboard track` keeps it longer, and records
+the users.")]
 pub struct HistoryArgs {
     /// The key or folder
     name: OsString,
@@ -46,19 +52,22 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     let name = to_bytes(&args.name);
     // One extra change reveals whether the list is truncated.
     let limit = if args.limit == 0 { 0 } else { args.limit.saturating_add(1) };
-    let (target, mut events) = history::find_with_changes(context, &name, limit).await?;
-    let is_complete = limit == 0 || events.len() < limit;
+    let (target, mut log) = history::find_with_changes(context, &name, limit).await?;
+    let is_complete = limit == 0 || log.changes.len() < limit;
     if !is_complete {
-        events.pop();
+        log.changes.pop();
     }
-    if events.is_empty() {
+    if log.changes.is_empty() {
         // Either the key never existed or its history has been compacted.
         find_target(context, &target.name, &[0]).await?;
     }
+    if context.output.is_human_readable && !log.has_details {
+        add_times(context, &mut log.changes).await;
+    }
     if args.patch {
-        print_patches(context, &events).await?;
+        print_patches(context, &log).await?;
     } else {
-        print_list(context, events, target.is_folder, is_complete).await?;
+        context.print(&ChangeList { is_folder: target.is_folder, is_complete, log })?;
     }
     if !is_complete {
         context.note("older changes are not shown; --limit 0 lists all");
@@ -66,37 +75,54 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     Ok(())
 }
 
-async fn print_list(
-    context: &Context,
-    events: Vec<Event>,
-    is_folder: bool,
-    is_complete: bool,
-) -> Result<(), CommandError> {
-    let revisions: Vec<i64> = events.iter().map(revision_of).collect();
-    let times = if context.output.is_human_readable {
-        revision_times::times(context, &revisions).await
-    } else {
-        HashMap::new()
-    };
-    context.print(&ChangeList { is_folder, is_complete, events, times })
+async fn add_times(context: &Context, changes: &mut [KeyChange]) {
+    let revisions: Vec<i64> = changes.iter().map(revision_of).collect();
+    let times = revision_times::times(context, &revisions).await;
+    for change in changes {
+        change.time = times.get(&revision_of(change)).map_or(0, |time| time.as_nanosecond() as i64);
+    }
 }
 
-async fn print_patches(context: &Context, events: &[Event]) -> Result<(), CommandError> {
-    for event in events {
+fn time_of(change: &KeyChange) -> Option<Timestamp> {
+    Timestamp::from_nanosecond(change.time.into()).ok().filter(|_| change.time != 0)
+}
+
+/// Returns the local time of a change, which is empty if it is unknown.
+fn local_time(change: &KeyChange) -> String {
+    let time = time_of(change).map(|time| time.to_zoned_datetime(TimeZone::system()));
+    time.map(|time| time.strftime("%Y-%m-%d %H:%M:%S").to_string()).unwrap_or_default()
+}
+
+async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), CommandError> {
+    for change in &log.changes {
         let mut text = context.output.text();
-        let revision = revision_of(event);
+        let revision = revision_of(change);
         let bold = if context.output.has_colors { ("\x1b[33m", "\x1b[0m") } else { ("", "") };
-        _ = writeln!(text, "{}revision {revision}{}", bold.0, bold.1);
-        let key_value = event.kv.clone().unwrap_or_default();
-        let before = match read_keys(context, [key_value.key.clone()], revision - 1).await {
-            Ok(mut before) => before.pop().flatten(),
-            Err(error) if history::is_compacted(&error) => None,
-            Err(error) => return Err(error),
+        _ = write!(text, "{}revision {revision}{}", bold.0, bold.1);
+        if context.output.is_human_readable {
+            let user = text.compact(change.user.as_bytes());
+            for detail in [local_time(change), user].iter().filter(|detail| !detail.is_empty()) {
+                _ = write!(text, "  {detail}");
+            }
+        }
+        text.line("");
+        let key_value = change.kv.clone().unwrap_or_default();
+        let before = if log.has_details {
+            change.prev_kv.clone()
+        } else {
+            match read_keys(context, [key_value.key.clone()], revision - 1).await {
+                Ok(mut before) => before.pop().flatten(),
+                Err(error) if history::is_compacted(&error) => None,
+                Err(error) => return Err(error),
+            }
         };
         let before = before.as_ref().map(|before| &before.value[..]);
-        let after = (!is_deletion(event)).then_some(&key_value.value[..]);
+        let after = (!change.deleted).then_some(&key_value.value[..]);
         KeyDiff { key: &key_value.key, before, after }.print(&context.output, &mut text);
         context.output.write(&text.into_bytes())?;
+        if change.prev_kv_unknown && (change.deleted || key_value.version > 1) {
+            context.note(format_args!("the value before revision {revision} was not kept"));
+        }
     }
     Ok(())
 }
@@ -104,26 +130,35 @@ async fn print_patches(context: &Context, events: &[Event]) -> Result<(), Comman
 struct ChangeList {
     is_folder: bool,
     is_complete: bool,
-    events: Vec<Event>,
-    /// Change timestamps for human-readable output. Empty if the server does not report them.
-    times: HashMap<i64, Timestamp>,
+    log: ChangeLog,
 }
 
-fn kind(event: &Event) -> &'static str {
-    match &event.kv {
-        _ if is_deletion(event) => "deleted",
-        Some(key_value) if key_value.version == 1 => "new",
+/// A change as JSON: etcd's event, and what is known beyond it.
+#[derive(Serialize)]
+struct ChangeJson<'a> {
+    #[serde(flatten)]
+    event: Event,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    user: &'a str,
+}
+
+fn kind(change: &KeyChange) -> &'static str {
+    match &change.kv {
+        _ if change.deleted => "deleted",
+        Some(key_value) if key_value.version == 1 && change.prev_kv.is_none() => "new",
         _ => "changed",
     }
 }
 
 impl Report for ChangeList {
     fn simple(&self, text: &mut Text) {
-        for event in &self.events {
-            let key_value = event.kv.clone().unwrap_or_default();
-            _ = write!(text, "{}\t{}\t", revision_of(event), kind(event));
+        for change in &self.log.changes {
+            let key_value = change.kv.clone().unwrap_or_default();
+            _ = write!(text, "{}\t{}\t", revision_of(change), kind(change));
             text.data(&key_value.key);
-            if !is_deletion(event) {
+            if !change.deleted {
                 let value = text.compact(&key_value.value);
                 _ = write!(text, "\t{value}");
             }
@@ -132,35 +167,31 @@ impl Report for ChangeList {
     }
 
     fn terminal(&self, text: &mut Text) {
+        let changes = &self.log.changes;
         let width = terminal::size().map_or(80, |(width, _)| usize::from(width));
-        let revision_width =
-            self.events.first().map_or(0, |event| revision_of(event).to_string().len());
-        let key = |event: &Event| event.kv.clone().unwrap_or_default().key;
-        let key_width = if self.is_folder {
-            self.events.iter().map(|event| text.width(&key(event)) + 2).max().unwrap_or(0)
-        } else {
-            0
+        let key = |change: &KeyChange| change.kv.clone().unwrap_or_default().key;
+        let column = |width_of: &dyn Fn(&KeyChange) -> usize| {
+            changes.iter().map(width_of).max().filter(|&width| width > 0).map_or(0, |it| it + 2)
         };
-        for event in &self.events {
-            let (revision, kind) = (revision_of(event), kind(event));
-            _ = write!(text, "{revision:>revision_width$}  ");
-            if !self.times.is_empty() {
-                let time = self.times.get(&revision).map(|time| {
-                    time.to_zoned_datetime(TimeZone::system())
-                        .strftime("%Y-%m-%d %H:%M:%S")
-                        .to_string()
-                });
-                _ = write!(text, "{:<1$}", time.unwrap_or_default(), TIME_WIDTH);
-            }
-            _ = write!(text, "{kind:<9}");
+        let revision_width = changes.first().map_or(0, |it| revision_of(it).to_string().len());
+        let time_width = if changes.iter().any(|it| it.time != 0) { TIME_WIDTH } else { 0 };
+        let user_width = column(&|it| text.compact(it.user.as_bytes()).chars().count());
+        let key_width = if self.is_folder { column(&|it| text.width(&key(it))) } else { 0 };
+        for change in changes {
+            let (revision, time, kind) = (revision_of(change), local_time(change), kind(change));
+            let user = text.compact(change.user.as_bytes());
+            _ = write!(
+                text,
+                "{revision:>revision_width$}  {time:time_width$}{user:user_width$}{kind:<9}"
+            );
             if self.is_folder {
-                let key = key(event);
+                let key = key(change);
                 text.key(&key);
                 _ = write!(text, "{:1$}", "", key_width - text.width(&key));
             }
-            let time_width = if self.times.is_empty() { 0 } else { TIME_WIDTH };
-            let left = width.saturating_sub(revision_width + time_width + 11 + key_width).max(20);
-            let value = text.compact(&event.kv.clone().unwrap_or_default().value);
+            let used = revision_width + time_width + user_width + 11 + key_width;
+            let left = width.saturating_sub(used).max(20);
+            let value = text.compact(&change.kv.clone().unwrap_or_default().value);
             if value.chars().count() > left {
                 _ = text.write_str(&value.chars().take(left - 1).collect::<String>());
                 _ = text.write_str("…");
@@ -169,13 +200,27 @@ impl Report for ChangeList {
             }
             text.data_line(b"");
         }
-        let is_cut = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.version > 1);
-        if self.is_complete && !self.is_folder && self.events.last().is_some_and(is_cut) {
-            _ = writeln!(text, "older changes have been compacted");
+        if !self.is_complete {
+            return;
+        }
+        let is_cut = changes.last().is_none_or(|oldest| kind(oldest) != "new");
+        if self.log.is_tracked && is_cut {
+            text.line("older changes were not kept");
+        } else if !self.log.is_tracked && (is_cut || (self.is_folder && self.log.is_compacted)) {
+            text.line("older changes have been compacted");
+            text.line(TRACK_HINT);
         }
     }
 
     fn json(&self) -> Option<String> {
-        to_json(&self.events)
+        let changes = self.log.changes.iter().map(|change| {
+            let kind = if change.deleted { EventType::Delete } else { EventType::Put };
+            ChangeJson {
+                event: Event { r#type: kind.into(), kv: change.kv.clone(), prev_kv: None },
+                time: time_of(change).filter(|_| self.log.has_details).map(|it| format!("{it:.6}")),
+                user: &change.user,
+            }
+        });
+        to_json(&changes.collect::<Vec<_>>())
     }
 }

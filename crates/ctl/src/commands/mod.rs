@@ -43,6 +43,7 @@ mod services;
 mod snapshot;
 mod status;
 mod top;
+mod track;
 mod tree;
 mod txn;
 mod usage;
@@ -91,6 +92,8 @@ pub enum Command {
     Role(role::RoleArgs),
     Auth(auth::AuthArgs),
     Ls(ls::LsArgs),
+    // `track` would make this abbreviation ambiguous.
+    #[command(alias = "tr")]
     Tree(tree::TreeArgs),
     Cp(cp::CpArgs),
     Mv(mv::MvArgs),
@@ -98,6 +101,7 @@ pub enum Command {
     History(history::HistoryArgs),
     Diff(diff::DiffArgs),
     Revert(revert::RevertArgs),
+    Track(track::TrackArgs),
     Export(export::ExportArgs),
     Import(import::ImportArgs),
     Apply(apply::ApplyArgs),
@@ -190,6 +194,7 @@ pub fn run(context: &Context, command: Command) -> LocalBoxFuture<'_, Result<(),
         Command::History(args) => Box::pin(history::run(context, args)),
         Command::Diff(args) => Box::pin(diff::run(context, args)),
         Command::Revert(args) => Box::pin(revert::run(context, args)),
+        Command::Track(args) => Box::pin(track::run(context, args)),
         Command::Export(args) => Box::pin(export::run(context, args)),
         Command::Import(args) => Box::pin(import::run(context, args)),
         Command::Apply(args) => Box::pin(apply::run(context, args)),

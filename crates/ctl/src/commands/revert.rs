@@ -54,7 +54,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     }
     let name = to_bytes(&args.name);
     let (target, revision) = if let Some(point) = args.to {
-        let revision = point.revision(context).await?;
+        let revision = point.revision_with_versions(context).await?;
         if point.is_future() {
             return Err(CommandError::input("nothing was changed: --to is in the future"));
         }
@@ -77,7 +77,11 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     let deleted = differences.iter().filter(|change| target.is_folder && change.after.is_none());
     let deleted: Vec<_> = deleted.map(|change| change.key.clone()).collect();
     let lifetimes_now = Lifetimes::read_for_deletion(context, range_at(present), &deleted).await?;
-    let lifetimes_then = Lifetimes::read(context, range_at(revision)).await?;
+    let lifetimes_then = if comparison.has_used_versions() {
+        Lifetimes::default()
+    } else {
+        Lifetimes::read(context, range_at(revision)).await?
+    };
     let (mut changes, mut summary, mut lost_leases) = (Vec::new(), DiffSummary::default(), 0);
     let (mut kept, mut not_recreated) = (0, 0);
     for change in differences {

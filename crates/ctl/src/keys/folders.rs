@@ -53,7 +53,7 @@ pub async fn find(
     }
     match (count(context, &prefix, revision).await, denial) {
         (Ok(keys @ 1..), _) => Ok(Some(KeyOrPrefix::Folder { prefix, keys })),
-        (_, Some(error)) | (Err(error), None) => Err(error),
+        (Err(error), _) | (Ok(_), Some(error)) => Err(error),
         (Ok(_), None) => Ok(None),
     }
 }

@@ -1,4 +1,4 @@
-//! Reads previous values of keys, back to the last compaction.
+//! Reads previous values of keys: from the history, and beyond it from the versions of tracked keys.
 
 use std::{cmp::Ordering, collections::VecDeque, time::Duration};
 
@@ -9,6 +9,7 @@ use callboard_client::{
     output::diff::KeyDiff,
     rpc::{
         api::{
+            callboardpb::{DifferencesRequest, KeyChange, KeyDifference},
             etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest},
             mvccpb::{Event, KeyValue, event::EventType},
         },
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::keys::{
     cursor::Cursor,
     folders::{self, KeyOrPrefix, range_of},
+    kept::{self, ChangeLog, Differences, TRACK_HINT},
     transactions::{OPERATIONS_MAX, read_keys},
     watcher::{Watcher, is_progress_exact},
 };
@@ -46,7 +48,7 @@ impl HistoryTarget {
         name: &Bytes,
         revisions: &[i64],
     ) -> Result<Option<HistoryTarget>, CommandError> {
-        let mut folder = None;
+        let (mut folder, mut denial) = (None, None);
         for &revision in revisions {
             match folders::find(context, name, revision).await {
                 Ok(Some(KeyOrPrefix::Key(_))) => {
@@ -54,10 +56,54 @@ impl HistoryTarget {
                 }
                 Ok(Some(KeyOrPrefix::Folder { prefix, .. })) => folder = Some(prefix),
                 Ok(None) => {}
+                Err(error) if is_compacted(&error) => {
+                    return HistoryTarget::find_tracked(context, name, error).await;
+                }
+                // The user may read only the folder of this name, which another revision may have.
+                Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                    denial = Some(error);
+                }
                 Err(error) => return Err(explain(context, error).await),
             }
         }
-        Ok(folder.map(|name| HistoryTarget { name, is_folder: true }))
+        match (folder, denial) {
+            (None, Some(denial)) => Err(denial),
+            (folder, _) => Ok(folder.map(|name| HistoryTarget { name, is_folder: true })),
+        }
+    }
+
+    /// Looks up a tracked key or folder that exists, or has versions. Explains `compacted` for others.
+    async fn find_tracked(
+        context: &Context,
+        name: &Bytes,
+        compacted: CommandError,
+    ) -> Result<Option<HistoryTarget>, CommandError> {
+        let prefix = folders::folder_prefix(name);
+        if prefix != *name {
+            match kept::changes(context, name, false, 1).await {
+                Ok(log) if !log.changes.is_empty() => {
+                    return Ok(Some(HistoryTarget { name: name.clone(), is_folder: false }));
+                }
+                // The permission for a folder does not include the key of the same name.
+                Err(error) if error.server_error != Some(ServerErrorKind::PermissionDenied) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        let log = kept::changes(context, &prefix, true, 1).await?;
+        if !log.is_tracked {
+            return Err(explain(context, compacted).await);
+        }
+        if log.changes.is_empty() {
+            return Ok(folders::find(context, name, 0).await?.map(|found| match found {
+                KeyOrPrefix::Key(_) => HistoryTarget { name: name.clone(), is_folder: false },
+                KeyOrPrefix::Folder { prefix, .. } => {
+                    HistoryTarget { name: prefix, is_folder: true }
+                }
+            }));
+        }
+        Ok(Some(HistoryTarget { name: prefix, is_folder: true }))
     }
 
     /// Returns a request for the key, or for all keys in the folder.
@@ -82,7 +128,7 @@ pub async fn explain(context: &Context, error: CommandError) -> CommandError {
         let oldest = read_events(context, &range, 1, None, |_| {}).await;
         if let Ok(Some(oldest)) = oldest {
             let message = format!("revisions before {oldest} have been compacted");
-            return CommandError::failure(message);
+            return CommandError::failure(message).with_hint(TRACK_HINT);
         }
     } else if error.server_error == Some(ServerErrorKind::FutureRevision) {
         let request = RangeRequest { count_only: true, ..range_of(&Bytes::from_static(b"/")) };
@@ -105,6 +151,11 @@ pub struct ChangedKey {
 }
 
 impl ChangedKey {
+    fn of_kept(KeyDifference { from_kv, to_kv }: KeyDifference) -> ChangedKey {
+        let key = from_kv.as_ref().or(to_kv.as_ref()).map(|it| it.key.clone()).unwrap_or_default();
+        ChangedKey { key, before: from_kv, after: to_kv }
+    }
+
     /// Returns the difference of the values.
     pub fn difference(&self) -> KeyDiff<'_> {
         fn value(key_value: Option<&KeyValue>) -> Option<&[u8]> {
@@ -119,8 +170,13 @@ impl ChangedKey {
 /// between them.
 pub struct RevisionDiff<'a> {
     context: &'a Context,
+    target: HistoryTarget,
     before: Cursor<'a>,
     after: Cursor<'a>,
+    /// The last key that the cursors have compared.
+    last_key: Bytes,
+    /// Takes over from the cursors if a revision has been compacted.
+    kept: Option<Differences>,
     /// The number of keys so far that have a lease at the first revision and are permanent at the
     /// second, whether or not their values differ.
     pub leased_only_before: u64,
@@ -140,38 +196,76 @@ impl<'a> RevisionDiff<'a> {
         };
         RevisionDiff {
             context,
+            target: target.clone(),
             before: cursor(before),
             after: cursor(after),
+            last_key: Bytes::new(),
+            kept: None,
             leased_only_before: 0,
         }
     }
 
     /// Returns the first revision, which is known once the first changes have been read.
     pub fn first_revision(&self) -> i64 {
-        self.before.revision()
+        self.kept.as_ref().map_or(self.before.revision(), Differences::first_revision)
+    }
+
+    /// Returns whether the kept versions have stood in for a compacted revision. They have no keys
+    /// that expire.
+    pub fn has_used_versions(&self) -> bool {
+        self.kept.is_some()
     }
 
     /// Returns the next batch of changes, which is empty at the end.
     pub async fn next(&mut self) -> Result<Vec<ChangedKey>, CommandError> {
-        loop {
-            let keys = self.next_written().await?;
-            if keys.is_empty() {
-                return Ok(Vec::new());
-            }
-            let before = read_keys(self.context, keys.clone(), self.before.revision()).await?;
-            let after = read_keys(self.context, keys.clone(), self.after.revision()).await?;
-            let both = before.iter().zip(&after).filter_map(|(a, b)| a.as_ref().zip(b.as_ref()));
+        while let Some(mut changes) = self.next_candidates().await? {
+            let both = changes.iter().filter_map(|it| it.before.as_ref().zip(it.after.as_ref()));
             self.leased_only_before +=
                 both.filter(|(a, b)| a.lease != 0 && b.lease == 0).count() as u64;
-            let changes = keys.into_iter().zip(before).zip(after);
-            let changes: Vec<ChangedKey> = changes
-                .map(|((key, before), after)| ChangedKey { key, before, after })
-                .filter(|change| !change.difference().is_empty())
-                .collect();
+            changes.retain(|change| !change.difference().is_empty());
             if !changes.is_empty() {
                 return Ok(changes);
             }
         }
+        if let Some(&Differences { expiring: count @ 1.., .. }) = self.kept.as_ref() {
+            self.context.note(format_args!(
+                "warning: leaving out {} that had a lease or TTL at a compacted revision",
+                folders::number_of_keys(count)
+            ));
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns the next keys that may differ, or `None` at the end.
+    async fn next_candidates(&mut self) -> Result<Option<Vec<ChangedKey>>, CommandError> {
+        let kept = match &mut self.kept {
+            Some(kept) => kept,
+            None => match self.next_in_history().await {
+                Err(error) if is_compacted(&error) => {
+                    let request = DifferencesRequest {
+                        key: self.target.name.clone(),
+                        prefix: self.target.is_folder,
+                        from_revision: self.before.revision(),
+                        to_revision: self.after.revision(),
+                        after: self.last_key.clone(),
+                    };
+                    self.kept.insert(Differences::open(self.context, request).await?.ok_or(error)?)
+                }
+                result => return result,
+            },
+        };
+        let page = kept.next(self.context).await?;
+        Ok(page.map(|page| page.into_iter().map(ChangedKey::of_kept).collect()))
+    }
+
+    async fn next_in_history(&mut self) -> Result<Option<Vec<ChangedKey>>, CommandError> {
+        let keys = self.next_written().await?;
+        let Some(last_key) = keys.last().cloned() else { return Ok(None) };
+        let before = read_keys(self.context, keys.clone(), self.before.revision()).await?;
+        let after = read_keys(self.context, keys.clone(), self.after.revision()).await?;
+        self.last_key = last_key;
+        let changes = keys.into_iter().zip(before).zip(after);
+        Ok(Some(changes.map(|((key, before), after)| ChangedKey { key, before, after }).collect()))
     }
 
     /// Returns the next keys that were written between the revisions.
@@ -201,7 +295,7 @@ pub async fn find_with_changes(
     context: &Context,
     name: &Bytes,
     limit: usize,
-) -> Result<(HistoryTarget, Vec<Event>), CommandError> {
+) -> Result<(HistoryTarget, ChangeLog), CommandError> {
     let folder = HistoryTarget { name: folders::folder_prefix(name), is_folder: true };
     let as_named = match HistoryTarget::find(context, name, &[0]).await {
         Ok(found) => {
@@ -210,26 +304,45 @@ pub async fn find_with_changes(
                 name: name.clone(),
                 is_folder: name.ends_with(b"/"),
             });
-            let events = last_changes(context, &target, limit).await?;
-            if is_settled || !events.is_empty() {
-                return Ok((target, events));
+            let log = last_changes(context, &target, limit).await?;
+            if is_settled || !log.changes.is_empty() {
+                return Ok((target, log));
             }
-            Ok((target, events))
+            Ok((target, log))
         }
         // The permission for a folder does not include the key of the same name.
         Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => Err(error),
         Err(error) => return Err(error),
     };
     match last_changes(context, &folder, limit).await {
-        Ok(events) if events.is_empty() => as_named,
-        Ok(events) => Ok((folder, events)),
+        Ok(log) if log.changes.is_empty() => as_named,
+        Ok(log) => Ok((folder, log)),
         Err(error) => as_named.and(Err(error)),
     }
 }
 
 /// Returns up to `limit` recent changes to a key or folder, newest first. A `limit` of 0 means
 /// unlimited.
-pub async fn last_changes(
+async fn last_changes(
+    context: &Context,
+    target: &HistoryTarget,
+    limit: usize,
+) -> Result<ChangeLog, CommandError> {
+    let log = kept::changes(context, &target.name, target.is_folder, limit).await?;
+    if !log.changes.is_empty() {
+        return Ok(log);
+    }
+    // The history also has the keys that expire.
+    let changes = last_events(context, target, limit).await?.into_iter().map(|event| KeyChange {
+        deleted: event.r#type() == EventType::Delete,
+        kv: event.kv,
+        ..KeyChange::default()
+    });
+    Ok(ChangeLog { changes: changes.collect(), has_details: false, ..log })
+}
+
+/// Like [`last_changes`], with only etcd's API.
+async fn last_events(
     context: &Context,
     target: &HistoryTarget,
     limit: usize,
@@ -273,12 +386,8 @@ pub async fn last_changes(
     Ok(events.into())
 }
 
-pub fn revision_of(event: &Event) -> i64 {
+fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |key_value| key_value.mod_revision)
-}
-
-pub fn is_deletion(event: &Event) -> bool {
-    event.r#type() == EventType::Delete
 }
 
 /// Calls `add` for every event from `start` onward. Stops before `end`, which must have an event,

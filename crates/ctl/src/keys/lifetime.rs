@@ -9,17 +9,13 @@ use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    rpc::{
-        RpcError,
-        api::{
-            Rpc,
-            callboardpb::{ExpiringDirectoriesRequest, RevisionTimesRequest},
-            etcdserverpb::RangeRequest,
-        },
+    rpc::api::{
+        callboardpb::{ExpiringDirectoriesRequest, RevisionTimesRequest},
+        etcdserverpb::RangeRequest,
     },
 };
 
-use crate::keys::directories::Directories;
+use crate::keys::{directories::Directories, extension::call_extension};
 
 /// What ends the life of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,28 +75,13 @@ impl Lifetimes {
             return Ok(Lifetimes { directories: response.paths.into_iter().collect() });
         }
         // etcd has neither extension, and its v2 directories do not contain v3 keys.
-        let probe = RevisionTimesRequest { revisions: vec![1], last_until: 0 };
+        let probe = RevisionTimesRequest { revisions: vec![1], ..Default::default() };
         if deleted.is_empty() || call_extension(context, probe).await?.is_none() {
             return Ok(Lifetimes::default());
         }
         let paths = deleted.iter().flat_map(|key| parents(key).map(|path| key.slice_ref(path)));
         let directories = Directories::new(context).await?.with_ttl(paths.collect()).await?;
         Ok(Lifetimes { directories })
-    }
-}
-
-/// Calls an RPC that etcd lacks. Returns `None` if the server or a proxy does not offer it.
-async fn call_extension<R: Rpc>(
-    context: &Context,
-    request: R,
-) -> Result<Option<R::Response>, CommandError> {
-    match context.client().await?.call(request, context.global.command_timeout()).await {
-        Err(error @ RpcError::Rejected { .. })
-            if error.is_permanent() && error.server_error().is_none() =>
-        {
-            Ok(None)
-        }
-        response => Ok(Some(response?)),
     }
 }
 

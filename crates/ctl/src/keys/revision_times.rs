@@ -19,6 +19,8 @@ use jiff::{
 };
 use tonic::Code;
 
+use crate::keys::kept::TRACK_HINT;
+
 /// The maximum number of revisions per request.
 const REVISIONS_MAX: usize = 1000;
 
@@ -94,12 +96,22 @@ impl RevisionOrTime {
 
     /// Returns the latest revision at or before this point, and reports which one a time selects.
     pub async fn revision(self, context: &Context) -> Result<i64, CommandError> {
+        self.resolve(context, false).await
+    }
+
+    /// Like [`Self::revision`], but a compacted time selects a revision at which the tracked keys had
+    /// the same values.
+    pub async fn revision_with_versions(self, context: &Context) -> Result<i64, CommandError> {
+        self.resolve(context, true).await
+    }
+
+    async fn resolve(self, context: &Context, uses_versions: bool) -> Result<i64, CommandError> {
         let time = match self {
             RevisionOrTime::Revision(revision) => return Ok(revision),
             RevisionOrTime::Time(time) => time,
         };
         let last_until = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
-        let request = RevisionTimesRequest { revisions: Vec::new(), last_until };
+        let request = RevisionTimesRequest { revisions: Vec::new(), last_until, uses_versions };
         let found = match send(context, request).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => {
                 let error =
@@ -107,7 +119,7 @@ impl RevisionOrTime {
                 return Err(error.with_hint("specify a revision; `callboard history` lists them"));
             }
             Err(error) if error.code() == Some(Code::OutOfRange) => {
-                return Err(explain_early_time(context, time).await?);
+                return Err(explain_early_time(context, time, uses_versions).await?);
             }
             found => found?,
         };
@@ -154,10 +166,14 @@ fn format_time_in(time: Timestamp, zone: TimeZone) -> String {
 }
 
 /// Returns the error for a time that precedes the oldest change in the history.
-async fn explain_early_time(context: &Context, time: Timestamp) -> Result<CommandError, RpcError> {
+async fn explain_early_time(
+    context: &Context,
+    time: Timestamp,
+    uses_versions: bool,
+) -> Result<CommandError, RpcError> {
     const FIRST_CHANGE: i64 = 2;
     let time = format_time(time);
-    let request = RevisionTimesRequest { revisions: vec![FIRST_CHANGE], last_until: 0 };
+    let request = RevisionTimesRequest { revisions: vec![FIRST_CHANGE], ..Default::default() };
     let response = send(context, request).await?;
     let current = response.header.map_or(0, |header| header.revision);
     Ok(if current < FIRST_CHANGE || !response.revisions.is_empty() {
@@ -165,8 +181,9 @@ async fn explain_early_time(context: &Context, time: Timestamp) -> Result<Comman
             "revision 1 is the empty keyspace; `callboard history` lists later revisions",
         )
     } else {
-        CommandError::failure(format!("the history begins after {time}"))
-            .with_hint("older changes have been compacted, or predate a restore")
+        let error = CommandError::failure(format!("the history begins after {time}"))
+            .with_hint("older changes have been compacted, or predate a restore");
+        if uses_versions { error.with_hint(TRACK_HINT) } else { error }
     })
 }
 
@@ -185,7 +202,7 @@ async fn send(
 pub async fn times(context: &Context, revisions: &[i64]) -> HashMap<i64, Timestamp> {
     let mut times = HashMap::new();
     for revisions in revisions.chunks(REVISIONS_MAX) {
-        let request = RevisionTimesRequest { revisions: revisions.to_vec(), last_until: 0 };
+        let request = RevisionTimesRequest { revisions: revisions.to_vec(), ..Default::default() };
         let Ok(response) = send(context, request).await else { break };
         times.extend(response.revisions.into_iter().filter_map(|found| {
             let time = Timestamp::from_nanosecond(found.time.into()).ok()?;

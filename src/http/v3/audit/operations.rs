@@ -5,11 +5,13 @@
 use super::Auditable;
 use crate::{
     audit_log::{AuditedKeys, AuditedOperation},
+    command::prefix_range_end,
     http::v3::pb::{
         callboardpb::{
-            AddReplicaRequest, ExpiringDirectoriesRequest, GetClusterVersionRequest,
-            ImportUserRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest,
+            AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
+            GetClusterVersionRequest, ImportUserRequest, ListTrackedRequest,
+            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
+            StoreCopyRequest, TrackRequest, track_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -32,8 +34,6 @@ use crate::{
 
 /// Maximum depth to which nested transactions are examined. Deeper ones are rejected anyway.
 const DEPTH_MAX: usize = 32;
-/// Maximum number of writes listed for a transaction.
-const PARTS_MAX: usize = 1024;
 
 macro_rules! operations {
     (only_reads: $only_reads:literal; $($request:ident $operation:expr;)*) => {
@@ -54,6 +54,8 @@ operations! {
     only_reads: true;
     ExpiringDirectoriesRequest
         |r| AuditedOperation::rejections_only("expiring-directories").range(&r.key, &r.range_end);
+    ChangesRequest |r| AuditedOperation::rejections_only("changes").key_or_prefix(&r.key, r.prefix);
+    DifferencesRequest |r| AuditedOperation::rejections_only("differences").key_or_prefix(&r.key, r.prefix);
     RangeRequest |r| AuditedOperation::rejections_only("range").range(&r.key, &r.range_end);
     LeaseTimeToLiveRequest |r| AuditedOperation::rejections_only("lease-time-to-live").lease(r.id);
     LeaseLeasesRequest |_| AuditedOperation::rejections_only("lease-leases");
@@ -79,6 +81,8 @@ operations! {
     HashRequest |_| AuditedOperation::rejections_only("hash");
     HashKvRequest |_| AuditedOperation::rejections_only("hash-kv");
     RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
+    ListTrackedRequest |_| AuditedOperation::rejections_only("track-list");
+    TrackRequest track;
     StoreCopyRequest |_| AuditedOperation::of("backup");
     RaiseRevisionRequest |r| AuditedOperation::of("raise-revision").details("to", r.revision.to_string());
     ImportUserRequest |r| AuditedOperation::of("user-import").details("name", &r.name);
@@ -126,6 +130,11 @@ operations! {
 }
 
 impl AuditedOperation {
+    /// Sets the key, or the range of the keys that begin with it.
+    pub fn key_or_prefix(self, key: &[u8], is_prefix: bool) -> AuditedOperation {
+        if is_prefix { self.range(key, &prefix_range_end(key)) } else { self.key(key) }
+    }
+
     fn lease(self, id: i64) -> AuditedOperation {
         self.details("lease", format!("{id:x}"))
     }
@@ -142,6 +151,20 @@ impl AuditedOperation {
 fn contender_operation(op: &'static str, leader: Option<&LeaderKey>) -> AuditedOperation {
     let operation = AuditedOperation::of(op);
     leader.map_or(operation.clone(), |leader| operation.key(&leader.key))
+}
+
+fn track(request: &TrackRequest) -> AuditedOperation {
+    let key = &request.key;
+    match request.action() {
+        track_request::Action::Start => AuditedOperation::of("track")
+            .key_or_prefix(key, true)
+            .details("versions", request.versions_max.to_string()),
+        track_request::Action::Stop => AuditedOperation::of("track-off").key_or_prefix(key, true),
+        track_request::Action::Purge => AuditedOperation::of("track-purge").key(key),
+        track_request::Action::Limit => {
+            AuditedOperation::of("track-limit").details("bytes", request.bytes_max.to_string())
+        }
+    }
 }
 
 fn alarm(request: &AlarmRequest) -> AuditedOperation {
@@ -184,10 +207,10 @@ fn branch_only_reads(branch: &[RequestOp], depth: usize) -> bool {
 
 /// Collects the keys that a branch may write, including both branches of nested transactions.
 fn collect_writes(branch: &[RequestOp], depth: usize, keys: &mut Vec<AuditedKeys>) {
+    if depth > DEPTH_MAX {
+        return;
+    }
     for op in branch {
-        if keys.len() >= PARTS_MAX || depth > DEPTH_MAX {
-            return;
-        }
         match &op.request {
             Some(Request::RequestPut(put)) => keys.push(AuditedKeys::new("put", &put.key, b"")),
             Some(Request::RequestDeleteRange(delete)) => {

@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    CodecError, DIR, HEAD, KEY, KeyWire, LEASE, Loader, REVISION, RevisionWire, TAIL, Tail,
-    buffered, dir_wire, encode_front, state_of,
+    CodecError, DIR, HEAD, KEPT_CHANGE, KEY, KeyWire, LEASE, Loader, REVISION, RevisionWire, TAIL,
+    TRACKING, Tail, buffered, dir_wire, encode_front, kept, state_of,
 };
 use crate::{
     storage::{
@@ -40,7 +40,8 @@ pub fn encode_extras<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>)
         revisions += 1;
     }
     let (leases, dirs) = (state.leases.len() as u64, state.dirs.len() as u64);
-    put(&Tail { kind: TAIL, leases, dirs, revisions, keys: 0 })
+    let kept = kept::encode(state, &mut put)?;
+    put(&Tail { kind: TAIL, leases, dirs, revisions, keys: 0, kept })
 }
 
 /// Returns whether the changes describe the revision completely, apart from its time.
@@ -90,7 +91,9 @@ impl ExtrasLoader {
         let front = &mut self.front;
         match bytes.get(1) {
             Some(&REVISION) if front.head.is_some() && front.tail.is_none() => {}
-            Some(&(HEAD | LEASE | DIR | TAIL)) => return front.push(bytes),
+            Some(&(HEAD | LEASE | DIR | TRACKING | KEPT_CHANGE | TAIL)) => {
+                return front.push(bytes);
+            }
             Some(&KEY) => return Err(front.misplaced("is a key, which is not allowed here")),
             _ => return Err(front.misplaced("is not allowed here")),
         }
@@ -123,15 +126,22 @@ impl ExtrasLoader {
 
     /// Returns the state without keys or history, and the extras of each revision.
     pub fn finish(self) -> Result<(State, BTreeMap<Revision, RevisionExtras>), CodecError> {
-        let Loader { head: Some(head), tail: Some(tail), leases, dirs, .. } = self.front else {
+        let Loader { head: Some(head), tail: Some(tail), leases, dirs, kept, .. } = self.front
+        else {
             return Err(CodecError::Incomplete);
         };
         let found = [leases.len(), dirs.len(), self.revisions.len(), 0];
-        if found.map(|count| count as u64) != [tail.leases, tail.dirs, tail.revisions, tail.keys] {
+        if found.map(|count| count as u64) != [tail.leases, tail.dirs, tail.revisions, tail.keys]
+            || kept.as_ref().map(|it| it.count() as u64) != tail.kept
+        {
             let what = "has counts that do not match the records";
             return Err(CodecError::Misplaced { number: self.front.number, what });
         }
-        let mut state = State { leases: Tree::from_sorted(leases), ..state_of(&head) };
+        let mut state = State {
+            leases: Tree::from_sorted(leases),
+            kept: kept.map(Arc::new),
+            ..state_of(&head)
+        };
         for dir in dirs {
             state.put_dir(dir);
         }

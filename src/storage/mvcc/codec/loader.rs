@@ -7,14 +7,15 @@ use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 
 use super::{
-    COMPACTED, ChangeWire, CodecError, DIR, HEAD, Head, InlineKey, KEY, KeyWire, LEASE, REVISION,
-    RevisionWire, TAIL, Tail, fast_path, state_of,
+    COMPACTED, ChangeWire, CodecError, DIR, HEAD, Head, InlineKey, KEPT_CHANGE, KEY, KeyWire,
+    LEASE, REVISION, RevisionWire, TAIL, TRACKING, Tail, fast_path, state_of,
 };
 use crate::{
     storage::{
         mvcc::{
             State,
             footprint::Footprint,
+            kept::KeptVersions,
             record::{
                 Action, Attached, Change, DirBefore, DirChange, DirRecord, KeyRecord, LeaseRecord,
                 RevisionRecord,
@@ -42,9 +43,10 @@ pub struct Loader {
     history_footprint: Footprint,
     /// Keys with a lease.
     leased: Vec<KeyRecord>,
+    pub(super) kept: Option<KeptVersions>,
     pub(super) partial: Option<PartialRecord>,
     /// A state whose versions are reused.
-    shared: Option<Arc<State>>,
+    pub(super) shared: Option<Arc<State>>,
 }
 
 /// A record of which only some parts have arrived.
@@ -124,6 +126,8 @@ impl Loader {
                 }
                 self.keys.push(key);
             }
+            (TRACKING, ..) => self.push_tracking(bytes)?,
+            (KEPT_CHANGE, ..) => self.push_kept_change(bytes)?,
             (TAIL, ..) => self.tail = Some(self.decode(bytes)?),
             _ => return Err(self.misplaced("has an unknown kind")),
         }
@@ -138,7 +142,8 @@ impl Loader {
         };
         let actual = [self.leases.len(), self.dirs.len(), self.history.len(), self.keys.len()];
         let expected = [tail.leases, tail.dirs, tail.revisions, tail.keys];
-        if actual.map(|count| count as u64) != expected {
+        let kept = self.kept.as_ref().map(|kept| kept.count() as u64);
+        if actual.map(|count| count as u64) != expected || kept != tail.kept {
             return Err(self.misplaced("has counts that do not match the records"));
         }
         let expected_len = head.revision.0.checked_sub(head.compacted.0.max(1));
@@ -162,12 +167,13 @@ impl Loader {
             dirs: Tree::from_sorted(self.dirs),
             history: Tree::from_sorted(self.history),
             keys: self.keys.finish(),
+            kept: self.kept.map(Arc::new),
             compacted_record: self.compacted_record,
             ..state_of(head)
         })
     }
 
-    fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CodecError> {
+    pub(super) fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CodecError> {
         rmp_serde::from_slice(bytes)
             .map_err(|source| CodecError::Malformed { number: self.number, source })
     }
@@ -199,17 +205,20 @@ impl Loader {
         if let Some(inline) = &wire.inline {
             return self.inline(inline);
         }
-        let found = wire.at.and_then(|(revision, at)| {
-            let first = self.history.first()?.revision.0;
-            let record = self.history.get(usize::try_from(revision.0.checked_sub(first)?).ok()?)?;
-            record.changes.get(at as usize)?.after.clone()
-        });
+        let found =
+            wire.at.and_then(|(revision, at)| self.change_in_history(revision, at)?.after.clone());
         found.ok_or_else(|| self.misplaced("refers to a version that is not in history"))
+    }
+
+    pub(super) fn change_in_history(&self, revision: Revision, position: u32) -> Option<&Change> {
+        let first = self.history.first()?.revision.0;
+        let record = self.history.get(usize::try_from(revision.0.checked_sub(first)?).ok()?)?;
+        record.changes.get(position as usize)
     }
 
     /// Returns the version in `wire` after checking its revision. The first change of a state has
     /// revision 2.
-    fn inline(&self, wire: &InlineKey<'_>) -> Result<KeyRecord, CodecError> {
+    pub(super) fn inline(&self, wire: &InlineKey<'_>) -> Result<KeyRecord, CodecError> {
         let last = self.head.as_ref().map_or(Revision(0), |head| head.revision);
         if !(Revision(2)..=last).contains(&wire.modified) {
             return Err(self.misplaced("has a revision that does not exist"));

@@ -2,7 +2,9 @@
 
 use serde::de::DeserializeOwned;
 
-use super::{COMPACTED, CodecError, DIR, HEAD, Head, KEY, LEASE, REVISION, TAIL, Tail};
+use super::{
+    COMPACTED, CodecError, DIR, HEAD, Head, KEPT_CHANGE, KEY, LEASE, REVISION, TAIL, TRACKING, Tail,
+};
 use crate::types::{Index, Revision, UnixNanos};
 
 /// This much of a record has all of a tail, and the number and time of a revision.
@@ -23,6 +25,7 @@ pub struct Scanner {
     dirs: u64,
     revisions: u64,
     keys: u64,
+    kept: Option<u64>,
     last_change: Option<UnixNanos>,
 }
 
@@ -58,6 +61,10 @@ impl Scanner {
                 self.last_change = Some(time);
             }
             (Some(KEY), Some(_), None) => self.keys += 1,
+            (Some(TRACKING), Some(_), None) if self.kept.is_none() => self.kept = Some(0),
+            (Some(KEPT_CHANGE), Some(_), None) if self.kept.is_some() => {
+                self.kept = self.kept.map(|count| count + 1);
+            }
             (Some(TAIL), Some(_), None) => self.tail = Some(self.decode()?),
             _ => return Err(self.misplaced("has a kind that is not allowed there")),
         }
@@ -72,7 +79,8 @@ impl Scanner {
             return Err(CodecError::Incomplete);
         };
         let expected = [tail.leases, tail.dirs, tail.revisions, tail.keys];
-        if [self.leases, self.dirs, self.revisions, self.keys] != expected {
+        if [self.leases, self.dirs, self.revisions, self.keys] != expected || self.kept != tail.kept
+        {
             return Err(self.misplaced("has counts that do not match the records"));
         }
         if revisions_up_to(head, head.revision) != Some(self.revisions) {
@@ -100,7 +108,10 @@ fn revisions_up_to(head: &Head, revision: Revision) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{mvcc::codec, test_store::TestStore};
+    use crate::{
+        command::TrackingChange,
+        storage::{mvcc::codec, test_store::TestStore},
+    };
 
     fn scan(records: &[Vec<u8>], part_bytes: usize) -> Result<ScannedState, CodecError> {
         let mut scanner = Scanner::default();
@@ -120,6 +131,8 @@ mod tests {
         store.v2_set("/dir/file", 60);
         store.put("a", "1");
         store.compact(2).unwrap();
+        let start = TrackingChange::Start { prefix: "b".into(), versions: 2 };
+        store.state.change_tracking(&start, UnixNanos(1)).unwrap();
         let revision = store.put("b", &"v".repeat(200));
         let Ok(()) = codec::encode(&store.state, |record| {
             records.push(record.to_vec());

@@ -1,0 +1,106 @@
+//! Reads the versions that tracked keys keep beyond compaction.
+
+use bytes::Bytes;
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    rpc::api::callboardpb::{ChangesRequest, DifferencesRequest, KeyChange, KeyDifference},
+};
+
+use crate::keys::extension::call_extension;
+
+/// The hint for a change that has been compacted.
+pub const TRACK_HINT: &str = "`callboard track PREFIX` keeps future changes beyond compaction";
+
+/// Changes to a key or folder, newest first.
+#[derive(Debug, Default)]
+pub struct ChangeLog {
+    pub changes: Vec<KeyChange>,
+    /// Whether the changes come with their times, users and previous values.
+    pub has_details: bool,
+    /// Whether all of the keys are tracked.
+    pub is_tracked: bool,
+    /// Whether the store is known to have been compacted.
+    pub is_compacted: bool,
+}
+
+pub fn revision_of(change: &KeyChange) -> i64 {
+    change.kv.as_ref().map_or(0, |key_value| key_value.mod_revision)
+}
+
+/// Returns up to `limit` changes, or all if that is 0. There are none unless some key is tracked.
+pub async fn changes(
+    context: &Context,
+    name: &Bytes,
+    is_folder: bool,
+    limit: usize,
+) -> Result<ChangeLog, CommandError> {
+    let mut log = ChangeLog { has_details: true, ..ChangeLog::default() };
+    loop {
+        let last = log.changes.last();
+        let request = ChangesRequest {
+            key: name.clone(),
+            prefix: is_folder,
+            limit: limit.saturating_sub(log.changes.len()).try_into().unwrap_or(0),
+            before_revision: last.map_or(0, revision_of),
+            before_position: last.map_or(0, |change| change.position),
+            prev_kv: true,
+            serializable: false,
+            only_if_tracked: true,
+        };
+        let page = match last {
+            None => call_extension(context, request).await?.unwrap_or_default(),
+            Some(_) => context.call(request).await?,
+        };
+        (log.is_tracked, log.is_compacted) = (page.tracked, page.compact_revision > 0);
+        log.changes.extend(page.changes);
+        if !page.more || log.changes.len() == limit {
+            return Ok(log);
+        }
+    }
+}
+
+/// Reads how tracked keys differ between two revisions, in pages.
+pub struct Differences {
+    request: DifferencesRequest,
+    is_finished: bool,
+    /// The number of keys so far that were left out, because they had a lease or TTL at a compacted
+    /// revision.
+    pub expiring: u64,
+}
+
+impl Differences {
+    /// Returns `None` unless all of the keys are tracked.
+    pub async fn open(
+        context: &Context,
+        request: DifferencesRequest,
+    ) -> Result<Option<Differences>, CommandError> {
+        let is_tracked = changes(context, &request.key, request.prefix, 1).await?.is_tracked;
+        Ok(is_tracked.then_some(Differences { request, is_finished: false, expiring: 0 }))
+    }
+
+    /// Returns the first revision, which is known after the first page.
+    pub fn first_revision(&self) -> i64 {
+        self.request.from_revision
+    }
+
+    /// Returns the next page, or `None` at the end.
+    pub async fn next(
+        &mut self,
+        context: &Context,
+    ) -> Result<Option<Vec<KeyDifference>>, CommandError> {
+        if self.is_finished {
+            return Ok(None);
+        }
+        let page = context.call(self.request.clone()).await?;
+        for revision in [&mut self.request.from_revision, &mut self.request.to_revision] {
+            if *revision == 0 {
+                *revision = page.header.map_or(0, |header| header.revision);
+            }
+        }
+        self.is_finished = page.next.is_empty();
+        self.request.after = page.next;
+        self.expiring += page.expiring as u64;
+        Ok(Some(page.differences))
+    }
+}
