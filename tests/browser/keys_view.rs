@@ -55,6 +55,36 @@ fn restoring_an_expired_key_warns_that_it_becomes_permanent() {
 }
 
 #[test]
+fn a_folder_shows_who_changed_it_after_a_compaction_and_restores_a_version() {
+    let mut dashboard = Dashboard::start();
+    dashboard.call("tracking/track", &json!({"key": "YXBwLw=="}));
+    dashboard.put_all([("app/port", "5432"), ("other", "1")]);
+    dashboard.enable_authentication(&[("READWRITE", "app/"), ("READ", "other")]);
+    dashboard.put("app/port", "5433");
+    dashboard.call("kv/compaction", &json!({"revision": 3}));
+    let page = Browser::shared().open(&dashboard.url("#/keys?key=app/"));
+    for status in ["400", "401", "403"] {
+        page.allow_problem(&format!("status of {status}"));
+    }
+    page.fill(field("Username"), "ann");
+    page.fill(field("Password"), "secret");
+    page.press("Enter");
+    page.wait_text("1 key");
+    page.click(link("History"));
+    page.wait(".changes li:first-child .difference");
+    page.screenshot("folder-history");
+    let newest = "[...document.querySelectorAll('.changes :is(.user, .removed .text, .added .text)')]\
+                  .map(it => it.textContent).join()";
+    page.wait_until(&format!("{newest} === 'root,5432,5433'"));
+    page.click(button("Restore previous value…"));
+    page.click(button("Restore"));
+    page.wait_until(&format!("{newest} === 'ann,5433,5432,root'"));
+    assert_eq!(dashboard.get("app/port").unwrap(), "5432");
+    page.eval("location.hash = '#/keys?key=other&history'");
+    page.wait_text("callboard track PREFIX");
+}
+
+#[test]
 fn changes_appear_without_a_reload() {
     let browser = Browser::shared();
     let dashboard = Dashboard::start();

@@ -34,15 +34,6 @@ export async function readKey(key, { rev, isHead = false, cached = null, signal 
   }
 }
 
-/** Like `readKey`, but at revision `rev`. Returns `undefined` if that revision is compacted. */
-export async function readKeyAt(key, rev, isHead) {
-  try {
-    return await readKey(key, { rev, isHead });
-  } catch (error) {
-    if (error.status !== 410) throw error;
-  }
-}
-
 /**
  * Writes a key if its revision is still `expected`, or, when `expected` is `null`, if the key does
  * not exist. The key expires with `lease`, or after `ttl` seconds, if either is given. Returns the

@@ -110,6 +110,8 @@ function renderTable(before, after) {
       isInContext.fill(1, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
     }
   });
+  // A missing trailing newline matters only if the other value has one.
+  const marksEnd = [before, after].some((lines) => /[\r\n]$/.test(lines.at(-1) ?? ""));
   const rows = [];
   let isSkipping = false;
   for (let index = 0; index < steps.length && rows.length < LINES_SHOWN_MAX; index++) {
@@ -132,7 +134,7 @@ function renderTable(before, after) {
         h(
           "td",
           { class: "text" },
-          kind === " " ? stripLineEnding(text) : renderChangedLine(text, other),
+          kind === " " ? stripLineEnding(text) : renderChangedLine(text, other, marksEnd),
         ),
       ),
     );
@@ -149,8 +151,9 @@ function stripLineEnding(text) {
 }
 
 /** Renders a changed line with visible whitespace, marking where it differs from its partner. */
-function renderChangedLine(text, partner) {
-  const note = /[\r\n]$/.test(text) ? null : h("span", { class: "muted" }, " no trailing newline");
+function renderChangedLine(text, partner, marksEnd) {
+  const isMarked = marksEnd && !/[\r\n]$/.test(text);
+  const note = isMarked && h("span", { class: "muted" }, " no trailing newline");
   const line = showLineEnding(text);
   if (partner === null) return [showWhitespace(truncate(line)), note];
   const other = showLineEnding(partner);

@@ -6,7 +6,7 @@ export function routeTo(view, key) {
   return `#/${view}?key=${key}`;
 }
 
-/** Returns the route to a folder, with an optional `new` or `details` parameter. */
+/** Returns the route to a folder, with an optional `new`, `details` or `history` parameter. */
 export function folderRoute(folder, ...parameters) {
   const route = routeTo("keys", folder);
   return parameters.length === 0

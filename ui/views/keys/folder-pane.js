@@ -1,4 +1,4 @@
-// The detail pane for a folder: its contents and its actions.
+// The detail pane for a folder: its contents or its history, and its actions.
 
 import { formatError, keyUrl, request } from "../../api/client.js";
 import { writeAccess } from "../../api/permissions.js";
@@ -7,27 +7,41 @@ import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
 import { ancestorsOf, displayKey, keyToBytes } from "../../util/keys.js";
+import { folderRoute } from "../../util/routes.js";
 import { copyMenu, endpointsOption, shellQuote } from "./copy-menu.js";
 import { uploadFiles } from "./files.js";
 import { FolderTable } from "./folder-table.js";
-import { TITLE_ID, header } from "./header.js";
+import { TITLE_ID, header, tabs } from "./header.js";
+import { KeyHistory } from "./history.js";
 
 /** Deleting more keys than this requires typing their count as confirmation. */
 const TYPED_CONFIRMATION_THRESHOLD = 20;
 
-/** Displays a folder. The key count comes from `tree`. */
+/** Displays a folder, or with `isHistory` its changes. The key count comes from `tree`. */
 export class FolderPane {
-  constructor(element, key, tree) {
+  constructor(element, key, tree, isHistory) {
     this.key = key;
     this.tree = tree;
     this.count = h("p", { class: "muted" });
     this.note = h("div", { role: "status" });
     this.deleteButton = key !== "" && button("Delete folder…", () => this.delete(), "danger");
     this.uploadButton = button("Upload files…", () => uploadFiles(key));
-    this.table = new FolderTable(key, TITLE_ID);
+    this.table = isHistory ? null : new FolderTable(key, TITLE_ID);
+    this.history = isHistory ? new KeyHistory(key, true) : null;
     this.access = null;
     const actions = [this.uploadButton, copyMenu(key, true), this.deleteButton];
-    fill(element, header(key, true, actions), this.count, this.note, this.table.element);
+    fill(
+      element,
+      header(key, true, actions),
+      this.count,
+      this.note,
+      tabs(
+        "Folder details",
+        ["Contents", folderRoute(key, "details"), !isHistory],
+        ["History", folderRoute(key, "history"), isHistory],
+      ),
+      (this.table ?? this.history).element,
+    );
     this.refresh();
     this.loadAccess();
   }
@@ -39,7 +53,7 @@ export class FolderPane {
 
   /** Reloads the pane after changes may have been missed. */
   load() {
-    this.table.load();
+    this.table?.load();
     this.loadAccess();
   }
 
@@ -59,7 +73,9 @@ export class FolderPane {
 
   apply(changes) {
     this.refresh();
-    if (changes.some(({ key }) => key.startsWith(this.key))) this.table.load();
+    if (!changes.some(({ key }) => key.startsWith(this.key))) return;
+    this.table?.load();
+    this.history?.showChangedNotice();
   }
 
   async delete() {
@@ -102,6 +118,6 @@ export class FolderPane {
   }
 
   close() {
-    this.table.close();
+    this.table?.close();
   }
 }

@@ -26,3 +26,10 @@ export function header(key, isFolder, actions) {
     h("div", { class: "actions" }, actions),
   );
 }
+
+/** Renders the tabs below the header. Each is `[label, route, isCurrent]`. */
+export function tabs(label, ...items) {
+  const tab = ([text, route, isCurrent]) =>
+    h("a", { href: route, "aria-current": isCurrent && "true" }, text);
+  return h("nav", { class: "tabs", "aria-label": label }, items.map(tab));
+}

@@ -57,7 +57,7 @@ export function show(element, route) {
     pane?.close();
     if (!isFolder) pane = new KeyPane(detail, key, parameters.has("history"));
     else if (parameters.has("new")) pane = new NewKeyPane(detail, key);
-    else pane = new FolderPane(detail, key, tree);
+    else pane = new FolderPane(detail, key, tree, parameters.has("history"));
     element.classList.toggle("shows-detail", !isFolder || parameters.size > 0);
     detail.scrollTop = 0;
     // On a narrow screen the list is now hidden, so move the focus to the pane.

@@ -14,7 +14,7 @@ import { keyRoute } from "../../util/routes.js";
 import { copyMenu } from "./copy-menu.js";
 import { Editor, hasDraft } from "./editor.js";
 import { chooseFiles, download, replaceWithFile } from "./files.js";
-import { header } from "./header.js";
+import { header, tabs } from "./header.js";
 import { KeyHistory } from "./history.js";
 import { watchersLine } from "./watchers.js";
 
@@ -55,14 +55,6 @@ export class KeyPane {
       this.replaceButton,
       this.deleteButton,
     ];
-    const tab = (label, route, isCurrent) =>
-      h("a", { href: route, "aria-current": isCurrent && "true" }, label);
-    const tabs = h(
-      "nav",
-      { class: "tabs", "aria-label": "Key details" },
-      tab("Value", keyRoute(key), !isHistory),
-      tab("History", keyRoute(key, "history"), isHistory),
-    );
     this.history = isHistory ? new KeyHistory(key) : null;
     this.showButtons();
     fill(
@@ -70,7 +62,11 @@ export class KeyPane {
       header(key, false, actions),
       this.facts,
       watchersLine(key, this.stop.signal),
-      tabs,
+      tabs(
+        "Key details",
+        ["Value", keyRoute(key), !isHistory],
+        ["History", keyRoute(key, "history"), isHistory],
+      ),
       this.history ? this.history.element : this.body,
     );
     this.load();
@@ -166,7 +162,7 @@ export class KeyPane {
     if (
       !(await confirmAction(
         `Delete ${displayKey(this.key)}?`,
-        "The value remains in the key's history until it is compacted.",
+        "The value remains in the key's history for as long as that is kept.",
         "Delete",
         true,
       ))
