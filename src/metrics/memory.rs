@@ -43,12 +43,17 @@ fn read_file(path: &Path) -> Option<String> {
 
 /// Returns the resident memory of this process in bytes, without its program.
 pub fn resident_bytes() -> Option<u64> {
-    field_bytes(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
+    resident_in(&fs::read_to_string("/proc/self/status").ok()?)
 }
 
 /// Like [`resident_bytes`], for another process.
 pub fn resident_bytes_of(pid: u32) -> Option<u64> {
-    field_bytes(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+    resident_in(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
+}
+
+/// The sandbox of gVisor reports only `VmRSS`, which includes the program.
+fn resident_in(status: &str) -> Option<u64> {
+    field_bytes(status, "RssAnon:").or_else(|| field_bytes(status, "VmRSS:"))
 }
 
 /// Returns the memory of the machine, or the lowest limit of this process's control groups. Beyond
@@ -94,7 +99,7 @@ fn hard_limit(read: &impl Fn(&Path) -> Option<String>) -> u64 {
 /// Returns the bytes of this process that count toward [`fatal_limit`].
 pub fn resident_and_swapped_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    Some(field_bytes(&status, "RssAnon:")? + field_bytes(&status, "VmSwap:").unwrap_or(0))
+    Some(resident_in(&status)? + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
 
 /// Returns the socket buffers that count toward [`fatal_limit`]. Only cgroup v2 charges them.
@@ -152,6 +157,12 @@ fn field_bytes(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_whole_resident_memory_counts_where_its_parts_are_unknown() {
+        assert_eq!(resident_in("VmRSS:\t9 kB\nRssAnon:\t2 kB\n"), Some(2048));
+        assert_eq!(resident_in("VmSize:\t20 kB\nVmRSS:\t9 kB\n"), Some(9216));
+    }
 
     #[test]
     fn the_fatal_limit_includes_usable_swap_space() {

@@ -23,7 +23,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::paced_reader::{PacedReader, narrow_receive_buffer};
+use super::paced_reader::{PacedReader, connect, narrow_receive_buffer};
 use crate::{
     http::{
         server::{files_max, fit_connections, paced_socket::PacedSocket},
@@ -127,14 +127,14 @@ impl GatewayEndpoint {
             verify(dialer, destination).await?;
             self.verified.store(true, Ordering::Relaxed);
         } else {
-            self.dial().await?;
+            self.dial(None).await?;
         }
         self.up.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn dial(&self) -> io::Result<TcpStream> {
-        let connecting = TcpStream::connect(&self.address);
+    async fn dial(&self, receive_buffer: Option<u32>) -> io::Result<TcpStream> {
+        let connecting = connect(&self.address, receive_buffer);
         let result = tokio::time::timeout(DIAL_TIMEOUT, connecting).await;
         let tcp = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         set_socket_options(&tcp);
@@ -249,10 +249,9 @@ async fn forward(
         return;
     }
     for endpoint in order(endpoints, number) {
-        match endpoint.dial().await {
+        match endpoint.dial(narrow_receive_buffer(memory)).await {
             Ok(mut upstream) => {
                 endpoint.up.store(true, Ordering::Relaxed);
-                _ = narrow_receive_buffer(&upstream, memory); // the stall timer still applies
                 let (reader, writer) = upstream.split();
                 let mut upstream = tokio::io::join(PacedReader::new(reader, memory), writer);
                 // Each direction can close independently. An error closes both.

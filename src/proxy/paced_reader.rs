@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, ReadBuf},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host},
 };
 
 use crate::published::memory::MemoryStatus;
@@ -19,17 +19,37 @@ use crate::published::memory::MemoryStatus;
 /// besides those of the socket.
 const WEIGHT: usize = 4;
 /// The value of `SO_RCVBUF` that corresponds to the kernel's initial buffer.
-const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
+const RECEIVE_BUFFER_BYTES: u32 = 64 << 10;
 
-/// Reduces the receive buffer to one portion, and returns whether it did. A fixed size ends the kernel's
-/// tuning, so it is set only if a woken herd would not fit otherwise.
-pub fn narrow_receive_buffer(tcp: &TcpStream, memory: &MemoryStatus) -> io::Result<bool> {
-    let portion = memory.sends.portion_bytes();
-    let is_narrow = portion < RECEIVE_BUFFER_BYTES;
-    if is_narrow {
-        rustix::net::sockopt::set_socket_recv_buffer_size(tcp, portion)?;
+/// Returns the receive buffer for a new connection: one portion, or `None` for the kernel's choice. A fixed
+/// size ends the kernel's tuning, so it is chosen only if a woken herd would not fit otherwise.
+pub fn narrow_receive_buffer(memory: &MemoryStatus) -> Option<u32> {
+    u32::try_from(memory.sends.portion_bytes()).ok().filter(|bytes| *bytes < RECEIVE_BUFFER_BYTES)
+}
+
+/// Connects to the first address of `host` that accepts.
+///
+/// The receive buffer is set first, as tcp(7) requires. The handshake derives the window and the segment
+/// size from it, and with a smaller buffer than those, the sender waits for a timer after every segment.
+pub async fn connect(
+    host: impl ToSocketAddrs,
+    receive_buffer: Option<u32>,
+) -> io::Result<TcpStream> {
+    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the host has no address");
+    for address in lookup_host(host).await? {
+        let connecting = async {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            if let Some(bytes) = receive_buffer {
+                socket.set_recv_buffer_size(bytes)?;
+            }
+            socket.connect(address).await
+        };
+        match connecting.await {
+            Ok(tcp) => return Ok(tcp),
+            Err(error) => last_error = error,
+        }
     }
-    Ok(is_narrow)
+    Err(last_error)
 }
 
 /// The reading half of a connection to an endpoint.
@@ -59,5 +79,22 @@ impl<R: AsyncRead + Unpin> AsyncRead for PacedReader<R> {
     ) -> Poll<io::Result<()>> {
         let portion = self.memory.sends.portion_bytes() as u64;
         Pin::new(&mut (&mut self.io).take(portion)).poll_read(cx, buf)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use socket2::SockRef;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_endpoint_sends_segments_that_fit_a_narrow_buffer() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let _proxy = connect(&address, Some(8192)).await.unwrap();
+        let (endpoint, _) = listener.accept().await.unwrap();
+        assert!(SockRef::from(&endpoint).tcp_mss().unwrap() <= 8192);
     }
 }

@@ -23,12 +23,12 @@ use hyper::{
     header::{HOST, HeaderMap, HeaderValue},
     http::response,
 };
-use tokio::{net::TcpStream, time::Sleep};
+use tokio::time::Sleep;
 
 use super::{
     Proxy,
     director::Endpoint,
-    paced_reader::{PacedReader, narrow_receive_buffer},
+    paced_reader::{PacedReader, connect, narrow_receive_buffer},
     pool::UpstreamConnection,
     waiting,
 };
@@ -144,14 +144,14 @@ async fn dial(
     is_watch: bool,
 ) -> io::Result<UpstreamConnection> {
     let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
-    let connecting = TcpStream::connect(endpoint.url.address());
+    let receive_buffer = narrow_receive_buffer(memory).filter(|_| is_watch);
+    let connecting = connect(endpoint.url.address(), receive_buffer);
     let tcp = within(settings.proxy_dial_timeout, connecting).await.ok_or_else(timed_out)??;
     tcp.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(&tcp, true)?;
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
     let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
     rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
-    let is_narrow = is_watch && narrow_receive_buffer(&tcp, memory)?;
     let destination = endpoint.destination();
     let handshake = dialer.handshake(&destination, tcp);
     let io =
@@ -161,7 +161,7 @@ async fn dial(
     let mut builder = http1::Builder::new();
     builder.title_case_headers(true);
     let http = Connection::open_with(&builder, io).await.map_err(io::Error::other)?;
-    Ok(UpstreamConnection { http, is_narrow })
+    Ok(UpstreamConnection { http, is_narrow: receive_buffer.is_some() })
 }
 
 /// Sends a request and waits for the response head. If nothing was sent, the error contains the
