@@ -14,6 +14,7 @@ mod boot;
 mod clocks;
 mod directory_watch;
 mod dns;
+mod drivers;
 mod force_new_cluster;
 mod founded_file;
 mod founding;

@@ -31,7 +31,7 @@ pub fn caller(request: &HttpRequest) -> RequestContext {
     let token = metadata("grpc-metadata-token").or_else(|| metadata("authorization"));
     RequestContext {
         token: token.map(bare_token),
-        has_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
+        requires_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
         max_stale: None,
         is_go_client: false,
         is_callboard: false,

@@ -92,7 +92,7 @@ impl BackupHandle {
             interval: config.backup_interval,
             full_interval: config.backup_full_interval,
             backoff_max: BACKOFF_MAX,
-            pending_bytes_max: super::boot::memory_table(config).backup_log,
+            pending_bytes_max: super::drivers::memory_table(config).backup_log,
         };
         let writer = BackupWriter {
             driver: BackupDriver::new(options, Arc::clone(metrics)),

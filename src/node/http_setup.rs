@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{RunError, boot};
+use super::{RunError, drivers};
 use crate::{
     audit_log::{AuditLog, AuditLogConfig},
     config::{AuthToken, Config},
@@ -49,7 +49,7 @@ pub(super) fn open_audit_log(config: &Config) -> Result<Option<AuditLog>, RunErr
     let (max_bytes, max_files) = (config.audit_log_max_bytes, config.audit_log_max_files);
     let url = path.display().to_string();
     let settings = AuditLogConfig { path, max_bytes, max_files };
-    let opened = AuditLog::open(&settings, boot::memory_table(config).audit_log);
+    let opened = AuditLog::open(&settings, drivers::memory_table(config).audit_log);
     opened.map(Some).map_err(|error| RunError::Listen { setting: "audit-log", url, error })
 }
 

@@ -8,9 +8,9 @@ use tokio::signal::unix::Signal;
 use super::{
     RunError, adoption,
     backup::{self, BackupHandle},
-    boot::{self, OpenedStorage},
+    boot::OpenedStorage,
     dns::{BoundDns, DnsHandle},
-    founded_file, founding, greeting, http_setup, machine,
+    drivers, founded_file, founding, greeting, http_setup, machine,
     ports::Ports,
     publish, reload, root_password,
     runtime::{MemberRuntime, PeerTransport},
@@ -84,7 +84,7 @@ impl<'a> RunningMember<'a> {
         let api = Arc::new(api);
         connect_peer_port(config, &runtime, &api);
 
-        boot::log_capacity(config);
+        drivers::log_capacity(config);
         let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
         runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
         actix::spawn(machine::report_promotion(Arc::clone(&api)));

@@ -14,7 +14,7 @@ use actix::{Addr, Arbiter, ArbiterHandle, Recipient};
 use callboard_common::capacity::capacity;
 
 use super::{
-    boot,
+    drivers,
     listening::PeerListeners,
     stop::{StopReason, StopSignal},
 };
@@ -97,7 +97,7 @@ impl PeerRuntime {
         dialer: Arc<Dialer>,
         raft_arbiter: &Arbiter,
     ) -> PeerRuntime {
-        let bytes_max = super::boot::memory_table(config).peer_messages;
+        let bytes_max = drivers::memory_table(config).peer_messages;
         let limiter = |name, capacity| {
             let limiter = MailboxLimiter::of_bytes(name, capacity, bytes_max);
             metrics.register_mailbox(Arc::clone(&limiter));
@@ -118,7 +118,7 @@ impl PeerRuntime {
             inbox: limiter("peer-inbox", config.mailbox_peer_inbox),
             timeouts: SessionTimeouts::for_heartbeat(config.heartbeat_interval),
             payload_max: wire::payload_max(
-                boot::proposal_bytes_max(config).max(PEER_ENTRY_BYTES_MAX),
+                drivers::proposal_bytes_max(config).max(PEER_ENTRY_BYTES_MAX),
             ),
             raft_node: Arc::default(),
             api: OnceLock::new(),

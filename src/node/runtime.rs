@@ -12,7 +12,7 @@ use callboard_common::capacity::capacity;
 use super::{
     RunError,
     backup::BackupHandle,
-    boot, clocks, directory_watch, listening, orphan, peering, signals,
+    boot, clocks, directory_watch, drivers, listening, orphan, peering, signals,
     stop::{StopReason, StopSignal},
     system,
     timed_disk::TimedDisk,
@@ -156,7 +156,7 @@ impl MemberRuntime {
         audit: Option<AuditLog>,
         peer_dialer: Arc<Dialer>,
     ) -> ApiContext {
-        let memory = boot::memory_table(config);
+        let memory = drivers::memory_table(config);
         let limits = service::limits::Limits::new(config, memory);
         self.metrics.register_mailbox(Arc::clone(&limits.watch_mailbox));
         self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
@@ -169,7 +169,7 @@ impl MemberRuntime {
             )),
             quota: service::quota::Quota::new(
                 config.quota_auto_disarm,
-                boot::history_limit(config),
+                drivers::history_limit(config),
             ),
             store: self.actors.store_handle(),
             leases: Mailbox::new(

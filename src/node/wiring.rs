@@ -9,8 +9,8 @@ use actix::{Actor as _, Addr, Arbiter};
 
 use super::{
     RunError,
-    boot::{self, LockedDir},
-    freshness,
+    boot::LockedDir,
+    drivers, freshness,
     peering::PeerRuntime,
     stop::{StopReason, StopSignal},
     system,
@@ -125,9 +125,9 @@ impl Wiring<'_> {
             let session = TokenSession { user: login.user, auth_revision: login.auth_revision };
             published.sessions.add(login.token, session, login.time);
         }
-        let store_driver = boot::store_driver(config, published, self.stats, metrics);
+        let store_driver = drivers::store_driver(config, published, self.stats, metrics);
         let freshness = freshness::start(config, self.locked, published);
-        let raft_driver = boot::raft_driver(
+        let raft_driver = drivers::raft_driver(
             config,
             recovered,
             published,

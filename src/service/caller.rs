@@ -23,7 +23,7 @@ pub struct RequestContext {
     /// The token from the `token` metadata or the `Authorization` header.
     pub token: Option<String>,
     /// The `hasleader` metadata: the request fails, or its stream ends, if there is no leader.
-    pub has_leader: bool,
+    pub requires_leader: bool,
     /// Set if the caller accepts this member's own copy while there is no leader.
     pub max_stale: Option<Arc<MaxStale>>,
     /// Whether the request has the `client-api-version` metadata, which etcd's Go client sends.
@@ -47,7 +47,7 @@ impl fmt::Debug for RequestContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RequestContext")
             .field("has_token", &self.token.is_some())
-            .field("has_leader", &self.has_leader)
+            .field("requires_leader", &self.requires_leader)
             .field("max_stale", &self.max_stale)
             .field("is_go_client", &self.is_go_client)
             .field("is_callboard", &self.is_callboard)

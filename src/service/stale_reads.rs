@@ -48,7 +48,7 @@ impl ApiContext {
     /// this member's copy is too old. Never completes for other requests.
     pub async fn fall_back(&self, caller: &RequestContext) -> Result<(), RequestError> {
         let Some(max_stale) = &caller.max_stale else { return std::future::pending().await };
-        if caller.has_leader {
+        if caller.requires_leader {
             self.gives_up(RequestKind::WithinBound).await; // it does not wait through a failover
         } else {
             self.published.freshness.until(|it| max_stale.rule(it) != Rule::Proceed).await;
@@ -60,7 +60,7 @@ impl ApiContext {
     /// accept its copy.
     pub fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
         match &caller.max_stale {
-            _ if !caller.has_leader => Ok(()),
+            _ if !caller.requires_leader => Ok(()),
             Some(max_stale) => max_stale.check(self),
             None if self.published.availability().is(Unavailable::NoLeader) => {
                 Err(RequestError::NoLeader)

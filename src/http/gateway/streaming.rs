@@ -174,7 +174,7 @@ async fn cancelled(
     };
     tokio::select! {
         () = api.shutdown.triggered() => RpcError::Stopped,
-        () = api.stream_needs_leader(&caller), if caller.has_leader => RpcError::NoLeader,
+        () = api.stream_needs_leader(&caller), if caller.requires_leader => RpcError::NoLeader,
         () = deadline_passed => RpcError::DeadlineExceeded,
     }
 }

@@ -171,7 +171,7 @@ impl Metadata {
         let token = headers.token.or(headers.authorization);
         let caller = RequestContext {
             token: token.map(|value| bare_token(value.as_bytes())),
-            has_leader: text(headers.has_leader) == "true",
+            requires_leader: text(headers.requires_leader) == "true",
             max_stale: max_stale.map(MaxStale::new),
             is_go_client: head.headers.contains_key(CLIENT_API_VERSION),
             is_callboard: headers.agent.is_some_and(|it| it.as_bytes().starts_with(b"callboard")),
@@ -193,7 +193,7 @@ struct CallHeaders<'a> {
     authorization: Option<&'a HeaderValue>,
     content_type: Option<&'a HeaderValue>,
     encoding: Option<&'a HeaderValue>,
-    has_leader: Option<&'a HeaderValue>,
+    requires_leader: Option<&'a HeaderValue>,
     max_stale: Option<&'a HeaderValue>,
     timeout: Option<&'a HeaderValue>,
     token: Option<&'a HeaderValue>,
@@ -210,7 +210,7 @@ impl<'a> CallHeaders<'a> {
                 "content-type" => &mut found.content_type,
                 "grpc-encoding" => &mut found.encoding,
                 "grpc-timeout" => &mut found.timeout,
-                "hasleader" => &mut found.has_leader,
+                "hasleader" => &mut found.requires_leader,
                 "token" => &mut found.token,
                 "user-agent" => &mut found.agent,
                 _ => continue,
@@ -329,10 +329,10 @@ mod tests {
         };
         let grpc = ("content-type", "application/grpc");
         let good = read("POST", &[grpc, ("token", "t"), ("hasleader", "true")]).expect("good");
-        assert_eq!((good.caller.token.as_deref(), good.caller.has_leader), (Some("t"), true));
+        assert_eq!((good.caller.token.as_deref(), good.caller.requires_leader), (Some("t"), true));
         let bearer = ("authorization", "bearer a");
         let good = read("POST", &[grpc, bearer, ("hasleader", "1")]).expect("good");
-        assert_eq!((good.caller.token.as_deref(), good.caller.has_leader), (Some("a"), false));
+        assert_eq!((good.caller.token.as_deref(), good.caller.requires_leader), (Some("a"), false));
         for (method, headers, status, text) in [
             ("POST", &[("content-type", "application/grpc-web")][..], 415, "content-type"),
             ("GET", &[grpc], 405, ":method \"GET\""),

@@ -181,7 +181,7 @@ impl CancelConditions {
             reset_wakes: WakeTracker::default(),
             stopping: Box::pin(async move { shutdown_api.shutdown.triggered().await }),
             deadline: metadata.timeout.map(|timeout| Box::pin(sleep(timeout))),
-            leader_lost: metadata.caller.has_leader.then(|| Box::pin(no_leader) as _),
+            leader_lost: metadata.caller.requires_leader.then(|| Box::pin(no_leader) as _),
         }
     }
 

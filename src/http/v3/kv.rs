@@ -139,7 +139,7 @@ impl RpcHandlers {
         if v3::writes(&txn) {
             self.check_size(size)?;
             // A caller that accepts stale reads has not been checked for this yet.
-            if caller.has_leader && self.api.published.raft.leader().is_none() {
+            if caller.requires_leader && self.api.published.raft.leader().is_none() {
                 return Err(RpcError::NoLeader);
             }
             let mut permit = None;

@@ -1,59 +1,33 @@
-//! Enforces `--quota-backend-bytes` and the members' capacity, which both limit the keyspace including
-//! its history. A write that would exceed either is rejected before it is proposed, and the member
-//! raises the NOSPACE alarm through the log. While an alarm is active, all members reject writes that
-//! need space. Deletions and compactions are always allowed.
+//! Raises and clears this member's NOSPACE alarm, and warns before space runs out.
 //!
-//! Each member raises and clears its own alarm. The alarm is raised before the client receives the
-//! error, and cleared once the rejected write would fit. This keeps the alarm, the member's health
-//! and the responses to writes consistent.
+//! The alarm is raised before the client receives the error, and cleared once the rejected write would
+//! fit. This keeps the alarm, the member's health and the responses to writes consistent.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    actors::{
-        raft_node::Propose,
-        store::compactor::{HistoryLimit, by_revisions},
-    },
+    actors::raft_node::Propose,
     clock::wall_clock,
-    command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
-    config::AutoCompaction,
-    published::{PublishedState, Unavailable},
-    service::{
-        ApiContext,
-        activity::{clients::Counter, trace, usage},
-        capacity::{MemoryUsage, needed_for},
-        jobs::JOBS,
-    },
+    command::{AlarmKind, Command},
+    published::Unavailable,
+    service::{ApiContext, activity::usage, capacity::MemoryUsage, jobs::JOBS},
     storage::mvcc::State,
 };
 
-/// The per-key overhead in bytes, on top of the key and value, as in etcd.
-const KEY_BYTES: usize = 256;
-/// The cost of a lease in bytes, as in etcd.
-const LEASE_BYTES: u64 = 64;
 /// How often usage is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this many checks in a row without free memory, the member raises the alarm by itself.
 const OVERFULL_POLLS_MAX: u32 = 6;
 
-/// The quota state shared across requests.
-#[derive(Debug)]
-pub struct Quota {
-    /// `--quota-auto-disarm`: whether this member clears its own alarm once space is available.
-    auto_disarm: bool,
-    history: HistoryLimit,
-    alarm: Arc<OwnAlarm>,
-}
-
 /// This member's alarm, if the member raised it itself.
 #[derive(Debug, Default)]
-struct OwnAlarm {
+pub(super) struct OwnAlarm {
     cause: Mutex<Cause>,
     /// Notified when an attempt to raise the alarm has ended.
     attempted: Notify,
@@ -69,35 +43,6 @@ struct Cause {
     rejected_bytes: Option<u64>,
 }
 
-impl Quota {
-    /// Creates the state. `auto_disarm` is `--quota-auto-disarm`.
-    pub fn new(auto_disarm: bool, history: HistoryLimit) -> Quota {
-        Quota { auto_disarm, history, alarm: Arc::default() }
-    }
-
-    /// Returns whether the default history grows faster than it is compacted to fit in memory.
-    pub(super) fn history_outgrows_memory(&self, state: &State) -> bool {
-        let history = state.history_bytes();
-        self.history.outgrows_memory(history, state.size_bytes() - history)
-    }
-
-    /// Returns whether history is about to be freed without any client's help, while a write waits
-    /// for `wanted` bytes of the capacity.
-    fn is_making_room(&self, published: &PublishedState, state: &State, wanted: u64) -> bool {
-        let history = state.history_bytes();
-        let capacity = published.memory.size_at_capacity(state, wanted);
-        let limit = HistoryLimit { capacity, ..self.history };
-        state.has_revisions_to_free()
-            || (limit.quota.or(limit.memory).is_some()
-                && limit.is_exceeded(history, state.size_bytes() - history))
-    }
-
-    /// Returns the memory of the history that gives way to keys.
-    fn expendable_bytes(&self, state: &State) -> u64 {
-        self.history.memory.map_or(0, |_| state.history_memory_bytes())
-    }
-}
-
 impl OwnAlarm {
     fn cause(&self) -> MutexGuard<'_, Cause> {
         self.cause.lock().unwrap_or_else(PoisonError::into_inner)
@@ -109,180 +54,13 @@ impl OwnAlarm {
     }
 }
 
-/// Returns the maximum size of a v2 write in bytes, or `None` if it needs no space.
-pub fn v2_cost(command: &V2Command) -> Option<u64> {
-    if !command.op.takes_space() {
-        return None;
-    }
-    let value = match &command.op {
-        V2Op::Set(write)
-        | V2Op::Create(write)
-        | V2Op::CreateInOrder(write)
-        | V2Op::Update(write)
-        | V2Op::CompareAndSwap { write, .. } => write.value.len(),
-        V2Op::Delete { .. } | V2Op::CompareAndDelete(_) => 0,
-    };
-    Some((KEY_BYTES + command.path.len() + value) as u64)
-}
-
-/// Returns the maximum size of a v3 write in bytes, or `None` if it needs no space.
-pub fn v3_cost(op: &V3Op) -> Option<u64> {
-    let bytes = match op {
-        V3Op::LeaseGrant { .. } => LEASE_BYTES,
-        _ => sum_puts(op, &put_cost),
-    };
-    Some(bytes).filter(|&bytes| bytes > 0)
-}
-
-fn put_cost(put: &V3Put) -> u64 {
-    (KEY_BYTES + put.key.len() + put.value.len()) as u64
-}
-
-fn sum_puts(op: &V3Op, cost: &impl Fn(&V3Put) -> u64) -> u64 {
-    match op {
-        V3Op::Put(put) => cost(put),
-        V3Op::Txn(txn) => txn_cost(txn, cost),
-        _ => 0,
-    }
-}
-
-/// Returns the cost of the larger branch. The API has already limited the nesting depth.
-fn txn_cost(txn: &V3Txn, cost: &impl Fn(&V3Put) -> u64) -> u64 {
-    let branch = |ops: &[V3RequestOp]| {
-        let costs = ops.iter().map(|op| match op {
-            V3RequestOp::Put(put) => cost(put),
-            V3RequestOp::Txn(inner) => txn_cost(inner, cost),
-            V3RequestOp::Range(_) | V3RequestOp::DeleteRange(_) => 0,
-        });
-        costs.sum::<u64>()
-    };
-    branch(&txn.success).max(branch(&txn.failure))
-}
-
-/// Returns the size of the stored value that a v2 write copies, into a new version or an error.
-pub fn v2_copied_bytes(api: &ApiContext, command: &V2Command) -> usize {
-    let copies = match &command.op {
-        V2Op::Set(write) | V2Op::Update(write) => write.refresh,
-        V2Op::CompareAndSwap { compare, write } => write.refresh || !compare.prev_value.is_empty(),
-        V2Op::CompareAndDelete(compare) => !compare.prev_value.is_empty(),
-        V2Op::Create(_) | V2Op::CreateInOrder(_) | V2Op::Delete { .. } => false,
-    };
-    if copies { stored_bytes(api, &command.path) } else { 0 }
-}
-
-/// Returns the size of the stored values that a v3 write copies into new versions.
-pub fn v3_copied_bytes(api: &ApiContext, op: &V3Op) -> usize {
-    let copied =
-        |put: &V3Put| if put.ignore_value { stored_bytes(api, &put.key) as u64 } else { 0 };
-    sum_puts(op, &copied) as usize
-}
-
-fn stored_bytes(api: &ApiContext, key: &[u8]) -> usize {
-    api.published.state.load().key(key).map_or(0, |record| record.value().len())
-}
-
-/// Returns whether `bytes` fit within the quota and the capacity. If not, waits until the alarm is
-/// raised or the request times out. A write that lacks only the memory for its copies raises no alarm,
-/// because smaller writes still fit.
-pub(super) async fn has_room(api: &ApiContext, bytes: u64) -> bool {
-    let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
-    // The second case is rare; boxing keeps write futures small.
-    decide(api, Cost::of_write(bytes), limit) == Some(true)
-        || Box::pin(wait_for_room(api, bytes, limit)).await
-}
-
-/// The bytes that a write needs of the quota and of the capacity.
-#[derive(Clone, Copy)]
-struct Cost {
-    quota: u64,
-    memory: u64,
-}
-
-impl Cost {
-    fn of_write(bytes: u64) -> Cost {
-        Cost { quota: bytes, memory: needed_for(bytes) }
-    }
-
-    fn without_copies(bytes: u64) -> Cost {
-        Cost { quota: bytes, memory: bytes }
-    }
-}
-
-/// Returns whether a write fits, or `None` if it may fit once memory has been freed.
-fn decide(api: &ApiContext, cost: Cost, limit: u64) -> Option<bool> {
-    let state = api.published.state.load();
-    let (size, memory) = (state.size_bytes() + cost.quota, MemoryUsage::of(&api.published, &state));
-    if size < limit && memory.has_room(cost.memory) {
-        return Some(true);
-    }
-    let fits_without_history = size - state.history_bytes() < limit
-        && memory.data + cost.memory - state.history_memory_bytes() < memory.capacity;
-    let is_freeing = if memory.is_exhausted {
-        !state.is_full()
-    } else {
-        api.quota.is_making_room(&api.published, &state, cost.memory)
-            || exceeds_retention(api, &state)
-    };
-    if fits_without_history && is_freeing { None } else { Some(false) }
-}
-
-/// Whether the history has revisions whose compaction is only deferred. A waiting write ends that.
-fn exceeds_retention(api: &ApiContext, state: &State) -> bool {
-    matches!(api.settings.auto_compaction, AutoCompaction::Revisions(keep)
-        if by_revisions(state.revision, state.compacted, keep).is_some())
-}
-
-/// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.
-async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
-    let cost = Cost::of_write(bytes);
-    if decide(api, cost, limit) == Some(false) {
-        // A member that has not applied a deletion yet must not stop the cluster's writes. If it
-        // cannot catch up, its own state decides.
-        _ = api.read_index().await;
-    }
-    let has_room = fits_eventually(api, cost, limit).await;
-    if !has_room {
-        trace::mark(Counter::Rejections);
-        if cost.memory > bytes && decide(api, Cost::without_copies(bytes), limit) != Some(false) {
-            tracing::warn!(
-                refused_bytes = bytes,
-                needed_bytes = cost.memory,
-                "rejecting a large write whose temporary copies do not fit in memory: {}",
-                MemoryUsage::of(&api.published, &api.published.state.load())
-            );
-        } else {
-            reject(api, bytes, limit).await;
-        }
-    }
-    has_room
-}
-
-/// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
-/// the whole store. Raises no alarm, because other writes may still fit.
-pub(super) async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
-    let cost = Cost::without_copies(bytes as u64);
-    bytes <= api.settings.max_request_bytes || Box::pin(fits_eventually(api, cost, u64::MAX)).await
-}
-
-async fn fits_eventually(api: &ApiContext, cost: Cost, limit: u64) -> bool {
-    let mut has_room = None;
-    let decided = api.published.memory.wait_until(|| {
-        has_room = decide(api, cost, limit);
-        if has_room.is_none() {
-            api.published.memory.wanted_bytes.fetch_max(cost.memory, Ordering::Relaxed);
-        }
-        has_room.is_some()
-    });
-    timeout(api.settings.request_timeout, decided).await.is_ok() && has_room == Some(true)
-}
-
 fn is_raised(api: &ApiContext, state: &State) -> bool {
     state.alarms().contains(&(api.published.identity.member_id, AlarmKind::NoSpace))
 }
 
 /// Records a rejected write, and waits until the alarm is raised. A replica raises none, because its
 /// limits must not stop the writes of other members.
-async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
+pub(super) async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
     if api.published.is_replica() {
         return;
     }
@@ -482,10 +260,7 @@ async fn largest_prefix(state: Arc<State>) -> Option<(String, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        command::{V2Write, V3DeleteRange},
-        service::quota::*,
-    };
+    use super::*;
 
     #[test]
     fn each_level_is_logged_once_until_usage_falls() {
@@ -523,37 +298,6 @@ mod tests {
         ] {
             let action = UsageMonitor::default().check(used, rejected, 1000);
             assert_eq!(action.is_full, is_full, "{rejected} at {used}");
-        }
-    }
-
-    #[test]
-    fn costs_of_writes() {
-        let put = |value: &str| V3Put { value: value.to_owned().into(), ..V3Put::default() };
-        let ops = |ops: Vec<V3RequestOp>| V3Txn { success: ops, ..V3Txn::default() };
-        let inner = ops(vec![V3RequestOp::Put(put("12345"))]);
-        let two = V3Txn {
-            failure: vec![V3RequestOp::Put(put("")), V3RequestOp::Txn(inner.clone())],
-            ..inner.clone()
-        };
-        for (op, cost) in [
-            (V3Op::Put(put("12345")), Some(261)),
-            (V3Op::Txn(inner), Some(261)),
-            (V3Op::Txn(two), Some(517)),
-            (V3Op::Txn(ops(vec![V3RequestOp::DeleteRange(V3DeleteRange::default())])), None),
-            (V3Op::Compact { revision: 1 }, None),
-        ] {
-            assert_eq!(v3_cost(&op), cost, "{op:?}");
-        }
-        let write = V2Write { value: "12345".into(), ..V2Write::default() };
-        let kept = V2Write { refresh: true, ..V2Write::default() };
-        for (op, cost) in [
-            (V2Op::Set(write.clone()), Some(263)),
-            (V2Op::Create(kept.clone()), Some(258)),
-            (V2Op::Update(kept), None),
-            (V2Op::Delete { dir: false, recursive: false }, None),
-        ] {
-            let command = V2Command { path: b"/a".to_vec(), op, caller: None };
-            assert_eq!(v2_cost(&command), cost, "{command:?}");
         }
     }
 }
