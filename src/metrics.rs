@@ -39,10 +39,7 @@ pub use self::{
     http_requests::V2RequestKind,
     load_guard::{InsufficientMemory, LoadGuard},
     mailbox::{MailboxMetrics, PeakDepth},
-    memory::{
-        fatal_limit, memory_limit, resident_and_swapped_bytes, resident_bytes, resident_bytes_of,
-        return_freed_memory, set_memory_limit, socket_bytes,
-    },
+    memory::{fatal_limit, memory_limit, return_freed_memory, set_memory_limit},
     page::{Kind, Page},
     process::ProcessCollector,
 };

@@ -3,14 +3,16 @@
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs},
-    os::fd::OwnedFd,
+    os::fd::{AsFd as _, OwnedFd},
     time::Duration,
 };
 
+use callboard_common::platform;
 use rustix::{
     io::Errno,
-    net::{AddressFamily, SocketFlags, SocketType, getsockname, socket_with, sockopt},
+    net::{getsockname, sockopt},
 };
+use socket2::{Domain, Socket, Type};
 
 /// The interval between TCP keepalive probes, as in etcd. They keep idle watches open through
 /// firewalls, and close the connections of clients that have vanished.
@@ -58,11 +60,10 @@ pub fn bind(host: impl ToSocketAddrs) -> io::Result<TcpListener> {
 /// Makes a listener refuse connections, or accept them again. It stays bound to its address.
 pub fn set_listening(socket: &TcpListener, is_listening: bool) -> io::Result<()> {
     if is_listening {
-        rustix::net::listen(socket, BACKLOG)?;
-    } else if sockopt::socket_acceptconn(socket)? {
-        rustix::net::shutdown(socket, rustix::net::Shutdown::Read)?;
+        Ok(rustix::net::listen(socket, BACKLOG)?)
+    } else {
+        platform::stop_listening(socket.as_fd())
     }
-    Ok(())
 }
 
 /// Reserves an ephemeral port on `host` for as long as the returned socket stays open. Nothing
@@ -117,30 +118,32 @@ fn first_success<T>(
 
 /// Returns a socket that is bound to `address` but not listening yet.
 fn open(address: SocketAddr) -> io::Result<OwnedFd> {
-    let open = |family, address: SocketAddr| -> Result<OwnedFd, Errno> {
-        let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-        sockopt::set_socket_reuseaddr(&socket, true)?;
-        if family == AddressFamily::INET6 {
-            sockopt::set_ipv6_v6only(&socket, !address.ip().is_unspecified())?;
+    let open = |address: SocketAddr| -> io::Result<OwnedFd> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        if address.is_ipv6() {
+            socket.set_only_v6(!address.ip().is_unspecified())?;
         }
-        rustix::net::bind(&socket, &address)?;
-        Ok(socket)
+        socket.bind(&address.into())?;
+        Ok(socket.into())
     };
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let opened = match open(family, address) {
-        // The system has no IPv6, so the IPv4 wildcard covers all of its addresses.
-        Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) if address.ip().is_unspecified() => {
-            open(AddressFamily::INET, (Ipv4Addr::UNSPECIFIED, address.port()).into())
+    let lacks_ipv6 = |error: &io::Error| {
+        matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
+    };
+    let opened = match open(address) {
+        // The IPv4 wildcard then covers all of the system's addresses.
+        Err(error) if lacks_ipv6(&error) && address.ip().is_unspecified() => {
+            open((Ipv4Addr::UNSPECIFIED, address.port()).into())
         }
         opened => opened,
     };
-    opened.map_err(|errno| match io::Error::from(errno) {
-        error if errno == Errno::ACCESS && address.port() < 1024 => {
+    opened.map_err(|error| match Errno::from_io_error(&error) {
+        Some(Errno::ACCESS) if address.port() < 1024 => {
             let hint = "a port below 1024 requires the capability CAP_NET_BIND_SERVICE; under \
                         systemd, add it to AmbientCapabilities= and CapabilityBoundingSet=";
             io::Error::new(error.kind(), format!("{error}: {hint}"))
         }
-        error => error,
+        _ => error,
     })
 }
 

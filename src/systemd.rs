@@ -3,14 +3,13 @@
 
 use std::{
     env, io,
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::{
-            ffi::OsStrExt as _,
-            net::{SocketAddr, UnixDatagram},
-        },
+    os::unix::{
+        ffi::OsStrExt as _,
+        net::{SocketAddr, UnixDatagram},
     },
 };
+
+use callboard_common::platform;
 
 /// The process serves clients.
 pub const READY: &str = "READY=1\n";
@@ -24,7 +23,7 @@ pub fn notify(state: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|it| !it.is_empty()) else { return };
     let send = || -> io::Result<usize> {
         let address = match socket.as_bytes().strip_prefix(b"@") {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
+            Some(name) => platform::abstract_socket_address(name)?,
             None => SocketAddr::from_pathname(&socket)?,
         };
         UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)

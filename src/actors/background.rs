@@ -14,7 +14,7 @@ const PAUSE: Duration = Duration::from_micros(20);
 
 /// Lowers the scheduling priority of the calling thread.
 pub fn lower_priority() {
-    _ = rustix::process::setpriority_process(None, NICENESS); // best effort
+    callboard_common::platform::lower_thread_priority(NICENESS);
 }
 
 /// Returns a function that takes the length of each processed record and sleeps periodically.

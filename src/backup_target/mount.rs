@@ -14,6 +14,8 @@ use std::{
     },
 };
 
+use callboard_common::platform;
+
 use crate::storage::disk::{DiskError, Operation};
 
 /// Checks that a directory's file system is mounted. It does not access the directory before the
@@ -111,7 +113,7 @@ fn has_own_device(path: &Path) -> io::Result<bool> {
 fn is_mounted(path: &Path) -> io::Result<bool> {
     // A bind mount can have the same device as its parent.
     Ok(has_own_device(path)?
-        || mount_points(&fs::read("/proc/self/mounts")?).any(|mounted| mounted == path))
+        || mount_points(&platform::mount_table()?).any(|mounted| mounted == path))
 }
 
 /// Returns the mount points in a table in the format of `/etc/fstab`.
@@ -152,8 +154,8 @@ mod tests {
     #[test]
     fn mount_point_is_recorded() {
         let dir = tempfile::tempdir().unwrap();
-        let guard = MountGuard::new(Path::new("/proc/backup"), dir.path().join("record"));
+        let guard = MountGuard::new(Path::new("/dev/backup"), dir.path().join("record"));
         assert!(guard.check().is_ok() && !guard.is_local());
-        assert_eq!(fs::read(dir.path().join("record")).unwrap(), b"/proc");
+        assert_eq!(fs::read(dir.path().join("record")).unwrap(), b"/dev");
     }
 }

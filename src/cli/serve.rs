@@ -2,10 +2,10 @@
 //! or if the data directory belongs to a proxy, it runs a proxy instead.
 
 use std::{
-    env, ffi::OsString, fs, io, os::unix::process::CommandExt as _, path::Path, process::Command,
+    env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process::Command,
 };
 
-use callboard_common::file_owner;
+use callboard_common::{file_owner, platform};
 
 use super::data_owner::{DataOwner, ownership_hint};
 use super::proxy::{self, ProxyError};
@@ -19,7 +19,6 @@ use crate::telemetry::{self, Telemetry};
 const RESTARTED_VARIABLE: &str = "_CALLBOARD_RESTARTED";
 /// Passes on the name of such a process, which the kernel would derive from the path of the binary.
 const NAME_VARIABLE: &str = "_CALLBOARD_PROCESS_NAME";
-const NAME_FILE: &str = "/proc/self/comm";
 
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +45,7 @@ pub(super) fn run(
         loaded.config.force_new_cluster = false;
     }
     if let Ok(name) = env::var(NAME_VARIABLE) {
-        _ = fs::write(NAME_FILE, name.trim_end()); // the member works under any name
+        platform::set_process_name(&name);
     }
     // As in etcd, the data directory takes precedence over the flag.
     let mode = loaded.config.proxy;
@@ -102,10 +101,10 @@ fn restart() -> io::Error {
     telemetry::flush();
     let exec = |binary: &Path| {
         let (mut command, mut args) = (Command::new(binary), env::args_os());
-        command.envs(fs::read_to_string(NAME_FILE).map(|name| (NAME_VARIABLE, name)));
+        command.envs(platform::process_name().map(|name| (NAME_VARIABLE, name)));
         command.arg0(args.next().unwrap_or_default()).args(args).env(RESTARTED_VARIABLE, "1").exec()
     };
     // The path is gone if an upgrade has replaced the binary.
     _ = env::current_exe().map(|binary| exec(&binary));
-    exec(Path::new("/proc/self/exe"))
+    exec(&platform::own_executable())
 }

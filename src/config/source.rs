@@ -30,8 +30,7 @@ impl ConfigSources {
     /// that unit and its environment file.
     #[must_use]
     pub fn with_unit(mut self) -> ConfigSources {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        if groups.lines().any(|group| group.ends_with("/etcd.service")) {
+        if callboard_common::platform::is_in_unit(None, "etcd") {
             self.0.push(("unit", "etcd".to_owned()));
         }
         self

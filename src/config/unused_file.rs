@@ -5,11 +5,11 @@
 //! unless that command fails, so an edited file must fail it.
 
 use std::{
-    ffi::{OsStr, OsString},
     fmt, fs,
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
+
+use callboard_common::platform::{Invocation, invocation_of, is_in_unit};
 
 use super::{
     env::Variables,
@@ -47,10 +47,7 @@ impl UnusedFile {
     /// Compares the running member `pid` with the `sources` that its next startup would have.
     /// Returns `None` also if the process cannot be inspected or does not belong to a known unit.
     pub fn find(pid: u32, sources: &ConfigSources) -> Option<UnusedFile> {
-        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        let unit = ["callboard", "etcd"].into_iter().find(|unit| {
-            groups.lines().any(|group| group.ends_with(&format!("/{unit}.service")))
-        })?;
+        let unit = ["callboard", "etcd"].into_iter().find(|unit| is_in_unit(Some(pid), unit))?;
         let in_use = inputs_of(pid)?.config_file();
         let next = sources.0.iter().find(|(kind, _)| *kind == "file").map(|it| Path::new(&it.1));
         UnusedFile::among(in_use.as_deref(), next, Path::new(PACKAGED_FILE), unit)
@@ -107,14 +104,10 @@ impl fmt::Display for UnusedFile {
 /// Returns the flags and variables that a member was started with. They can differ from those of
 /// this process, because systemd reads the environment file again for each command.
 fn inputs_of(pid: u32) -> Option<Inputs> {
-    let read = |name: &str| -> Option<Vec<OsString>> {
-        let bytes = fs::read(format!("/proc/{pid}/{name}")).ok()?;
-        let words = bytes.strip_suffix(b"\0")?.split(|&byte| byte == 0);
-        Some(words.map(|word| OsStr::from_bytes(word).to_owned()).collect())
-    };
-    let args = read("cmdline")?.into_iter().skip(1).skip_while(|arg| arg == "serve");
+    let Invocation { args, environment } = invocation_of(pid)?;
+    let args = args.into_iter().skip(1).skip_while(|arg| arg == "serve");
     let ParsedArgs::Run(flags) = flags::parse(args).ok()? else { return None };
-    let environment = read("environ")?.into_iter().filter_map(|entry| {
+    let environment = environment.into_iter().filter_map(|entry| {
         entry.to_str()?.split_once('=').map(|(name, value)| (name.into(), value.into()))
     });
     Some(Inputs { flags, variables: Variables::new(environment).ok()? })

@@ -346,9 +346,8 @@ fn audit_log(page: &mut Page, api: &ApiContext) {
 }
 
 fn process(page: &mut Page) {
-    if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        let used = open.count().saturating_sub(1) as u64; // excludes this listing's own descriptor
-        page.gauge("os_fd_used", "The number of used file descriptors.", used);
+    if let Some(used) = callboard_common::platform::open_file_count() {
+        page.gauge("os_fd_used", "The number of used file descriptors.", used as u64);
     }
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     page.gauge("os_fd_limit", "The file descriptor limit.", limit.unwrap_or(u64::MAX));

@@ -5,7 +5,7 @@
 
 use callboard_common::capacity::{memory_for, usable};
 
-use super::memory::{fatal_limit, resident_and_swapped_bytes, return_freed_memory};
+use super::memory::{fatal_limit, return_freed_memory};
 
 /// The data does not fit in the memory of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +47,10 @@ impl Default for LoadGuard {
 impl LoadGuard {
     /// Fails if loading must stop after `done` of `total` bytes of input.
     pub fn check(self, done: u64, total: u64) -> Result<(), InsufficientMemory> {
-        let excess = || resident_and_swapped_bytes().filter(|&used| used > usable(self.memory));
+        let excess = || {
+            callboard_common::platform::resident_and_swapped_bytes()
+                .filter(|&used| used > usable(self.memory))
+        };
         let used = excess().and_then(|_| {
             return_freed_memory(true);
             excess()

@@ -9,12 +9,15 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::capacity::capacity;
+use callboard_common::{
+    capacity::capacity,
+    platform::{own_executable, resident_bytes},
+};
 use prometheus::IntGauge;
 use tokio::{runtime::Handle, time::sleep};
 
 use crate::{
-    metrics::{memory_limit, resident_bytes, resident_bytes_of},
+    metrics::memory_limit,
     published::PublishedState,
     storage::{
         backup::{BackupError, BackupTarget, FileName, Listing, scan::verify_by_streaming},
@@ -79,11 +82,12 @@ impl BackupVerifier {
     /// Returns false if it does not fit.
     fn replay(&self, backup: &FileName) -> io::Result<bool> {
         let bytes_max = memory_limit().map_or(u64::MAX, capacity);
-        let fits = move |copy_bytes: u64| resident_bytes().unwrap_or(0) + copy_bytes <= bytes_max;
+        let fits =
+            move |copy_bytes: u64| resident_bytes(None).unwrap_or(0) + copy_bytes <= bytes_max;
         if !fits(self.published.state.load().memory_bytes()) {
             return Ok(false);
         }
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(own_executable());
         command.args(["backup", "verify", &format!("--from={}", self.location)]);
         command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(&self.scratch);
         // By default, the allocator keeps freed memory for a second, which adds two thirds to the peak.
@@ -120,7 +124,7 @@ async fn supervise(mut child: Child, fits: impl Fn(u64) -> bool) -> io::Result<O
             // An exit code is a verdict that came before the signal.
             return Ok((!is_killed || status.code().is_some()).then_some(status));
         }
-        if !fits(resident_bytes_of(child.id()).unwrap_or(0)) {
+        if !fits(resident_bytes(Some(child.id())).unwrap_or(0)) {
             child.kill()?;
             is_killed = true;
         }

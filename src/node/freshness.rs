@@ -1,7 +1,8 @@
 //! Keeps the age of this member's data across restarts.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use callboard_common::platform;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::boot::LockedDir;
@@ -52,11 +53,8 @@ pub(super) fn start(
 }
 
 fn machine_time() -> MachineTime {
-    let uptime = || {
-        let boot = crc32c::crc32c(&fs::read("/proc/sys/kernel/random/boot_id").ok()?);
-        let text = fs::read_to_string("/proc/uptime").ok()?;
-        let seconds: f64 = text.split(' ').next()?.parse().ok()?;
-        Some((boot, (seconds * 1000.0) as u64))
-    };
-    MachineTime { unix_ms: wall_clock().0 / 1_000_000, uptime: uptime() }
+    // The record has the checksum of the ID with a line break.
+    let uptime = platform::boot()
+        .map(|boot| (crc32c::crc32c(format!("{}\n", boot.id).as_bytes()), boot.uptime_millis));
+    MachineTime { unix_ms: wall_clock().0 / 1_000_000, uptime }
 }

@@ -46,7 +46,7 @@ use crate::{
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
-    metrics::{Metrics, resident_and_swapped_bytes},
+    metrics::Metrics,
     published::PublishedState,
     service::{ApiContext, shutdown::ShutdownSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
@@ -321,7 +321,8 @@ impl PeerRuntime {
         let own = Arc::clone(&published);
         let has_memory = move || {
             let bytes_max = own.memory.limit(own.identity.member_id).map_or(u64::MAX, capacity);
-            resident_and_swapped_bytes().is_none_or(|bytes| bytes <= bytes_max)
+            callboard_common::platform::resident_and_swapped_bytes()
+                .is_none_or(|bytes| bytes <= bytes_max)
         };
         receiver::spawn(receiver::SnapshotReceiverDeps {
             uploads: SnapshotUpload::new(self.snapshots.clone(), cluster)

@@ -7,6 +7,7 @@ use std::{
     fmt,
     future::Future,
     io,
+    os::fd::AsFd as _,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -150,8 +151,7 @@ async fn dial(
     tcp.set_nodelay(true)?;
     rustix::net::sockopt::set_socket_keepalive(&tcp, true)?;
     rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
-    let write_timeout = u32::try_from(settings.proxy_write_timeout.as_millis()).unwrap_or(u32::MAX);
-    rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
+    callboard_common::platform::set_write_timeout(tcp.as_fd(), settings.proxy_write_timeout)?;
     let destination = endpoint.destination();
     let handshake = dialer.handshake(&destination, tcp);
     let io =

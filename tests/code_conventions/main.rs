@@ -323,6 +323,17 @@ fn check_purity(file: &File) -> Vec<Violation> {
         .collect()
 }
 
+/// What only Linux has is in one module. The compiler finds the rest in a build for macOS.
+fn check_platform(file: &File) -> Vec<Violation> {
+    const WORDS: [&str; 4] = ["\"/proc", "\"/sys/", "os::linux", "target_os"];
+    let is_product = file.path.starts_with("src/") || file.path.starts_with("crates/");
+    if !file.is_rust() || !is_product || file.path.starts_with("crates/common/src/platform/") {
+        return Vec::new();
+    }
+    let found = file.code().filter(|(_, code)| WORDS.iter().any(|word| code.contains(word)));
+    found.map(|(line, _)| file.violation(line, "belongs in callboard_common::platform")).collect()
+}
+
 /// Every file begins with a comment that states its purpose.
 fn check_heads(file: &File) -> Vec<Violation> {
     let is_fine = !file.is_rust() || file.text.starts_with("//! ");
@@ -394,12 +405,13 @@ fn check_links(file: &File) -> Vec<Violation> {
 
 #[test]
 fn all_files_follow_the_conventions() {
-    let rules: [Rule; 10] = [
+    let rules: [Rule; 11] = [
         check_imports,
         check_crate_imports,
         check_no_actors,
         check_messages,
         check_purity,
+        check_platform,
         check_heads,
         check_unfinished,
         check_lengths,
@@ -453,7 +465,8 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 28] = [
+    let cases: [(Rule, &str, &str, usize); 29] = [
+        (check_platform, "src/x.rs", "fn f() {\n    read(\"/proc/uptime\");\n}", 2),
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
         (check_crate_imports, "src/http/x.rs", "use callboard_client::rpc;", 1),

@@ -4,7 +4,7 @@
 //! crate that awaits one.
 
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -21,7 +21,6 @@ use hickory_resolver::{
         op::Query,
         rr::{Name, RData, Record, RecordType},
     },
-    system_conf::parse_resolv_conf,
 };
 use tokio::time::sleep;
 
@@ -153,14 +152,8 @@ pub fn config_with_servers(servers: &[SocketAddr]) -> ResolverConfig {
 
 /// Creates a DNS resolver with the system's configuration.
 pub fn system_resolver() -> io::Result<Resolver> {
-    let config = parse_config(&fs::read("/etc/resolv.conf").unwrap_or_default());
+    let config = crate::platform::resolver_config();
     config.and_then(|(config, options)| Resolver::new(config, &options)).map_err(io::Error::other)
-}
-
-/// Parses resolv.conf. If it lists no name server, the local one is used, as in glibc.
-fn parse_config(text: &[u8]) -> Result<(ResolverConfig, ResolverOpts), NetError> {
-    parse_resolv_conf(text)
-        .or_else(|_| parse_resolv_conf([text, b"\nnameserver 127.0.0.1"].concat()))
 }
 
 /// Looks up the SRV records of a name.
@@ -244,19 +237,6 @@ mod tests {
             }
         });
         address
-    }
-
-    #[test]
-    fn the_local_name_server_is_the_default() {
-        for (text, expected, domains) in [
-            ("", "[127.0.0.1]", 0),
-            ("# nameserver 10.0.0.1\nsearch corp", "[127.0.0.1]", 1),
-            ("nameserver 10.0.0.1\n", "[10.0.0.1]", 0),
-        ] {
-            let (config, _) = parse_config(text.as_bytes()).unwrap();
-            let servers: Vec<_> = config.name_servers.iter().map(|server| server.ip).collect();
-            assert_eq!((&*format!("{servers:?}"), config.search.len()), (expected, domains));
-        }
     }
 
     #[test]

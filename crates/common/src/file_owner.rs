@@ -13,8 +13,9 @@ use std::{
 use rustix::{
     fs::{CWD, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, openat},
     process::geteuid,
-    thread::{CapabilitySet, capabilities},
 };
+
+use crate::platform;
 
 /// The user who gets the new files. Like the process's own user, it applies to all threads.
 static OWNER: OnceLock<u32> = OnceLock::new();
@@ -22,10 +23,8 @@ static OWNER: OnceLock<u32> = OnceLock::new();
 /// Makes [`hand_over`] give files to the owner of `data_dir`, if this process is root and the
 /// directory exists and belongs to another user.
 pub fn follow(data_dir: &Path) {
-    // Without the second capability, root could not open its files again.
-    let needed = CapabilitySet::CHOWN | CapabilitySet::DAC_OVERRIDE;
     if geteuid().is_root()
-        && capabilities(None).is_ok_and(|sets| sets.effective.contains(needed))
+        && platform::can_give_files_away()
         && let Ok(metadata) = fs::metadata(data_dir)
         && metadata.uid() != 0
     {

@@ -13,6 +13,7 @@ pub mod http1;
 pub mod key_lease;
 pub mod mailboxes;
 pub mod percent;
+pub mod platform;
 pub mod replica;
 pub mod services;
 pub mod sizes;

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read as _, Write as _},
-    os::{fd::AsRawFd as _, unix::fs::PermissionsExt as _},
+    os::{fd::AsFd as _, unix::fs::PermissionsExt as _},
     path::Path,
 };
 
@@ -98,11 +98,10 @@ pub async fn hashes(
 ) -> Result<PasswordHashes, CommandError> {
     let read = async {
         let file = download_snapshot(cluster, endpoint).await?;
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let path = callboard_common::platform::descriptor_path(file.as_fd());
         // Leases must be renewed meanwhile.
         let local_data = context.local_data;
-        let read =
-            tokio::task::spawn_blocking(move || local_data.password_hashes(Path::new(&path)));
+        let read = tokio::task::spawn_blocking(move || local_data.password_hashes(&path));
         Ok(read.await.map_err(|error| CommandError::failure(error.to_string()))??)
     };
     read.await.map_err(|error: CommandError| {

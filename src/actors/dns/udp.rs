@@ -4,19 +4,16 @@
 
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
 };
 
+use callboard_common::platform;
 use socket_pktinfo::{PktInfo, PktInfoUdpSocket};
 use socket2::{Domain, MsgHdr, SockRef};
 use tokio::{io::Interest, net::UdpSocket};
 
 /// The requested size of the receive buffer. The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
-
-/// The levels and types of the control messages that set a source address on Linux.
-const IP_PKTINFO: [i32; 2] = [0, 8];
-const IPV6_PKTINFO: [i32; 2] = [41, 50];
 
 /// Binds a non-blocking socket. The IPv6 wildcard address also receives IPv4.
 pub fn bind(address: SocketAddr) -> io::Result<PktInfoUdpSocket> {
@@ -57,20 +54,8 @@ impl DnsSocket {
     /// Sends the response to a datagram. Fails if the send buffer is full.
     pub(super) fn respond(&self, query: &PktInfo, message: &[u8]) -> io::Result<()> {
         let (client, buffers) = (query.addr_src.into(), [IoSlice::new(message)]);
-        let control = source_address_control(query.addr_dst);
+        let control = platform::source_address_control(query.addr_dst);
         let header = MsgHdr::new().with_addr(&client).with_buffers(&buffers).with_control(&control);
         SockRef::from(&self.socket).sendmsg(&header, 0).map(drop)
     }
-}
-
-/// Encodes a `cmsghdr` with an `in_pktinfo` or `in6_pktinfo`; see ip(7) and ipv6(7). The interface
-/// index is 0, so that the routing table chooses the interface.
-fn source_address_control(source: IpAddr) -> Vec<u8> {
-    let ([level, kind], data): (_, &[&[u8]]) = match source {
-        IpAddr::V4(ip) => (IP_PKTINFO, &[&[0; 4], &ip.octets(), &[0; 4]]),
-        IpAddr::V6(ip) => (IPV6_PKTINFO, &[&ip.octets(), &[0; 4]]),
-    };
-    let data = data.concat();
-    let length = size_of::<usize>() + 2 * size_of::<i32>() + data.len();
-    [&length.to_ne_bytes()[..], &level.to_ne_bytes(), &kind.to_ne_bytes(), &data].concat()
 }

@@ -5,12 +5,14 @@
 
 use std::{
     io::{self, IoSlice},
+    os::fd::AsFd as _,
     pin::Pin,
     sync::atomic::Ordering::Relaxed,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use callboard_common::platform;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 use socket2::SockRef;
@@ -81,11 +83,11 @@ impl PacedSocket {
     fn poll_sent(&mut self, cx: &mut Context<'_>, portion: usize) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.io).poll_flush(cx))?;
         // Some sandboxes lack these options. The allowance still applies there.
-        let (socket, Some(tcp)) = self.socket() else {
+        let (_, Some(tcp)) = self.socket() else {
             _ = self.socket().0.set_send_buffer_size(UNIX_BUFFER_BYTES.min(portion / 2));
             return Poll::Ready(Ok(()));
         };
-        _ = socket.set_tcp_notsent_lowat(portion as u32);
+        platform::limit_unsent_bytes(tcp.as_fd(), portion as u32);
         // A write would ignore the option until it has filled a segment of up to 64 KiB.
         let check =
             || match poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&Timespec::default())) {
@@ -231,6 +233,6 @@ mod tests {
         while let Ok(len) = socket.write(&vec![0; 1 << 20]).await {
             accepted += len;
         }
-        assert!((1..32 << 10).contains(&accepted), "{accepted}");
+        assert_eq!((1..32 << 10).contains(&accepted), !platform::IS_PORTABLE, "{accepted}");
     }
 }

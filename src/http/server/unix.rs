@@ -13,12 +13,8 @@ use std::{
 };
 
 use actix_web::dev::Service;
-use callboard_common::file_owner;
-use rustix::{
-    fs::{AtFlags, FileType, Mode, OFlags, Uid, chownat, fstat, open},
-    io::Errno,
-    net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with},
-};
+use callboard_common::{file_owner, platform};
+use socket2::{Domain, SockAddr, Type};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use crate::http::{
@@ -63,7 +59,8 @@ impl SocketFile {
         let listener = UnixListener::bind(&temporary)?;
         fs::set_permissions(&temporary, fs::Permissions::from_mode(MODE))?;
         if let Some(owner) = file_owner::owner() {
-            _ = hand_over(&temporary, owner); // some file systems have no owners
+            // That user could otherwise not tell after a crash that the socket is stale.
+            _ = platform::give_socket_away(&temporary, owner); // some file systems have no owners
         }
         fs::rename(&temporary, path)?;
         let file_id = file_identity(path)?;
@@ -77,18 +74,6 @@ impl Drop for SocketFile {
             _ = fs::remove_file(&self.path); // on failure, the next startup replaces the file
         }
     }
-}
-
-/// Gives root's socket to the owner of the data directory, who could otherwise not tell after a
-/// crash that the socket is stale. The group stays, so nobody else gains access.
-fn hand_over(path: &Path, owner: u32) -> io::Result<()> {
-    // The user must not gain a file elsewhere by putting a link in this place.
-    let file = open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-    let found = fstat(&file)?;
-    if FileType::from_raw_mode(found.st_mode).is_socket() && found.st_nlink == 1 {
-        chownat(&file, "", Some(Uid::from_raw(owner)), None, AtFlags::EMPTY_PATH)?;
-    }
-    Ok(())
 }
 
 fn file_identity(path: &Path) -> io::Result<(u64, u64)> {
@@ -107,12 +92,11 @@ fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
     }
     // CONNREFUSED means that the socket file is stale. Connect in non-blocking mode, because a
     // listener with a full backlog must not delay startup.
-    let (flags, address) =
-        (SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, SocketAddrUnix::new(path)?);
-    let client = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    match connect(&client, &address) {
-        Err(Errno::CONNREFUSED) => Ok(None),
-        Err(Errno::ACCESS) => Ok(Some(
+    let client = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    client.set_nonblocking(true)?;
+    match client.connect(&SockAddr::unix(path)?).map_err(|error| error.kind()) {
+        Err(io::ErrorKind::ConnectionRefused) => Ok(None),
+        Err(io::ErrorKind::PermissionDenied) => Ok(Some(
             "permission to the existing socket is denied, as after a run as root; \
              delete it if no process is listening on it",
         )),
@@ -206,13 +190,13 @@ mod tests {
         let path = dir.path().join("a.sock");
         let (listener, _file) = SocketFile::listen(&path).unwrap();
         rustix::net::listen(&listener, 0).unwrap();
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let address = SocketAddrUnix::new(&path).unwrap();
+        let address = SockAddr::unix(&path).unwrap();
         let mut waiting = Vec::new();
         loop {
-            let client = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).unwrap();
-            match connect(&client, &address) {
-                Err(Errno::AGAIN) => break,
+            let client = socket2::Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
+            client.set_nonblocking(true).unwrap();
+            match client.connect(&address) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 connected => connected.unwrap(),
             }
             waiting.push(client);

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::capacity::capacity;
+use callboard_common::{capacity::capacity, platform};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
@@ -39,6 +39,11 @@ async fn run(
     mut complete: impl FnMut(&mut Measurement) -> usize,
     perform: impl Fn(MemoryEffect, &Measurement),
 ) {
+    if platform::resident_and_swapped_bytes().is_none() {
+        warn!(
+            "cannot measure the memory of this process, so clients are not limited when it runs out"
+        );
+    }
     let mut input = Measurement { limit, ..Measurement::default() };
     let (mut engine, mut measured_at) = (MemoryEngine::default(), Instant::now());
     let mut limits_due = measured_at;
@@ -51,9 +56,9 @@ async fn run(
             input.limit = metrics::fatal_limit().filter(is_new).unwrap_or(input.limit);
             input.soft_limit = metrics::memory_limit().unwrap_or(input.limit);
         }
-        (input.sockets, input.refused) = (metrics::socket_bytes(), status.take_refused());
+        (input.sockets, input.refused) = (platform::socket_buffer_bytes(), status.take_refused());
         let kernel = complete(&mut input) as u64 * SOCKET_BYTES + input.sockets;
-        input.used = metrics::resident_and_swapped_bytes().unwrap_or(0) + kernel;
+        input.used = platform::resident_and_swapped_bytes().unwrap_or(0) + kernel;
         let (policy, effects) = engine.handle(&input);
         let interval =
             if input.used > input.limit / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };

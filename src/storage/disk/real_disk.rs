@@ -8,10 +8,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use callboard_common::file_owner::hand_over_at;
+use callboard_common::{file_owner::hand_over_at, platform};
 use rustix::fs::{
-    Advice, AtFlags, CWD, Dir, FallocateFlags, FileType, FlockOperation, Mode, OFlags, Stat,
-    fadvise, fallocate, flock, fstat, linkat, mkdirat, openat, renameat, statat, unlinkat,
+    AtFlags, CWD, Dir, FileType, FlockOperation, Mode, OFlags, RawMode, Stat, flock, fstat, linkat,
+    mkdirat, openat, renameat, statat, unlinkat,
 };
 use rustix::io::{Errno, retry_on_intr};
 
@@ -49,12 +49,17 @@ impl Location {
     }
 
     fn open(&self, flags: OFlags) -> io::Result<File> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(FILE_MODE));
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(FILE_MODE as RawMode));
         let file = retry_on_intr(|| openat(self.base(), &self.path, flags, mode))?;
         if flags.contains(OFlags::CREATE) {
             hand_over_at(self.base(), &self.path);
         }
         Ok(file.into())
+    }
+
+    /// Opens the file for I/O that bypasses the page cache, if that is supported.
+    fn open_direct(&self, flags: OFlags) -> Option<File> {
+        self.open(flags | platform::direct_io_flag()?).ok()
     }
 
     fn stat(&self) -> io::Result<Stat> {
@@ -63,7 +68,7 @@ impl Location {
 
     /// Creates the directory and its missing parents.
     fn create_dir(&self) -> io::Result<()> {
-        let create = || mkdirat(self.base(), &self.path, Mode::from_raw_mode(DIR_MODE));
+        let create = || mkdirat(self.base(), &self.path, Mode::from_raw_mode(DIR_MODE as RawMode));
         let created = match (create(), self.path.parent()) {
             (Err(Errno::NOENT), Some(parent)) => {
                 Location { base: self.base.clone(), path: parent.to_owned() }.create_dir()?;
@@ -153,7 +158,8 @@ impl<D: Resolve> Disk for D {
     }
 
     fn mode(&self, path: &Path) -> Result<u32, DiskError> {
-        Ok(self.resolve(path).stat().map_err(failure(Operation::Inspect, path))?.st_mode & 0o7777)
+        let stat = self.resolve(path).stat().map_err(failure(Operation::Inspect, path))?;
+        Ok(u64::from(stat.st_mode & 0o7777) as u32) // the width of a mode depends on the system
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
@@ -170,7 +176,7 @@ impl<D: Resolve> Disk for D {
 
     fn open_uncached(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let file = open_file(self, path, OFlags::RDONLY)?;
-        let direct = file.location.open(OFlags::RDONLY | OFlags::DIRECT).ok();
+        let direct = file.location.open_direct(OFlags::RDONLY);
         file.forget_reads(); // for file systems without direct I/O
         Ok(Box::new(RealFile { direct, is_uncached: true, ..file }))
     }
@@ -318,7 +324,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&mut self, len: u64) -> Result<(), DiskError> {
-        let result = match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+        let result = match platform::allocate(self.file.as_fd(), len) {
             // The file system does not support preallocation. Setting the length is sufficient; a
             // full disk then causes the write to fail.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < len => self.file.set_len(len),
@@ -337,11 +343,11 @@ impl DiskFile for RealFile {
     }
 
     fn avoid_cache(&mut self) {
-        self.direct = self.location.open(OFlags::WRONLY | OFlags::DIRECT).ok();
+        self.direct = self.location.open_direct(OFlags::WRONLY);
     }
 
     fn forget_reads(&self) {
-        _ = fadvise(&self.file, 0, None, Advice::DontNeed); // a hint: file systems may ignore it
+        platform::drop_cached_pages(self.file.as_fd());
     }
 }
 

@@ -16,8 +16,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use callboard_common::platform;
 use rustix::{
-    fs::{Access, FallocateFlags, XattrFlags, access, fallocate, fsetxattr, getxattr},
+    fs::{Access, XattrFlags, access, fsetxattr, getxattr},
     io::Errno,
 };
 use tempfile::NamedTempFile;
@@ -117,7 +118,7 @@ pub fn overwrite(path: &Path, mut content: impl Read) -> io::Result<()> {
     let length = content.read_to_end(&mut bytes)? as u64;
     // A full disk must not leave a mix of both versions. Not every file system can reserve space.
     if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
-        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, length)
+        platform::reserve_space(file.as_fd(), length)
     {
         return Err(error.into());
     }
@@ -225,7 +226,7 @@ fn is_redirected(path: &Path) -> bool {
     path.is_file()
         && iter::successors(Some(path.to_owned()), follow)
             .filter_map(|link| fs::canonicalize(link.parent()?).ok())
-            .any(|folder| folder.starts_with("/proc") && folder.ends_with("fd"))
+            .any(|folder| platform::is_descriptor_directory(&folder))
 }
 
 /// Whether `path` is a device, a pipe or a socket.

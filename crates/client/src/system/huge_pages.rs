@@ -3,15 +3,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+use callboard_common::platform::{has_huge_pages, set_huge_pages};
 
 /// Whether the process was started with huge pages allowed, and has disabled them.
 static HAS_DISABLED: AtomicBool = AtomicBool::new(false);
 
 /// Keeps this process from getting further huge pages, unless a sandbox forbids that.
 pub fn disable() {
-    if transparent_huge_pages_are_disabled() == Ok(false) {
-        HAS_DISABLED.store(disable_transparent_huge_pages(true).is_ok(), Relaxed);
+    if has_huge_pages() {
+        HAS_DISABLED.store(set_huge_pages(false), Relaxed);
     }
 }
 
@@ -20,7 +20,7 @@ pub fn with_original_setting<T>(start: impl FnOnce() -> T) -> T {
     if !HAS_DISABLED.load(Relaxed) {
         return start();
     }
-    _ = disable_transparent_huge_pages(false);
+    set_huge_pages(true);
     let started = start();
     disable();
     started

@@ -1,7 +1,8 @@
 //! Handles termination signals for commands that must clean up before exiting.
 
-use std::{collections::VecDeque, fs, io, os::unix::net::UnixStream, thread};
+use std::{collections::VecDeque, io, os::unix::net::UnixStream, thread};
 
+use callboard_common::platform::ignored_signals;
 use rustix::process::{Signal, getpid};
 use signal_hook::iterator::{Signals, backend::SignalDelivery, exfiltrator::WithRawSiginfo};
 
@@ -117,11 +118,4 @@ fn terminating_signals(always: &[Signal]) -> impl Iterator<Item = Signal> {
     let ignored = ignored_signals();
     let is_ignored = move |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
     TERMINATING.into_iter().filter(move |kind| always.contains(kind) || !is_ignored(kind))
-}
-
-/// Returns the signals that this process ignores, as a mask in which bit 0 is signal 1.
-fn ignored_signals() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }

@@ -18,9 +18,9 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::platform;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, kill_process_group,
-    set_child_subreaper, wait,
+    Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, kill_process_group, wait,
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -73,8 +73,8 @@ impl Children {
     fn become_reaper(&mut self) -> io::Result<()> {
         if !self.is_reaper {
             let mut exits = signal(SignalKind::child())?;
-            // Some emulators lack this call. Descendants with a live parent are still found there.
-            _ = set_child_subreaper(Some(getpid()));
+            // Where this has no effect, descendants with a live parent are still found.
+            platform::become_subreaper();
             tokio::spawn(async move {
                 while exits.recv().await.is_some() {
                     children().reap();

@@ -11,6 +11,7 @@ use std::{
 };
 
 use callboard_client::{error::CommandError, settings::GlobalArgs};
+use callboard_common::platform::{self, Boot};
 use callboard_common::{go_values::format_duration, tls::summary::CertificateSummary};
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
@@ -171,13 +172,7 @@ fn origin(global: &GlobalArgs) -> Result<CacheOrigin, CommandError> {
 }
 
 fn now() -> HostTime {
-    let boot = || {
-        let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let uptime = fs::read_to_string("/proc/uptime").ok()?;
-        let seconds: f64 = uptime.split(' ').next()?.parse().ok()?;
-        Some((id.trim().to_owned(), (seconds * 1000.0) as u64))
-    };
-    let (boot_id, uptime_millis) = boot().unwrap_or_default();
+    let Boot { id: boot_id, uptime_millis } = platform::boot().unwrap_or_default();
     let unix_millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     HostTime { unix_millis, boot_id, uptime_millis }
 }
