@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard_common::replica::replica_id;
+use callboard_common::{member_mark::MemberMark, replica::replica_id};
 use sha1::{Digest, Sha1};
 
 use crate::types::{ClusterId, MemberId};
@@ -17,18 +17,15 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     MemberId(hash(&[urls.concat().as_bytes(), token.as_bytes()].concat()))
 }
 
-/// The lower half of the ID of a founder whose cluster begins with authentication: `root` in ASCII.
-const SECURED_MARK: u32 = 0x726f_6f74;
-
 /// Returns the ID that the founder `id` has if its cluster begins with authentication. The IDs thus
 /// determine the initial state, and founders that disagree about it never form one cluster.
 pub fn secured_founder_id(id: MemberId) -> MemberId {
-    MemberId((id.0 >> 32 << 32) | u64::from(SECURED_MARK))
+    MemberId(MemberMark::SecuredFounder.apply(id.0))
 }
 
 /// Returns whether `id` is a result of [`secured_founder_id`].
 pub fn is_secured_founder(id: MemberId) -> bool {
-    id.0 as u32 == SECURED_MARK
+    MemberMark::of(id.0) == Some(MemberMark::SecuredFounder)
 }
 
 /// Returns the ID of a member added to a running cluster, derived from its peer URLs (in any order)

@@ -3,17 +3,16 @@
 //! The role is part of the member ID, so it needs no replicated state, and older releases and etcd's
 //! clients see an ordinary learner.
 
-/// The lower half of a replica's ID: `repl` in ASCII.
-const MARK: u32 = 0x7265_706c;
+use crate::member_mark::MemberMark;
 
 /// Returns a replica's ID, which keeps the upper half of `hash`.
 pub fn replica_id(hash: u64) -> u64 {
-    (hash >> 32 << 32) | u64::from(MARK)
+    MemberMark::Replica.apply(hash)
 }
 
 /// Returns whether a member is a replica. One that `force-new-cluster` has made a voter keeps its ID.
 pub fn is_replica(id: u64, is_learner: bool) -> bool {
-    is_learner && id as u32 == MARK
+    is_learner && MemberMark::of(id) == Some(MemberMark::Replica)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::{
 
 use actix_http::StatusCode;
 use bytes::Bytes;
-use callboard_common::key_lease::{is_key_lease, key_lease_id};
+use callboard_common::lease_id::{is_key_lease, key_lease_id};
 
 use super::{
     RestError, RestRequest,

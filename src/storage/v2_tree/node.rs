@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::lease_id::is_v2_lease;
+use callboard_common::lease_id::LeaseKind;
+
 use crate::{
     storage::mvcc::{
         State,
@@ -140,7 +141,7 @@ impl V2Node {
     /// longer known, so none is shown.
     fn before(record: &KeyRecord, time: UnixNanos) -> V2Node {
         let node = V2Node::file(record);
-        let has_v2_lease = is_v2_lease(record.lease, record.mod_revision);
+        let has_v2_lease = LeaseKind::of(record.key(), record.lease.0) == LeaseKind::V2;
         V2Node { expires: node.expires.filter(|&end| has_v2_lease || end > time), ..node }
     }
 

@@ -11,10 +11,11 @@ use callboard_client::{
     progress::Progress,
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
+use callboard_common::lease_id::LeaseKind;
 use serde::Serialize;
 
 use crate::keys::{
-    expiring::{is_v2_lease, lease_like},
+    expiring::lease_like,
     folders::{self, KeyOrPrefix, number_of_keys},
     lifetime::{Lifetime, Lifetimes},
     range::Pages,
@@ -428,7 +429,8 @@ impl<'a> Transfer<'a> {
             present.value == item.source.value
                 && (!self.args.keep_lease
                     || present.lease == item.source.lease
-                    || (is_v2_lease(item.source.lease) && present.lease != 0))
+                    || (LeaseKind::of(&item.source.key, item.source.lease) == LeaseKind::V2
+                        && present.lease != 0))
         })
     }
 
@@ -506,7 +508,7 @@ impl WritePlan for Transfer<'_> {
     /// Gives the copy of a key with a v2 TTL, which belongs to one key, a lease that expires at the
     /// same time.
     async fn replace_lease(&self, item: &mut TransferItem) -> Result<bool, CommandError> {
-        let is_replaced = is_v2_lease(item.new_lease);
+        let is_replaced = LeaseKind::of(&item.source.key, item.new_lease) == LeaseKind::V2;
         if is_replaced {
             item.new_lease = lease_like(self.context, &item.target, item.new_lease).await?;
         }

@@ -23,7 +23,7 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
-use callboard_common::key_lease::{is_key_lease, key_lease_id};
+use callboard_common::lease_id::{is_key_lease, key_lease_id};
 
 use crate::keys::lease_session::renew_with_failover;
 
@@ -93,11 +93,6 @@ async fn try_put(
     }
     response.prev_kv = response.prev_kv.filter(|_| request.prev_kv);
     Ok(response)
-}
-
-/// Whether a lease ID has the form that Callboard gives to the TTL of a v2 key.
-pub fn is_v2_lease(lease: i64) -> bool {
-    lease >> 48 == 0x4000
 }
 
 /// Grants a dedicated lease for `key` that expires when `lease` does, and returns its ID.
