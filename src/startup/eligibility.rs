@@ -493,5 +493,4 @@ impl Eligibility {
 }
 
 #[cfg(test)]
-#[path = "eligibility_tests.rs"]
 mod tests;

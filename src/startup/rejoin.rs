@@ -236,5 +236,4 @@ impl Rejoin {
 }
 
 #[cfg(test)]
-#[path = "rejoin_tests.rs"]
 mod tests;

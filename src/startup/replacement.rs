@@ -203,5 +203,4 @@ fn add_successor(
 }
 
 #[cfg(test)]
-#[path = "replacement_tests.rs"]
 pub(super) mod tests;

@@ -438,5 +438,4 @@ fn contradicts<T: Storage>(log: &RaftLog<T>, index: u64, term: u64) -> bool {
 }
 
 #[cfg(test)]
-#[path = "check_tests.rs"]
 mod tests;

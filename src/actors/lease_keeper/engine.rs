@@ -405,5 +405,4 @@ fn respond(requesters: Requesters, states: Option<Vec<LeaseState>>) -> Vec<Lease
 }
 
 #[cfg(test)]
-#[path = "engine_tests.rs"]
 mod tests;

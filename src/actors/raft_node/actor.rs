@@ -237,5 +237,4 @@ impl Handler<EndTurn> for RaftNode {
 }
 
 #[cfg(test)]
-#[path = "actor_tests.rs"]
 mod tests;

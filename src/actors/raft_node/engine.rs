@@ -493,5 +493,4 @@ fn mix(mut x: u64) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "engine_tests.rs"]
 mod tests;

@@ -270,5 +270,4 @@ impl ForwardDedup {
 }
 
 #[cfg(test)]
-#[path = "proposals_tests.rs"]
 mod tests;

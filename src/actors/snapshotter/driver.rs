@@ -380,9 +380,7 @@ pub fn metadata_of(meta: &SnapshotMeta) -> SnapshotMetadata {
 }
 
 #[cfg(test)]
-#[path = "driver_tests.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "scrub_tests.rs"]
 mod scrub_tests;

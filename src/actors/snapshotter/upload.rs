@@ -391,5 +391,4 @@ fn are_same_members(a: &ConfState, b: &ConfState) -> bool {
 }
 
 #[cfg(test)]
-#[path = "upload_tests.rs"]
 mod tests;

@@ -158,5 +158,4 @@ impl Handler<Tick> for Store {
 }
 
 #[cfg(test)]
-#[path = "actor_tests.rs"]
 mod tests;

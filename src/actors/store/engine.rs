@@ -445,5 +445,4 @@ impl StoreEngine {
 }
 
 #[cfg(test)]
-#[path = "engine_tests.rs"]
 mod tests;

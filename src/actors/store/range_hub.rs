@@ -313,5 +313,4 @@ fn pseudorandom(number: u64) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "range_hub_tests.rs"]
 mod tests;

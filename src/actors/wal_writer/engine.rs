@@ -163,5 +163,4 @@ impl WalWriterEngine {
 }
 
 #[cfg(test)]
-#[path = "engine_tests.rs"]
 mod tests;

@@ -548,5 +548,4 @@ impl EffectivePermissions {
 }
 
 #[cfg(test)]
-#[path = "auth_tests.rs"]
 mod tests;

@@ -175,5 +175,4 @@ fn compact(state: &mut State, revision: i64) -> Result<(), V3Error> {
 }
 
 #[cfg(test)]
-#[path = "apply_tests.rs"]
 mod tests;

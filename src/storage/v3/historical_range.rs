@@ -204,5 +204,4 @@ fn changed_since(state: &State, keys: &KeyRange, revision: Revision) -> Vec<Chan
 }
 
 #[cfg(test)]
-#[path = "historical_range_tests.rs"]
 mod tests;

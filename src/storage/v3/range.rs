@@ -149,5 +149,4 @@ fn sort(keys: &mut [KeyRecord], order: SortOrder, target: SortTarget) {
 }
 
 #[cfg(test)]
-#[path = "range_tests.rs"]
 mod tests;

@@ -215,5 +215,4 @@ fn evaluate_for_key(record: Option<&KeyRecord>, compare: &V3Compare) -> bool {
 }
 
 #[cfg(test)]
-#[path = "txn_tests.rs"]
 mod tests;

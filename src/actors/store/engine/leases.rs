@@ -224,5 +224,4 @@ pub(super) fn lessor_of(state: &State, ticks_left: impl Fn(&LeaseRecord) -> u64)
 }
 
 #[cfg(test)]
-#[path = "leases_tests.rs"]
 mod tests;

@@ -138,5 +138,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 mod chunk_tests;

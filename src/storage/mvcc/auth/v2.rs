@@ -317,5 +317,4 @@ fn pattern_of(keys: &KeyRange) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "v2_tests.rs"]
 mod tests;

@@ -87,7 +87,6 @@ fn a_corrupt_member_sends_no_events() {
     assert!(effects.iter().all(rejected), "{effects:?}");
 }
 
-#[path = "engine/install_tests.rs"]
 mod install;
 
 #[test]

@@ -564,35 +564,24 @@ fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
     assert_eq!(follower.commit(), Index(4));
 }
 
-#[path = "engine/catch_up_tests.rs"]
 mod catch_up;
 
-#[path = "engine/test_cluster.rs"]
 mod cluster;
 
-#[path = "engine/disk_health_tests.rs"]
 mod disk_health;
 
-#[path = "engine/elections_tests.rs"]
 mod elections;
 
-#[path = "engine/failover_tests.rs"]
 mod failover;
 
-#[path = "engine/proposing_tests.rs"]
 mod proposing;
 
-#[path = "engine/promotion_tests.rs"]
 mod promotion;
 
-#[path = "engine/reads_tests.rs"]
 mod reads;
 
-#[path = "engine/replicas_tests.rs"]
 mod replicas;
 
-#[path = "engine/startup_guard_tests.rs"]
 mod startup_guard;
 
-#[path = "engine/versions_tests.rs"]
 mod versions;
