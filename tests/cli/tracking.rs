@@ -33,6 +33,67 @@ fn versions_outlast_compaction_and_gaps_are_reported() {
 }
 
 #[test]
+fn a_deleted_key_does_not_hide_the_folder_of_its_name() {
+    let server = Server::start(&[]);
+    for line in
+        ["track /app/", "put /app/db 0", "del /app/db", "put /app/db/a 1", "put /app/db/a 2"]
+    {
+        succeed(&server, line);
+    }
+    compact(&server);
+    assert!(succeed(&server, "revert /app/db --to=4").contains("reverted /app/db/ to"));
+    assert!(succeed(&server, "revert /app/db --to=2").contains("reverted /app/db to"));
+}
+
+#[test]
+fn the_history_supplies_the_changes_since_a_key_was_permanent() {
+    let server = Server::start(&[]);
+    for line in ["track /", "put /a 1", "del /a", "put /a 2 --ttl=600", "put /a 3 --ttl=600"] {
+        succeed(&server, line);
+    }
+    let values = || {
+        let page = get_json(&server, "/kv/a?history&values=text");
+        json!(page["changes"].as_array().unwrap().iter().map(|it| &it["value"]).collect::<Vec<_>>())
+    };
+    assert_eq!(values(), json!(["3", "2", null, "1"]));
+    succeed(&server, "revert /a");
+    compact(&server);
+    assert_eq!(values(), json!(["2", null, "1"]));
+    assert!(run(&server, &["revert", "/a"]).stderr.contains("not completely known"));
+
+    succeed(&server, "put /a 4");
+    let output = run(&server, &["revert", "/", "--to=3"]);
+    assert!(
+        output.stderr.contains("unknown") && output.stdout.contains("the rest of"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn a_purged_value_returns_neither_with_a_new_prefix_nor_in_a_backup() {
+    const SECRET: &str = "leaked-secret";
+    let backup = tempfile::tempdir().unwrap();
+    let server = Server::start(&[&format!("--backup-to={}", backup.path().display())]);
+    for line in ["track /app/", &format!("put /app/a {SECRET}"), "put /app/a new"] {
+        succeed(&server, line);
+    }
+    for typo in ["/app/", "/app/b"] {
+        assert_eq!(run(&server, &["track", "--purge", typo]).status, 1, "{typo}");
+    }
+    for line in ["track --purge /app/a", "track /app/ --off", "track /", "compaction 3"] {
+        succeed(&server, line);
+    }
+    assert!(!succeed(&server, "history /app/a").contains(SECRET));
+    succeed(&server, "backup now");
+    let cluster = fs::read_dir(backup.path()).unwrap().map(|it| it.unwrap().path());
+    let files = cluster.filter(|it| it.is_dir()).flat_map(|it| fs::read_dir(it).unwrap());
+    let files = files.map(|it| it.unwrap().path());
+    let newest = files.filter(|it| it.extension() == Some("full".as_ref())).max().unwrap();
+    let contents = fs::read(newest).unwrap().escape_ascii().to_string();
+    assert!(contents.contains("/app/a") && !contents.contains(SECRET));
+}
+
+#[test]
 fn every_api_records_its_user_and_only_readers_see_the_versions() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     for line in [

@@ -99,7 +99,7 @@ impl RpcHandlers {
             return Ok(());
         }
         let message = format!(
-            "callboard: tracking requires callboard {} or later on every member and replica, but \
+            "tracking requires callboard {} or later on every member and replica, but \
              {}; {}",
             Version::TRACKING,
             outdated.join(", "),

@@ -47,6 +47,7 @@ impl State {
         self.compacted_record =
             self.history.get(&revision).map(RevisionRecord::kept_after_compaction);
         self.compacted = revision;
+        self.erase_purged_values();
         Ok(revision)
     }
 

@@ -142,6 +142,8 @@ impl KeyChanges {
 pub struct KeptVersions {
     /// The limit on [`Self::size_bytes`].
     pub bytes_max: u64,
+    /// The revision at the last purge. The history up to it may have the erased values.
+    pub(super) purged_at: Revision,
     /// Sorted by prefix.
     pub(super) prefixes: Arc<Vec<TrackedPrefix>>,
     changes: Tree<Arc<KeptChange>>,
@@ -152,15 +154,20 @@ pub struct KeptVersions {
 
 impl Default for KeptVersions {
     fn default() -> KeptVersions {
-        KeptVersions::new(BYTES_MAX_DEFAULT, Vec::new())
+        KeptVersions::new(BYTES_MAX_DEFAULT, Revision(0), Vec::new())
     }
 }
 
 impl KeptVersions {
     /// Returns a set without changes. The prefixes must be sorted.
-    pub(super) fn new(bytes_max: u64, prefixes: Vec<TrackedPrefix>) -> KeptVersions {
+    pub(super) fn new(
+        bytes_max: u64,
+        purged_at: Revision,
+        prefixes: Vec<TrackedPrefix>,
+    ) -> KeptVersions {
         KeptVersions {
             bytes_max,
+            purged_at,
             prefixes: Arc::new(prefixes),
             changes: Tree::new(),
             keys: Tree::new(),
@@ -251,7 +258,7 @@ impl KeptVersions {
     /// Discards the changes under `prefix` that the tracked prefixes do not keep.
     pub(super) fn enforce_versions(&mut self, prefix: &[u8]) {
         if self.prefixes.is_empty() {
-            *self = KeptVersions::new(self.bytes_max, Vec::new());
+            *self = KeptVersions::new(self.bytes_max, self.purged_at, Vec::new());
         }
         for entry in self.keys.clone().from(prefix).take_while(|it| it.key.starts_with(prefix)) {
             self.keep_newest(

@@ -308,6 +308,13 @@ pub struct Change {
 }
 
 impl Change {
+    /// Returns a copy in which the previous version is empty.
+    pub(super) fn without_previous_value(&self) -> Change {
+        let without_value =
+            |it: &KeyRecord| KeyRecord::with_sub(it.key(), &[], KeyHead::clone(it), it.sub());
+        Change { before: self.before.as_ref().map(without_value), after: self.after.clone() }
+    }
+
     pub fn key(&self) -> &[u8] {
         self.after
             .as_ref()
@@ -408,13 +415,8 @@ impl RevisionRecord {
         }
         let key_bytes = |change: &Change| size_of::<Change>() + VERSION_BYTES + change.key().len();
         let has_room = self.changes.iter().map(key_bytes).sum::<usize>() <= KEPT_BYTES_MAX;
-        let without_value =
-            |it: &KeyRecord| KeyRecord::with_sub(it.key(), &[], KeyHead::clone(it), it.sub());
         let changes =
-            self.changes.iter().take_while(|_| has_room).map(|Change { before, after }| Change {
-                before: before.as_ref().map(without_value),
-                after: after.clone(),
-            });
+            self.changes.iter().take_while(|_| has_room).map(Change::without_previous_value);
         Arc::new(RevisionRecord { changes: changes.collect(), dir: None, ..**self })
     }
 

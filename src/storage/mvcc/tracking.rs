@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{
     State,
     kept::{After, Before, ChangeId, KeptChange, KeptVersions, Stamp, TrackedPrefix},
-    record::{Action, DirRecord, KeyRecord, RevisionRecord},
+    record::{Action, Change, DirBefore, DirRecord, KeyRecord, RevisionRecord},
     watch::{ancestors, is_tree_key},
 };
 use crate::{command::TrackingChange, storage::tree::Tree, types::UnixNanos};
@@ -141,19 +141,38 @@ impl State {
                 }
                 kept.enforce_versions(prefix);
             }
-            TrackingChange::Purge { key } => count = kept.purge(key) + kept.count(),
+            TrackingChange::Purge { key } => {
+                kept.purged_at = self.revision;
+                count = kept.purge(key) + kept.count();
+            }
             TrackingChange::Limit { bytes } => kept.bytes_max = *bytes,
         }
         kept.enforce_size();
         let discarded = count - kept.count();
         self.kept = Some(Arc::new(kept));
+        self.erase_purged_values();
         Ok(discarded)
     }
 
-    /// Keeps the changes that the history has for a new prefix. Their users are unknown.
+    /// Drops the values that the compacted revision has replaced, if a purge may have erased them.
+    /// Snapshots and backups would otherwise have them until a later compaction.
+    pub(super) fn erase_purged_values(&mut self) {
+        if self.kept().is_some_and(|kept| kept.purged_at >= self.compacted)
+            && let Some(record) = &mut self.compacted_record
+        {
+            let changes = record.changes.iter().map(Change::without_previous_value).collect();
+            // A file that the revision has replaced by a directory is in its changes too.
+            let dir =
+                record.dir.clone().filter(|it| !matches!(it.before, Some(DirBefore::File(_))));
+            *record = Arc::new(RevisionRecord { changes, dir, ..**record });
+        }
+    }
+
+    /// Keeps the changes that the history has for a new prefix since the last purge. Their users are
+    /// unknown.
     fn keep_history(&self, kept: &mut KeptVersions, prefix: &[u8]) {
         let dirs = &self.dirs;
-        for record in self.history_from(self.oldest_revision()) {
+        for record in self.history_from(self.oldest_revision().max(kept.purged_at.next())) {
             let written = Written { record, user: None, dirs_before: dirs, dirs_after: dirs };
             written.keep(kept, |tracked| tracked.prefix == prefix);
         }

@@ -71,42 +71,58 @@ pub fn list_changes<'a>(
     let kept = state.kept().filter(|_| keys.has_tracked_keys(state));
     match kept {
         Some(kept) if !keys.is_prefix => {
-            let ids = kept.of_key(&keys.key).map_or(&[][..], |entry| &entry.ids);
+            let entry = kept.of_key(&keys.key);
+            let ids = entry.map_or(&[][..], |entry| &entry.ids);
             let changes = ids.iter().filter_map(|&id| kept.change(id));
+            let permanent = state.key(&keys.key).filter(|record| !state.expires(record));
             let first = match changes.clone().next() {
-                None => state.key(&keys.key).filter(|record| !state.expires(record)),
+                None => permanent,
                 Some(oldest) => match &oldest.before {
                     Before::Value(record) if oldest.previous.revision.0 == 0 => Some(record),
                     _ => None,
                 },
             };
+            // Only the history has what has happened since the key was last permanent.
+            let start = entry.map_or(Revision(0), |entry| entry.newest.id.revision.next());
+            let later = permanent.is_none().then(|| in_history(state, keys, start, end));
             let changes = changes.rev().filter_map(|change| of_kept(state, kept, change));
-            Box::new(changes.chain(first.map(of_version)).filter(move |it| it.id < end))
+            let changes = changes.chain(first.map(of_version)).filter(move |it| it.id < end);
+            Box::new(later.into_iter().flatten().chain(changes))
         }
-        None if !keys.is_prefix => {
-            let first = iter::once_with(move || {
-                let mut history = state.history_from(Revision(0));
-                let record = match history.find_map(|record| record.change_of(&keys.key)) {
-                    Some(oldest) => oldest.before.as_ref()?,
-                    None => state.key(&keys.key)?,
-                };
-                Some(of_version(record)).filter(|it| it.id < end)
-            });
-            Box::new(merged(state, None, keys, end).chain(first.flatten()))
-        }
-        _ => Box::new(merged(state, kept, keys, end)),
+        None if !keys.is_prefix => Box::new(in_history(state, keys, Revision(0), end)),
+        _ if keys.is_tracked(state) => Box::new(merged(state, kept, keys, Revision(u64::MAX), end)),
+        _ => Box::new(merged(state, kept, keys, Revision(0), end)),
     }
 }
 
-/// Walks both sources in step, so that a page costs no more than the revisions that it spans.
+/// Returns the changes to a single key from `start` onward, without regard to its kept versions.
+fn in_history<'a>(
+    state: &'a State,
+    keys: &'a Selection,
+    start: Revision,
+    end: ChangeId,
+) -> impl Iterator<Item = ListedChange<'a>> {
+    let first = iter::once_with(move || {
+        let record = match state.history_from(start).find_map(|it| it.change_of(&keys.key)) {
+            Some(oldest) => oldest.before.as_ref()?,
+            None => state.key(&keys.key)?,
+        };
+        Some(of_version(record)).filter(|it| it.id.revision >= start && it.id < end)
+    });
+    merged(state, None, keys, start, end).chain(first.flatten())
+}
+
+/// Walks the kept versions and the history from `start` in step, so that a page costs no more than the
+/// revisions that it spans.
 fn merged<'a>(
     state: &'a State,
     kept: Option<&'a KeptVersions>,
     keys: &'a Selection,
+    start: Revision,
     end: ChangeId,
 ) -> impl Iterator<Item = ListedChange<'a>> {
     let range = keys.range();
-    let oldest = if keys.is_tracked(state) { Revision(u64::MAX) } else { state.oldest_revision() };
+    let oldest = start.max(state.oldest_revision());
     let records = state.history.range(Bound::Included(&oldest), Bound::Included(&end.revision));
     let recent = records.rev().flat_map(move |record| {
         let mut positions = record.positions_of(&range);

@@ -30,6 +30,7 @@ pub type ExpiringDirs = BTreeSet<String>;
 pub struct Versions {
     pub prefixes: BTreeMap<String, u64>,
     bytes_max: Option<u64>,
+    purged_at: u64,
     /// Oldest first.
     pub all: Vec<Version>,
     /// The last revision that anything was discarded at, that a prefix was added at, or that a
@@ -169,7 +170,8 @@ impl Model {
                 kept.prefixes.insert(prefix.to_owned(), *versions);
                 if is_new {
                     kept.known_from = self.revision;
-                    for record in self.history.iter().filter(|it| it.revision > self.compacted) {
+                    let after = self.compacted.max(kept.purged_at);
+                    for record in self.history.iter().filter(|it| it.revision > after) {
                         kept.keep(record, None, [&dirs, &dirs], Some(prefix));
                     }
                 }
@@ -179,6 +181,7 @@ impl Model {
             }
             TrackingChange::Purge { key } => {
                 kept.prefix_of(text(key)).ok_or(TrackingError::UntrackedKey)?;
+                kept.purged_at = self.revision;
                 let own = |it: &Version| it.key == text(key);
                 let newest = kept.all.iter().rfind(|it| own(it)).cloned();
                 let expires = |it: &Version| it.after.is_some() && !it.is_permanent;

@@ -21,8 +21,9 @@ function kindOf({ before, after }) {
 /** Returns the text below the oldest change. */
 function endMessage({ isTracked, compactRevision }, oldest, isFolder) {
   if (isTracked) {
+    if (isFolder) return "No earlier versions are kept. Keys with a lease or TTL are left out.";
     const isCut = oldest && kindOf(oldest) !== "created";
-    return isCut || isFolder ? "No earlier versions are kept." : "No earlier changes.";
+    return isCut ? "No earlier versions are kept." : "No earlier changes.";
   }
   if (compactRevision === 0) return "No earlier changes.";
   return [

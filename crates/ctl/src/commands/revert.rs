@@ -133,7 +133,8 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         return Err(error.with_hint("pass --to; `callboard history` lists the revisions"));
     }
     if changes.is_empty() {
-        let subject = if kept + not_recreated > 0 { "the rest of " } else { "" };
+        let left_out = kept + not_recreated + comparison.unknown_keys();
+        let subject = if left_out > 0 { "the rest of " } else { "" };
         let line = format!("no changes: {subject}{name} already matches revision {revision}");
         return print(context, &line);
     }

@@ -14,6 +14,8 @@ use callboard_client::{
 };
 use callboard_common::sizes::{format_size, parse_size};
 
+use crate::keys::kept;
+
 const NO_WAY_BACK: &str = "after the first `track`, releases before 0.7.0 can neither join this \
                            cluster nor read its data, snapshots or backups";
 
@@ -74,6 +76,17 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
     let tracked = context.call(ListTrackedRequest {}).await?;
     let Some(request) = args.request() else { return context.print(&TrackedList(tracked)) };
     let (action, name) = (request.action(), shown_prefix(&request.key));
+    let is_tracked = tracked.prefixes.iter().any(|it| request.key.starts_with(&it.prefix));
+    if action == Action::Purge
+        && is_tracked
+        && kept::changes(context, &request.key, false, 1).await?.changes.is_empty()
+    {
+        let error =
+            CommandError::failure(format!("there is no key {name}, and it has no versions"));
+        return Err(
+            error.with_hint("--purge takes one key; `callboard history FOLDER` lists changes")
+        );
+    }
     let ends_downgrades = !tracked.enabled && matches!(action, Action::Start | Action::Limit);
     if ends_downgrades {
         context.note(NO_WAY_BACK);

@@ -57,7 +57,11 @@ impl HistoryTarget {
                 Ok(Some(KeyOrPrefix::Folder { prefix, .. })) => folder = Some(prefix),
                 Ok(None) => {}
                 Err(error) if is_compacted(&error) => {
-                    return HistoryTarget::find_tracked(context, name, error).await;
+                    match HistoryTarget::find_tracked(context, name, revision, error).await? {
+                        Some(target) if target.is_folder => folder = Some(target.name),
+                        Some(key) => return Ok(Some(key)),
+                        None => {}
+                    }
                 }
                 // The user may read only the folder of this name, which another revision may have.
                 Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
@@ -72,17 +76,23 @@ impl HistoryTarget {
         }
     }
 
-    /// Looks up a tracked key or folder that exists, or has versions. Explains `compacted` for others.
+    /// Looks up a tracked key at a compacted revision, or else a folder that exists or has versions.
+    /// Explains `compacted` for others.
     async fn find_tracked(
         context: &Context,
         name: &Bytes,
+        revision: i64,
         compacted: CommandError,
     ) -> Result<Option<HistoryTarget>, CommandError> {
         let prefix = folders::folder_prefix(name);
         if prefix != *name {
             match kept::changes(context, name, false, 1).await {
                 Ok(log) if !log.changes.is_empty() => {
-                    return Ok(Some(HistoryTarget { name: name.clone(), is_folder: false }));
+                    // If no folder can be meant, the key is compared even where it is absent.
+                    let has_folder = kept::has_changes_below(context, &prefix).await?;
+                    if !has_folder || !kept::was_absent(context, name, revision).await? {
+                        return Ok(Some(HistoryTarget { name: name.clone(), is_folder: false }));
+                    }
                 }
                 // The permission for a folder does not include the key of the same name.
                 Err(error) if error.server_error != Some(ServerErrorKind::PermissionDenied) => {
@@ -216,6 +226,11 @@ impl<'a> RevisionDiff<'a> {
         self.kept.is_some()
     }
 
+    /// Returns the number of keys so far that the kept versions could not compare.
+    pub fn unknown_keys(&self) -> u64 {
+        self.kept.as_ref().map_or(0, |kept| kept.expiring)
+    }
+
     /// Returns the next batch of changes, which is empty at the end.
     pub async fn next(&mut self) -> Result<Vec<ChangedKey>, CommandError> {
         while let Some(mut changes) = self.next_candidates().await? {
@@ -227,9 +242,10 @@ impl<'a> RevisionDiff<'a> {
                 return Ok(changes);
             }
         }
-        if let Some(&Differences { expiring: count @ 1.., .. }) = self.kept.as_ref() {
+        if let count @ 1.. = self.unknown_keys() {
             self.context.note(format_args!(
-                "warning: leaving out {} that had a lease or TTL at a compacted revision",
+                "warning: leaving out {} whose earlier state is unknown, because keys with a lease or \
+                 TTL have no versions",
                 folders::number_of_keys(count)
             ));
         }

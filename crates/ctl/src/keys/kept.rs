@@ -4,10 +4,13 @@ use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    rpc::api::callboardpb::{ChangesRequest, DifferencesRequest, KeyChange, KeyDifference},
+    rpc::{
+        api::callboardpb::{ChangesRequest, DifferencesRequest, KeyChange, KeyDifference},
+        server_error::ServerErrorKind,
+    },
 };
 
-use crate::keys::extension::call_extension;
+use crate::keys::{extension::call_extension, transactions::read_keys};
 
 /// The hint for a change that has been compacted.
 pub const TRACK_HINT: &str = "`callboard track PREFIX` keeps future changes beyond compaction";
@@ -60,12 +63,36 @@ pub async fn changes(
     }
 }
 
+/// Returns whether a folder that the user may read has changes.
+pub async fn has_changes_below(context: &Context, prefix: &Bytes) -> Result<bool, CommandError> {
+    match changes(context, prefix, true, 1).await {
+        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => Ok(false),
+        log => Ok(!log?.changes.is_empty()),
+    }
+}
+
+/// Returns whether a tracked key did not exist at a revision. Fails if that is unknown.
+pub async fn was_absent(
+    context: &Context,
+    key: &Bytes,
+    revision: i64,
+) -> Result<bool, CommandError> {
+    let request =
+        DifferencesRequest { key: key.clone(), from_revision: revision, ..<_>::default() };
+    let page = context.call(request).await?;
+    if let Some(difference) = page.differences.first() {
+        return Ok(difference.from_kv.is_none());
+    }
+    let now = page.header.map_or(0, |header| header.revision);
+    Ok(read_keys(context, [key.clone()], now).await?.pop().flatten().is_none())
+}
+
 /// Reads how tracked keys differ between two revisions, in pages.
 pub struct Differences {
     request: DifferencesRequest,
     is_finished: bool,
-    /// The number of keys so far that were left out, because they had a lease or TTL at a compacted
-    /// revision.
+    /// The number of keys so far that were left out, because they may have had a lease or TTL at a
+    /// compacted revision.
     pub expiring: u64,
 }
 

@@ -48,7 +48,7 @@ pub(super) fn encode<E>(
     put: &mut impl FnMut(&dyn ErasedSerialize) -> Result<(), E>,
 ) -> Result<Option<u64>, E> {
     let Some(kept) = state.kept() else { return Ok(None) };
-    put(&(TRACKING, kept.bytes_max, kept.prefixes()))?;
+    put(&(TRACKING, kept.bytes_max, kept.purged_at, kept.prefixes()))?;
     for change in kept.changes(Bound::Unbounded) {
         put(&KeptChangeWire {
             kind: KEPT_CHANGE,
@@ -78,11 +78,12 @@ pub(super) fn encode<E>(
 impl Loader {
     /// Adds the record with the limit and the prefixes.
     pub(super) fn push_tracking(&mut self, bytes: &[u8]) -> Result<(), CodecError> {
-        let (_, bytes_max, prefixes): (u8, u64, Vec<TrackedPrefix>) = self.decode(bytes)?;
+        let (_, bytes_max, purged_at, prefixes): (u8, u64, Revision, Vec<TrackedPrefix>) =
+            self.decode(bytes)?;
         if self.kept.is_some() || !prefixes.is_sorted_by(|a, b| a.prefix < b.prefix) {
             return Err(self.misplaced("is out of order"));
         }
-        self.kept = Some(KeptVersions::new(bytes_max, prefixes));
+        self.kept = Some(KeptVersions::new(bytes_max, purged_at, prefixes));
         Ok(())
     }
 
