@@ -55,6 +55,7 @@ jobs:
           - cargo deny --locked check advisories
           - tests/long-runs rows
           - tests/long-runs seeds
+          - tests/long-runs portable
           - tests/long-runs faults
     runs-on: ubuntu-24.04
     timeout-minutes: 300
