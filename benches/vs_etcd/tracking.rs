@@ -44,11 +44,15 @@ pub async fn run(bench: &mut Bench) {
     track(&server, "/other/", 20).await;
     compare(bench, "Put outside a tracked prefix", Op::Change, targets).await;
 
-    track(&server, "/bench/", 20).await;
-    for server in [&baseline, &server] {
-        change_all(server, 20).await;
+    for (versions, name) in
+        [(10, "Put in a tracked prefix"), (20, "Put at the size limit of the versions")]
+    {
+        track(&server, "/bench/", versions).await;
+        for server in [&baseline, &server] {
+            change_all(server, versions).await;
+        }
+        compare(bench, name, Op::Change, targets).await;
     }
-    compare(bench, "Put in a tracked prefix", Op::Change, targets).await;
 
     let limit = TrackRequest { action: Action::Limit.into(), bytes_max: 1 << 30, ..<_>::default() };
     send(&server, &limit).await;
@@ -77,6 +81,7 @@ pub async fn run(bench: &mut Bench) {
     let revision = list.header.expect("a header").revision;
     v3::compact(&channel, revision).await;
     server.snapshot().await;
+    server.kill();
     add("restart (s)", server.restart().as_secs_f64());
     add("memory after the restart (MB)", server.resident() as f64 / 1e6);
     let started = now();
