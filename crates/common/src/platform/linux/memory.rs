@@ -20,13 +20,15 @@ pub fn set_huge_pages(is_allowed: bool) -> bool {
 
 /// Returns the resident memory of the process `pid`, or else of this one, without its program.
 pub fn resident_bytes(pid: Option<u32>) -> Option<u64> {
-    resident_in(&fs::read_to_string(super::processes::directory(pid).join("status")).ok()?)
+    let directory = super::processes::directory(pid);
+    resident_in(&read_file(&directory.join("status"))?, || read_file(&directory.join("smaps")))
 }
 
 /// Returns the bytes of this process that count toward [`fatal_memory_limit`].
 pub fn resident_and_swapped_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    Some(resident_in(&status)? + field_bytes(&status, "VmSwap:").unwrap_or(0))
+    let resident = resident_in(&status, || read_file(Path::new("/proc/self/smaps")))?;
+    Some(resident + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
 
 /// Returns the socket buffers that count toward [`fatal_memory_limit`]. Only cgroup v2 charges them.
@@ -48,9 +50,13 @@ fn read_file(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-/// The sandbox of gVisor reports only `VmRSS`, which includes the program.
-fn resident_in(status: &str) -> Option<u64> {
-    field_bytes(status, "RssAnon:").or_else(|| field_bytes(status, "VmRSS:"))
+/// The sandbox of gVisor has no `RssAnon`, and its `VmRSS` includes the whole program. The mappings are
+/// added up there.
+fn resident_in(status: &str, read_mappings: impl FnOnce() -> Option<String>) -> Option<u64> {
+    field_bytes(status, "RssAnon:").or_else(|| {
+        let mappings = read_mappings()?;
+        mappings.lines().filter_map(|line| field_bytes(line, "Anonymous:")).reduce(|a, b| a + b)
+    })
 }
 
 fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -120,9 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_resident_memory_counts_where_its_parts_are_unknown() {
-        assert_eq!(resident_in("VmRSS:\t9 kB\nRssAnon:\t2 kB\n"), Some(2048));
-        assert_eq!(resident_in("VmSize:\t20 kB\nVmRSS:\t9 kB\n"), Some(9216));
+    fn the_mappings_count_where_the_status_has_no_sum() {
+        let mappings =
+            || Some("Rss: 7 kB\nAnonymous: 1 kB\nRss: 2 kB\nAnonymous: 2 kB\n".to_owned());
+        assert_eq!(resident_in("VmRSS:\t9 kB\nRssAnon:\t2 kB\n", mappings), Some(2048));
+        assert_eq!(resident_in("VmRSS:\t9 kB\n", mappings), Some(3072));
+        assert_eq!(resident_in("VmRSS:\t9 kB\n", || Some(String::new())), None);
     }
 
     #[test]
