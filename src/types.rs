@@ -169,3 +169,12 @@ impl Moment {
         std::time::Duration::from_nanos(by_wall.max(self.steady.0.saturating_sub(earlier.steady.0)))
     }
 }
+
+/// Identifies a client connection for as long as the process runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+impl ConnectionId {
+    /// Stands for the work that no single connection has asked for.
+    pub const MEMBER: ConnectionId = ConnectionId(0);
+}

@@ -15,8 +15,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::context::ConnectionContext;
 use crate::service::{
-    ApiContext,
     activity::{
         clients::Counter,
         trace::{self, Stage},
@@ -66,7 +66,11 @@ impl RequestBody {
     }
 
     /// See [`read`].
-    pub async fn read(self, limit: usize, api: Option<&ApiContext>) -> Result<Bytes, BodyError> {
+    pub async fn read(
+        self,
+        limit: usize,
+        api: Option<&ConnectionContext>,
+    ) -> Result<Bytes, BodyError> {
         let (payload, declared) = self.take();
         read(payload, declared, limit, api).await
     }
@@ -84,7 +88,7 @@ pub async fn read(
     mut payload: Payload,
     declared: Option<u64>,
     limit: usize,
-    api: Option<&ApiContext>,
+    api: Option<&ConnectionContext>,
 ) -> Result<Bytes, BodyError> {
     if declared.is_some_and(|len| len > limit as u64) {
         return Err(BodyError::TooLarge);
@@ -112,7 +116,7 @@ async fn read_rest(
     declared: Option<usize>,
     limit: usize,
     deadline: Instant,
-    api: Option<&ApiContext>,
+    api: Option<&ConnectionContext>,
 ) -> Result<Bytes, BodyError> {
     let (mut permit, mut waited) = (None, Duration::ZERO);
     while let Some(chunk) = next_chunk(&mut payload, deadline + waited, limit - body.len()).await? {
@@ -124,7 +128,7 @@ async fn read_rest(
         if let Some(api) = api.filter(|_| needs_permit) {
             while !permit.as_ref().is_some_and(|permit: &BodyPermit| permit.grow_to(received)) {
                 let started = Instant::now();
-                permit = Some(api.body_permit(len).await?);
+                permit = Some(api.body_permit(&api.tracked, len).await?);
                 api.reserve_body(declared.unwrap_or(0)).await?;
                 waited += started.elapsed();
                 body.reserve(declared.unwrap_or(0).saturating_sub(body.len()));

@@ -9,10 +9,13 @@ use futures_util::stream;
 use tokio::runtime::Handle;
 
 use super::response::ApiBody;
-use crate::service::{
-    budget::{BudgetPermit, attach},
-    jobs::JOBS,
-    responses::ResponseBudget,
+use crate::{
+    service::{
+        budget::{BudgetPermit, attach},
+        jobs::JOBS,
+        responses::ResponseBudget,
+    },
+    types::ConnectionId,
 };
 
 /// Responses up to roughly this size are encoded in a single step.
@@ -58,9 +61,14 @@ impl EncodedResponse {
     /// Accounts for the response's memory until it is sent: in `permit` if it belongs to a large
     /// read.
     #[must_use]
-    pub fn track(self, budget: &ResponseBudget, permit: Option<BudgetPermit>) -> EncodedResponse {
+    pub fn track(
+        self,
+        budget: &ResponseBudget,
+        connection: ConnectionId,
+        permit: Option<BudgetPermit>,
+    ) -> EncodedResponse {
         match (self, permit) {
-            (EncodedResponse::Whole(bytes), None) => budget.track(bytes).into(),
+            (EncodedResponse::Whole(bytes), None) => budget.track(connection, bytes).into(),
             (EncodedResponse::Whole(bytes), Some(mut permit)) => {
                 permit.finish(bytes.len());
                 attach(bytes, permit).into()
@@ -68,20 +76,26 @@ impl EncodedResponse {
             (EncodedResponse::Chunked(mut chunks), permit) => {
                 let encoder = chunks.encoder.as_ref().map_or(0, |encoder| encoder.held_bytes());
                 let bytes = encoder + 2 * CHUNK_BYTES; // one is sent while the next is encoded
-                chunks.permit.insert(permit.unwrap_or_else(|| budget.hold(bytes))).finish(bytes);
+                chunks
+                    .permit
+                    .insert(permit.unwrap_or_else(|| budget.hold(connection, bytes)))
+                    .finish(bytes);
                 EncodedResponse::Chunked(chunks)
             }
         }
     }
 
     /// Converts the response to an HTTP body. Chunks are encoded on the blocking pool.
-    pub fn into_body(self) -> ApiBody {
+    pub fn into_body(self, connection: ConnectionId) -> ApiBody {
         match self {
             EncodedResponse::Whole(bytes) => ApiBody::Whole(bytes),
             EncodedResponse::Chunked(chunks) => {
                 let len = chunks.len as u64;
-                let chunks = stream::unfold(chunks, async |mut chunks| {
-                    JOBS.encodings.run(move || Some((chunks.next()?, chunks))).await.ok()?
+                let chunks = stream::unfold(chunks, move |mut chunks| async move {
+                    JOBS.encodings
+                        .run(connection, move || Some((chunks.next()?, chunks)))
+                        .await
+                        .ok()?
                 });
                 ApiBody::Chunked(len, Box::pin(chunks))
             }
@@ -174,7 +188,11 @@ mod tests {
     #[test]
     fn a_response_is_counted_until_its_last_chunk_is_sent() {
         let budget = ResponseBudget::default();
-        let long = EncodedResponse::from(Chunks::measure(Zeros(0))).track(&budget, None);
+        let long = EncodedResponse::from(Chunks::measure(Zeros(0))).track(
+            &budget,
+            ConnectionId::MEMBER,
+            None,
+        );
         let EncodedResponse::Chunked(mut chunks) = long else { panic!("in chunks") };
         assert_eq!(chunks.next().unwrap().len(), CHUNK_BYTES);
         assert_eq!(budget.bytes(), 2 * CHUNK_BYTES + 8, "only what it holds");

@@ -16,6 +16,7 @@ mod caching;
 mod chunked;
 mod cluster;
 pub(crate) mod connection;
+pub mod context;
 pub(crate) mod cors;
 pub mod credentials;
 pub(crate) mod direct_body;

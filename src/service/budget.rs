@@ -10,7 +10,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
-    rc::Rc,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -24,7 +23,10 @@ use super::{
     },
     error::RequestError,
 };
-use crate::actors::mailbox::{MailboxLimiter, MailboxPermit};
+use crate::{
+    actors::mailbox::{MailboxLimiter, MailboxPermit},
+    types::ConnectionId,
+};
 
 /// The reserve is this fraction of a budget, in addition to it.
 const RESERVE_DIVISOR: usize = 8;
@@ -38,34 +40,32 @@ pub enum BudgetClient {
     User(String),
     /// An address, or `None` for a Unix socket.
     Address(Option<IpAddr>),
-    /// One connection, by the address of its record in memory.
-    Connection(usize),
+    Connection(ConnectionId),
 }
 
 impl BudgetClient {
-    /// Returns the connection of the current request.
-    pub fn connection() -> BudgetClient {
-        BudgetClient::Connection(current_connection().unwrap_or(0))
+    /// Returns the holder for a request of this client on one of its connections.
+    pub fn on(self, connection: ConnectionId) -> Holder {
+        Holder { client: self, connection: Some(BudgetClient::Connection(connection)) }
     }
-}
-
-fn current_connection() -> Option<usize> {
-    trace::with(|figures| Rc::as_ptr(&figures.connection).addr())
 }
 
 /// The client for which memory counts, and its connection if it can have several.
 #[derive(Clone, Debug)]
-struct Holder {
+pub struct Holder {
     client: BudgetClient,
     connection: Option<BudgetClient>,
 }
 
-impl Holder {
-    /// Returns the holder for the current request.
-    fn new(client: BudgetClient) -> Holder {
-        let has_several = !matches!(client, BudgetClient::Connection(_));
-        let connection = current_connection().filter(|_| has_several).map(BudgetClient::Connection);
-        Holder { client, connection }
+impl From<BudgetClient> for Holder {
+    fn from(client: BudgetClient) -> Holder {
+        Holder { client, connection: None }
+    }
+}
+
+impl From<ConnectionId> for Holder {
+    fn from(connection: ConnectionId) -> Holder {
+        BudgetClient::Connection(connection).into()
     }
 }
 
@@ -159,16 +159,16 @@ impl Budget {
     /// leaves.
     pub async fn enter(
         self: &Arc<Self>,
-        client: BudgetClient,
+        holder: impl Into<Holder>,
         bytes: usize,
     ) -> Result<BudgetPermit, RequestError> {
-        self.enter_holding(client, bytes, 0).await
+        self.enter_holding(holder, bytes, 0).await
     }
 
     /// Like [`Self::enter`], for a request that takes `queued_bytes` of memory while it waits.
     pub async fn enter_holding(
         self: &Arc<Self>,
-        client: BudgetClient,
+        holder: impl Into<Holder>,
         bytes: usize,
         queued_bytes: usize,
     ) -> Result<BudgetPermit, RequestError> {
@@ -178,7 +178,7 @@ impl Budget {
         let _stage = Stage::Queue.start();
         tokio::select! {
             biased;
-            permit = self.wait(client, bytes, queued_bytes) => permit,
+            permit = self.wait(holder, bytes, queued_bytes) => permit,
             () = trace::abandoned() => Err(RequestError::LimitExceeded),
         }
     }
@@ -186,11 +186,12 @@ impl Budget {
     /// Waits for a permit. Fails only if the queue is full.
     pub async fn wait(
         self: &Arc<Self>,
-        client: BudgetClient,
+        holder: impl Into<Holder>,
         bytes: usize,
         queued_bytes: usize,
     ) -> Result<BudgetPermit, RequestError> {
-        let (grant, granted) = oneshot::channel();
+        let (holder, (grant, granted)) = (holder.into(), oneshot::channel());
+        let client = holder.client.clone();
         let number = self.update(|schedule| {
             let slot = loop {
                 match self.mailbox.try_acquire_bytes(queued_bytes) {
@@ -198,7 +199,6 @@ impl Budget {
                     Err(_) => schedule.displace_for(&client)?,
                 }
             };
-            let holder = Holder::new(client.clone());
             Some(schedule.add(&client, Waiter { holder, bytes, grant, _queue_slot: slot }))
         });
         let number = number.ok_or(RequestError::LimitExceeded)?;
@@ -207,8 +207,12 @@ impl Budget {
     }
 
     /// Returns a permit if one is free and no request is waiting.
-    pub fn try_enter(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> Option<BudgetPermit> {
-        let (holder, mut schedule) = (Holder::new(client), self.lock());
+    pub fn try_enter(
+        self: &Arc<Self>,
+        holder: impl Into<Holder>,
+        bytes: usize,
+    ) -> Option<BudgetPermit> {
+        let (holder, mut schedule) = (holder.into(), self.lock());
         if schedule.running >= schedule.running_max || !schedule.waiting.is_empty() {
             return None;
         }
@@ -218,26 +222,27 @@ impl Budget {
         Some(BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: true })
     }
 
-    /// Runs `work` on the blocking pool, with a permit of the current connection.
+    /// Runs `work` on the blocking pool, with a permit of `connection`.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
+        connection: ConnectionId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
         let queued = Stage::Queue.start();
-        let permit = self.wait(BudgetClient::connection(), 0, 0).await?;
+        let permit = self.wait(connection, 0, 0).await?;
         drop(queued);
         let _stage = Stage::Read.start();
         permit.spend(work).await
     }
 
-    /// Returns whether the memory allows `client` to take `bytes` without waiting.
-    pub fn has_room(&self, client: BudgetClient, bytes: usize) -> bool {
-        self.lock().source_for(&Holder::new(client), bytes).is_some()
+    /// Returns whether the memory allows `holder` to take `bytes` without waiting.
+    pub fn has_room(&self, holder: impl Into<Holder>, bytes: usize) -> bool {
+        self.lock().source_for(&holder.into(), bytes).is_some()
     }
 
     /// Counts memory that is in use already, whatever the limit is.
-    pub fn hold(self: &Arc<Self>, client: BudgetClient, bytes: usize) -> BudgetPermit {
-        let (holder, mut schedule) = (Holder::new(client), self.lock());
+    pub fn hold(self: &Arc<Self>, holder: impl Into<Holder>, bytes: usize) -> BudgetPermit {
+        let (holder, mut schedule) = (holder.into(), self.lock());
         let source = schedule.source_for(&holder, bytes).unwrap_or(Source::Budget);
         schedule.replace_bytes(&holder, source, 0, bytes);
         BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: false }

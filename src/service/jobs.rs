@@ -43,6 +43,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::types::ConnectionId;
 
     #[actix::test]
     async fn jobs_use_a_limited_number_of_threads() {
@@ -53,7 +54,7 @@ mod tests {
             (0..1000).for_each(|_| std::thread::yield_now());
             RUNNING.fetch_sub(1, Ordering::SeqCst);
         };
-        let jobs = (0..100).map(|_| JOBS.encodings.run(work));
+        let jobs = (0..100).map(|_| JOBS.encodings.run(ConnectionId::MEMBER, work));
         let done = futures_util::future::join_all(jobs).await;
         assert!(done.iter().all(Result::is_ok));
         assert!(RUNNING_MAX.load(Ordering::SeqCst) <= 4);

@@ -10,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 
-use super::budget::{Budget, BudgetClient, BudgetPermit, attach};
-use crate::actors::mailbox::MailboxLimiter;
+use super::budget::{Budget, BudgetPermit, attach};
+use crate::{actors::mailbox::MailboxLimiter, types::ConnectionId};
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
@@ -53,37 +53,36 @@ impl ResponseBudget {
         self.budget.has_waiting()
     }
 
-    /// Returns whether the current request may encode a response of `len` bytes.
-    pub fn has_room(&self, len: usize) -> bool {
-        len <= SHORT_BYTES || self.budget.has_room(BudgetClient::connection(), len.min(PART_BYTES))
+    /// Returns whether `connection` may encode a response of `len` bytes.
+    pub fn has_room(&self, connection: ConnectionId, len: usize) -> bool {
+        len <= SHORT_BYTES || self.budget.has_room(connection, len.min(PART_BYTES))
     }
 
-    /// Waits until the current request may encode a response of `len` bytes.
-    pub async fn wait_for_room(&self, len: usize) {
-        if !self.has_room(len) {
+    /// Waits until `connection` may encode a response of `len` bytes.
+    pub async fn wait_for_room(&self, connection: ConnectionId, len: usize) {
+        if !self.has_room(connection, len) {
             // Rare; boxing keeps the futures of reads small.
-            _ = Box::pin(self.budget.wait(BudgetClient::connection(), len.min(PART_BYTES), 0))
-                .await;
+            _ = Box::pin(self.budget.wait(connection, len.min(PART_BYTES), 0)).await;
         }
     }
 
-    /// Counts `bytes` for the current request until the result is dropped.
-    pub fn hold(&self, bytes: usize) -> BudgetPermit {
-        self.budget.hold(BudgetClient::connection(), bytes)
+    /// Counts `bytes` for `connection` until the result is dropped.
+    pub fn hold(&self, connection: ConnectionId, bytes: usize) -> BudgetPermit {
+        self.budget.hold(connection, bytes)
     }
 
     /// Counts a response until its last byte is sent.
-    pub fn track(&self, response: Bytes) -> Bytes {
+    pub fn track(&self, connection: ConnectionId, response: Bytes) -> Bytes {
         if response.len() <= SHORT_BYTES {
             return response;
         }
-        let permit = self.hold(response.len());
+        let permit = self.hold(connection, response.len());
         attach(response, permit)
     }
 
     /// Like [`Self::track`], for an event that many clients may receive. Equal buffers are stored and
     /// counted once, so that watchers that do not read cannot delay the others.
-    pub fn track_shared(&self, buffer: Bytes) -> Bytes {
+    pub fn track_shared(&self, connection: ConnectionId, buffer: Bytes) -> Bytes {
         if buffer.len() <= SHORT_BYTES {
             return buffer;
         }
@@ -93,7 +92,8 @@ impl ResponseBudget {
         }
         let known = shared.entry((buffer.len(), crc32c::crc32c(&buffer[..256]))).or_default();
         let equal = known.upgrade().filter(|it| it.0.as_ptr() == buffer.as_ptr() || it.0 == buffer);
-        let tracked = equal.unwrap_or_else(|| Arc::new((buffer.clone(), self.hold(buffer.len()))));
+        let tracked = equal
+            .unwrap_or_else(|| Arc::new((buffer.clone(), self.hold(connection, buffer.len()))));
         *known = Arc::downgrade(&tracked);
         attach(tracked.0.clone(), tracked)
     }
@@ -109,10 +109,11 @@ mod tests {
     async fn a_long_response_is_counted_until_its_last_byte_is_sent() {
         let budget = ResponseBudget::default();
         budget.set_limit(400_000);
-        let mut first = budget.track(Bytes::from(vec![7; 200_000]));
-        let mut waiting = [(); 2].map(|()| Box::pin(budget.wait_for_room(100_000)));
+        let mut first = budget.track(ConnectionId::MEMBER, Bytes::from(vec![7; 200_000]));
+        let mut waiting =
+            [(); 2].map(|()| Box::pin(budget.wait_for_room(ConnectionId::MEMBER, 100_000)));
         assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
-        assert!(budget.wait_for_room(SHORT_BYTES).now_or_never().is_some());
+        assert!(budget.wait_for_room(ConnectionId::MEMBER, SHORT_BYTES).now_or_never().is_some());
         let piece = first.split_to(1000);
         drop(first);
         assert_eq!((budget.bytes(), budget.is_short()), (200_000, true));
@@ -124,9 +125,9 @@ mod tests {
     #[test]
     fn a_shared_buffer_counts_once() {
         let (budget, buffer) = (ResponseBudget::default(), Bytes::from(vec![0; 10_000]));
-        let [first, second] =
-            [buffer.to_vec().into(), buffer.clone()].map(|it| budget.track_shared(it));
-        let other = budget.track_shared([&buffer[1..], &[1]].concat().into());
+        let [first, second] = [buffer.to_vec().into(), buffer.clone()]
+            .map(|it| budget.track_shared(ConnectionId::MEMBER, it));
+        let other = budget.track_shared(ConnectionId::MEMBER, [&buffer[1..], &[1]].concat().into());
         assert_eq!(budget.bytes(), 20_000);
         drop((first, other));
         assert_eq!(budget.bytes(), 10_000);

@@ -9,7 +9,6 @@ use std::{
     pin::Pin,
     rc::{Rc, Weak},
     task::{Context, Poll, Waker},
-    thread::LocalKey,
 };
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
@@ -39,33 +38,47 @@ enum Progress<T> {
 
 /// The futures that have not completed and are still awaited, by what they wait for.
 pub type PendingFutures<K, T> = SharedValues<K, RefCell<Group<T>>>;
-/// The values that requests are using.
-pub type SharedValues<K, V> = RefCell<BTreeMap<K, Weak<V>>>;
+type ValueMap<K, V> = Rc<RefCell<BTreeMap<K, Weak<V>>>>;
 
-/// Returns the value for `key`. If there is none, `create` makes one, which is shared until the
-/// entry is dropped.
-pub fn share<K: Clone + Ord, V>(
-    values: &'static LocalKey<SharedValues<K, V>>,
-    key: &K,
-    create: impl FnOnce(Entry<K, V>) -> Rc<V>,
-) -> Rc<V> {
-    values.with_borrow(|values| values.get(key)?.upgrade()).unwrap_or_else(|| {
-        let value = create(Entry { values, key: key.clone() });
-        values.with_borrow_mut(|values| values.insert(key.clone(), Rc::downgrade(&value)));
-        value
-    })
+/// The values that requests are using. Clones refer to the same values.
+pub struct SharedValues<K, V>(ValueMap<K, V>);
+
+impl<K, V> Default for SharedValues<K, V> {
+    fn default() -> Self {
+        SharedValues(Rc::default())
+    }
 }
 
-/// Returns the pending future for `key`. If there is none, `start` creates it.
-pub fn join<K: Clone + Ord, T, F: Future<Output = T> + 'static>(
-    pending: &'static LocalKey<PendingFutures<K, T>>,
-    key: &K,
-    start: impl FnOnce() -> F,
-) -> SharedFuture<T> {
-    let group =
-        share(pending, key, |entry| Group::start(start().inspect(|_| drop(entry)).boxed_local()));
-    let slot = group.borrow_mut().waiting.insert(None);
-    SharedFuture { group, slot }
+impl<K, V> Clone for SharedValues<K, V> {
+    fn clone(&self) -> Self {
+        SharedValues(Rc::clone(&self.0))
+    }
+}
+
+impl<K: Clone + Ord, V> SharedValues<K, V> {
+    /// Returns the value for `key`. If there is none, `create` makes one, which is shared until the
+    /// entry is dropped.
+    pub fn share(&self, key: &K, create: impl FnOnce(Entry<K, V>) -> Rc<V>) -> Rc<V> {
+        let known = self.0.borrow().get(key).and_then(Weak::upgrade);
+        known.unwrap_or_else(|| {
+            let value = create(Entry { values: Rc::clone(&self.0), key: key.clone() });
+            self.0.borrow_mut().insert(key.clone(), Rc::downgrade(&value));
+            value
+        })
+    }
+}
+
+impl<K: Clone + Ord + 'static, T: 'static> PendingFutures<K, T> {
+    /// Returns the pending future for `key`. If there is none, `start` creates it.
+    pub fn join<F>(&self, key: &K, start: impl FnOnce() -> F) -> SharedFuture<T>
+    where
+        F: Future<Output = T> + 'static,
+    {
+        let group =
+            self.share(key, |entry| Group::start(start().inspect(|_| drop(entry)).boxed_local()));
+        let slot = group.borrow_mut().waiting.insert(None);
+        SharedFuture { group, slot }
+    }
 }
 
 impl<T: 'static> Group<T> {
@@ -124,15 +137,14 @@ impl<T> Drop for SharedFuture<T> {
 }
 
 /// Removes a value from its map when it is dropped.
-pub struct Entry<K: Ord + 'static, V: 'static> {
-    values: &'static LocalKey<SharedValues<K, V>>,
+pub struct Entry<K: Ord, V> {
+    values: ValueMap<K, V>,
     key: K,
 }
 
 impl<K: Ord, V> Drop for Entry<K, V> {
     fn drop(&mut self) {
-        // The map is already gone if the thread is exiting.
-        _ = self.values.try_with(|values| values.borrow_mut().remove(&self.key));
+        self.values.borrow_mut().remove(&self.key);
     }
 }
 
@@ -142,19 +154,16 @@ mod tests {
 
     use super::*;
 
-    thread_local! {
-        static PENDING: PendingFutures<u8, u8> = const { RefCell::new(BTreeMap::new()) };
-    }
-
     #[actix::test]
     async fn a_future_is_shared_until_it_completes_or_is_dropped() {
-        let start = |key, result| join(&PENDING, &key, || ready(result));
-        let [first, second, other] = [start(1, 10), start(1, 11), join(&PENDING, &2, pending)];
+        let futures = PendingFutures::<u8, u8>::default();
+        let start = |key, result| futures.join(&key, || ready(result));
+        let [first, second, other] = [start(1, 10), start(1, 11), futures.join(&2, pending)];
         assert_eq!(second.await, 10);
         let third = start(1, 12);
         assert!(third.run_now() && !other.run_now());
         assert_eq!((first.await, third.await), (10, 12));
         drop(other);
-        assert!(PENDING.with_borrow(BTreeMap::is_empty));
+        assert!(futures.0.borrow().is_empty());
     }
 }

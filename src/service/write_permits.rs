@@ -3,6 +3,7 @@
 //! take.
 
 use std::{
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -18,8 +19,8 @@ use tokio::{
 
 use super::{
     ApiContext,
-    activity::{connection::WaitingBody, trace},
-    budget::{Budget, BudgetClient, BudgetPermit, attach},
+    activity::connection::{TrackedConnection, WaitingBody},
+    budget::{Budget, BudgetClient, BudgetPermit, Holder, attach},
     error::RequestError,
     memory::has_too_many_versions,
     quota,
@@ -28,6 +29,7 @@ use crate::{
     actors::mailbox::MailboxPermit,
     freshness::RequestKind,
     published::memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
+    types::ConnectionId,
 };
 
 /// The limit on the number of writes is enough for those up to this size.
@@ -83,19 +85,22 @@ pub(crate) enum AdmissionError {
 }
 
 impl ApiContext {
-    /// Waits until the current request may receive a body of `bytes`. Its user is not known yet, and
+    /// Waits until `connection` may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections are served round-robin.
-    pub async fn body_permit(&self, bytes: usize) -> Result<BodyPermit, RequestError> {
+    pub(crate) async fn body_permit(
+        &self,
+        connection: &Rc<TrackedConnection>,
+        bytes: usize,
+    ) -> Result<BodyPermit, RequestError> {
         let is_small = bytes <= SMALL_WRITE_BYTES;
         let budget = if is_small { &self.limits.small_bodies } else { &self.limits.large_bodies };
-        let permit = if let Some(permit) = budget.try_enter(BudgetClient::connection(), bytes) {
+        let permit = if let Some(permit) = budget.try_enter(connection.id, bytes) {
             permit
         } else {
-            let waiting = trace::with(|figures| WaitingBody::new(&figures.connection, bytes));
-            let unread = waiting.as_ref().and_then(WaitingBody::unread_bytes);
+            let waiting = WaitingBody::new(connection, bytes);
             // Without unread data, the limit on connections bounds the queue.
-            let queued_bytes = unread.map_or(0, |unread| unread + REQUEST_BYTES);
-            self.enter(budget, BudgetClient::connection(), bytes, queued_bytes).await?
+            let queued_bytes = waiting.unread_bytes().map_or(0, |unread| unread + REQUEST_BYTES);
+            self.enter(budget, connection.id.into(), bytes, queued_bytes).await?
         };
         let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
         let slow_bodies = Arc::clone(&self.limits.slow_bodies);
@@ -108,12 +113,12 @@ impl ApiContext {
     /// copies `copied_bytes` of stored values. The result must last until the write has been applied.
     pub(crate) async fn admit_write(
         &self,
-        client: impl FnOnce() -> BudgetClient,
+        (client, connection): (impl FnOnce() -> BudgetClient, ConnectionId),
         cost: Option<u64>,
         copied_bytes: usize,
     ) -> Result<Option<BudgetPermit>, AdmissionError> {
         let bytes = cost.unwrap_or(0);
-        let permit = self.write_permit(client, bytes, copied_bytes).await?;
+        let permit = self.write_permit((client, connection), bytes, copied_bytes).await?;
         self.throttle(bytes + copied_bytes as u64).await?;
         if cost.is_some() && !quota::has_room(self, bytes).await {
             return Err(AdmissionError::NoSpace);
@@ -127,7 +132,7 @@ impl ApiContext {
 
     async fn write_permit(
         &self,
-        client: impl FnOnce() -> BudgetClient,
+        (client, connection): (impl FnOnce() -> BudgetClient, ConnectionId),
         own_bytes: u64,
         copied_bytes: usize,
     ) -> Result<Option<BudgetPermit>, RequestError> {
@@ -135,11 +140,14 @@ impl ApiContext {
         if bytes > UNCOUNTED_BYTES {
             let budget = &self.limits.proposals;
             // A small write does not queue behind its client's large ones.
-            let client =
-                if bytes <= SMALL_WRITE_BYTES { BudgetClient::connection() } else { client() };
-            permit = budget.try_enter(client.clone(), bytes);
+            let holder: Holder = if bytes <= SMALL_WRITE_BYTES {
+                connection.into()
+            } else {
+                client().on(connection)
+            };
+            permit = budget.try_enter(holder.clone(), bytes);
             if permit.is_none() {
-                let entered = self.enter(budget, client, bytes, own_bytes as usize + REQUEST_BYTES);
+                let entered = self.enter(budget, holder, bytes, own_bytes as usize + REQUEST_BYTES);
                 // Boxed, so that it does not enlarge the future of every write.
                 permit = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
                     Ok(permit) => Some(permit?),
@@ -199,13 +207,13 @@ impl ApiContext {
     async fn enter(
         &self,
         budget: &Arc<Budget>,
-        client: BudgetClient,
+        holder: Holder,
         bytes: usize,
         queued_bytes: usize,
     ) -> Result<BudgetPermit, RequestError> {
         tokio::select! {
             biased;
-            permit = budget.enter_holding(client, bytes, queued_bytes) => {
+            permit = budget.enter_holding(holder, bytes, queued_bytes) => {
                 permit.map_err(|_| self.reject_write())
             }
             () = self.gives_up(RequestKind::FailFast) => Err(RequestError::NoLeader),
@@ -257,7 +265,7 @@ mod tests {
             [(100, true, 0, 0), (50_000, true, 0, 1), (50_000, false, 1, 0), (COMPLETE, true, 1, 0)]
         {
             let pool = MailboxLimiter::new("test", 1);
-            let permit = budget.try_enter(BudgetClient::connection(), 1).unwrap();
+            let permit = budget.try_enter(ConnectionId::MEMBER, 1).unwrap();
             let (received, (guard, dropped)) = (Arc::new(len.into()), oneshot::channel());
             let count_as_slow = || has_room.then(|| pool.force_acquire());
             let mut held =

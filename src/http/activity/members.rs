@@ -23,7 +23,7 @@ use crate::{
     },
     storage::mvcc::Member,
     tls::PeerAddress,
-    types::{MemberId, Revision},
+    types::{ConnectionId, MemberId, Revision},
 };
 
 /// The peer route for a member's clients.
@@ -163,14 +163,18 @@ pub async fn serve(
 
 /// Encodes a report on the blocking pool.
 pub async fn encode(report: impl serde::Serialize + Send + 'static) -> Result<Vec<u8>, PartError> {
-    let body = JOBS.report_scans.run(move || serde_json::to_vec(&report)).await;
+    let body =
+        JOBS.report_scans.run(ConnectionId::MEMBER, move || serde_json::to_vec(&report)).await;
     body.map_err(|_| PartError::Stopped)?.map_err(failed)
 }
 
 /// Returns this member's clients.
 pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError> {
     let table = Arc::clone(&api.monitoring.activity.clients);
-    JOBS.report_scans.run(move || table.loads(Instant::now())).await.map_err(|_| PartError::Stopped)
+    JOBS.report_scans
+        .run(ConnectionId::MEMBER, move || table.loads(Instant::now()))
+        .await
+        .map_err(|_| PartError::Stopped)
 }
 
 pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWatchers, PartError> {
@@ -180,7 +184,11 @@ pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWat
     let report = move || {
         lag::report(&table, || published.state.load_full(), published.identity.member_id.0, &query)
     };
-    Ok(JOBS.report_scans.run(report).await.map_err(|_| PartError::Stopped)??)
+    Ok(JOBS
+        .report_scans
+        .run(ConnectionId::MEMBER, report)
+        .await
+        .map_err(|_| PartError::Stopped)??)
 }
 
 /// Waits briefly until this member has applied `revision`.

@@ -11,19 +11,18 @@ use bytes::Bytes;
 
 use self::{members::PartError, query::QueryError};
 use super::{
+    context::ConnectionContext,
     long_poll::LongPoll,
     response::{self, ApiResponse},
     rest::{HttpCaller, RestError},
-    routing::{Api, get_only},
+    routing::get_only,
     v3::error::RpcError,
 };
 use crate::{
     clock::wall_clock,
     service::{
-        ApiContext,
         access::Confirm,
         activity::{lag, usage},
-        budget::BudgetClient,
         jobs::JOBS,
         limits::LimitExceeded,
     },
@@ -73,7 +72,7 @@ pub fn routes(config: &mut ServiceConfig) {
 
 /// Handles a request for a report. With authentication enabled, it requires `root`.
 async fn handle(
-    api: Api,
+    api: ConnectionContext,
     request: HttpRequest,
     mut caller: HttpCaller,
     report: Report,
@@ -94,12 +93,11 @@ async fn handle(
 }
 
 async fn respond(
-    api: &ApiContext,
+    api: &ConnectionContext,
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _permit =
-        JOBS.reports.wait(BudgetClient::connection(), 0, 0).await.map_err(RpcError::from)?;
+    let _permit = JOBS.reports.wait(api.connection(), 0, 0).await.map_err(RpcError::from)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
         Report::Usage => prefixes(api, query).await?,
@@ -112,38 +110,45 @@ async fn respond(
 
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since
 /// it shows which client has exhausted that.
-fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
+fn track_response(api: &ConnectionContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
     let responses = &api.limits.read_responses;
-    if body.len() > 64 << 10 && !responses.has_room(body.len()) {
+    if body.len() > 64 << 10 && !responses.has_room(api.connection(), body.len()) {
         return Err(LimitExceeded);
     }
-    Ok(responses.track(body))
+    Ok(responses.track(api.connection(), body))
 }
 
-async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+async fn clients(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let query = query::clients(query)?;
     let parts = members::collect(api, members::CLIENTS_PATH, members::own_clients(api)).await;
-    let report = JOBS.report_scans.run(move || combine::clients(parts, &query)).await;
+    let report =
+        JOBS.report_scans.run(api.connection(), move || combine::clients(parts, &query)).await;
     Ok(members::encode(report.map_err(RpcError::from)?).await?)
 }
 
 /// All members have the same keys and history, so this one's state is enough.
-async fn prefixes(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+async fn prefixes(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let (query, state) = (query::usage(query)?, api.published.state.load_full());
     if api.is_corrupt(&state) {
         return Err(RpcError::Corrupt.into());
     }
-    let report = JOBS.report_scans.run(move || usage::report(&state, &query, wall_clock())).await;
+    let report = JOBS
+        .report_scans
+        .run(api.connection(), move || usage::report(&state, &query, wall_clock()))
+        .await;
     Ok(members::encode(report.map_err(RpcError::from)?).await?)
 }
 
-async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+async fn watchers(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let (mut query, requested) = query::watchers(query)?;
     members::wait_for_revision(api, query.revision).await;
     let state = api.published.state.load_full();
     let (current, keys, limit) = (state.revision, query.keys.clone(), query.limit);
     let wanted = requested.unwrap_or(current);
-    let last_change = JOBS.report_scans.run(move || lag::last_change(&state, &keys, wanted)).await;
+    let last_change = JOBS
+        .report_scans
+        .run(api.connection(), move || lag::last_change(&state, &keys, wanted))
+        .await;
     query.revision = last_change.map_err(RpcError::from)?;
     if requested.is_none() {
         tokio::time::sleep(SEND_TIME).await;
@@ -151,7 +156,7 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
     let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
     let combine = move || combine::watchers(parts, limit, requested.is_some());
-    let report = JOBS.report_scans.run(combine).await;
+    let report = JOBS.report_scans.run(api.connection(), combine).await;
     let mut report = report.map_err(RpcError::from)?;
     report.revision = wanted.min(current).0;
     Ok(members::encode(report).await?)

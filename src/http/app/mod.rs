@@ -20,17 +20,14 @@ use actix_web::{
 
 pub(super) use self::audit::handshake_rejected;
 use super::{
-    activity, api_set::ApiSet, cluster, cors::Cors, gateway, log_level, metrics_route, probes,
-    response, rest, routing::Api, services, ui, v2,
+    activity, api_set::ApiSet, cluster, context::WorkerContext, cors::Cors, gateway, log_level,
+    metrics_route, probes, response, rest, routing::Api, services, ui, v2,
 };
-use crate::{
-    config::{Config, Dashboard},
-    service::ApiContext,
-};
+use crate::config::{Config, Dashboard};
 
 /// Builds the application of a listener, for one worker.
 pub(super) fn app(
-    api: &Arc<ApiContext>,
+    worker: &WorkerContext,
     apis: ApiSet,
 ) -> App<
     impl ServiceFactory<
@@ -41,7 +38,9 @@ pub(super) fn app(
         InitError = (),
     > + use<>,
 > {
+    let api = worker.api();
     App::new()
+        .app_data(worker.clone())
         .app_data(Api::from(Arc::clone(api)))
         .app_data(Cors::new(&api.settings.cors))
         .configure(|config| routes(config, Parts::of(apis, &api.settings)))

@@ -1,7 +1,7 @@
 //! The middleware that traces requests: it counts them for their clients, logs slow ones, and passes
 //! the receipts of watchers to the connection along with the response body.
 
-use std::{future::poll_fn, pin::pin, rc::Rc, task::Poll, time::Duration};
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use actix_web::{
     Error, HttpMessage as _, HttpRequest,
@@ -19,6 +19,7 @@ use crate::{
     http::{
         body,
         connection::{AwaitedEvent, ConnectionState},
+        context::tracked_connection,
         direct_body::direct_body,
         response::{body_fn, poll_chunk},
         rest,
@@ -27,7 +28,6 @@ use crate::{
     },
     service::activity::{
         clients::Counter,
-        connection::TrackedConnection,
         slow_log::SlowRequest,
         trace::{self, RequestTrace},
         watchers::DASHBOARD_AGENT,
@@ -81,12 +81,8 @@ fn start_trace(request: &HttpRequest) -> RequestTrace {
     if agent.starts_with(b"Mozilla/") && headers.contains_key(DASHBOARD) {
         agent = DASHBOARD_AGENT.as_bytes();
     }
-    let start = |connection: &Rc<_>| RequestTrace::new(connection, agent, text(FORWARDED_FOR));
-    let trace = match ConnectionState::of(request) {
-        Some(state) => state.tracked.get().map(start),
-        None => request.extensions().get::<Rc<TrackedConnection>>().map(start),
-    };
-    trace.unwrap_or_default()
+    let start = |connection| RequestTrace::new(&connection, agent, text(FORWARDED_FOR));
+    tracked_connection(request).map(start).unwrap_or_default()
 }
 
 /// Logs a request to an API. The RPC table logs those to the gateway. The query is omitted, because

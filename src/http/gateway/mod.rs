@@ -12,7 +12,7 @@
 //!
 //! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use actix_web::{
     HttpRequest, HttpResponse,
@@ -27,10 +27,11 @@ use super::{
     body::{self, BodyError, RequestBody},
     chunked::EncodedResponse,
     connection::{await_event, stream_events},
+    context::ConnectionContext,
     credentials::caller,
     grpc::{metadata, methods::Method},
     response::{self, ApiResponse},
-    routing::{Api, decoded_path, redirect},
+    routing::{decoded_path, redirect},
     v3::{
         RpcHandlers,
         error::{Code, RpcError},
@@ -100,7 +101,7 @@ pub fn routes(config: &mut ServiceConfig) {
     }
 }
 
-async fn handle(api: Api, request: HttpRequest, body: RequestBody) -> HttpResponse {
+async fn handle(api: ConnectionContext, request: HttpRequest, body: RequestBody) -> HttpResponse {
     let path = decoded_path(&request);
     let response = match (Rpc::from_path(&path), timeout(request.headers())) {
         (None, _) if *path == *b"/v3" => redirect(b"/v3/", request.uri().query(), request.method()),
@@ -113,8 +114,7 @@ async fn handle(api: Api, request: HttpRequest, body: RequestBody) -> HttpRespon
         (_, Err(error)) => error::to_response(&error),
         (Some(rpc), Ok(timeout)) => {
             let (payload, declared) = body.take();
-            let response =
-                pin!(run(api.into_inner(), rpc, caller(&request), timeout, payload, declared));
+            let response = pin!(run(api, rpc, caller(&request), timeout, payload, declared));
             if rpc.awaits_event() {
                 return await_event(&request, response).await;
             }
@@ -126,7 +126,7 @@ async fn handle(api: Api, request: HttpRequest, body: RequestBody) -> HttpRespon
 
 /// Runs an RPC with the messages in a request's body.
 async fn run(
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     rpc: Rpc,
     mut caller: RequestContext,
     timeout: Option<Duration>,
@@ -171,7 +171,7 @@ async fn with_deadline<T>(
 }
 
 async fn run_unary(
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     rpc: Unary,
     caller: &RequestContext,
     payload: Payload,
@@ -182,6 +182,7 @@ async fn run_unary(
     let request = request::to_protobuf(rpc.grpc_path(), &request)?;
     metrics.received(request.len());
     api.require_leader(caller)?;
+    let connection = api.connection();
     let response = rpc.call(&RpcHandlers::new(api), caller, &Json::Unary, request).await?;
     let (len, response) = match response {
         EncodedResponse::Whole(bytes) => {
@@ -190,12 +191,12 @@ async fn run_unary(
         EncodedResponse::Chunked(ref chunks) => (chunks.message_len, response),
     };
     metrics.sent(1, len);
-    Ok(response::with_body(StatusCode::OK, response::JSON, response.into_body()))
+    Ok(response::with_body(StatusCode::OK, response::JSON, response.into_body(connection)))
 }
 
 /// Reads a body containing a single request message.
 async fn read_message(
-    api: &ApiContext,
+    api: &ConnectionContext,
     payload: Payload,
     declared: Option<u64>,
 ) -> Result<bytes::Bytes, RpcError> {

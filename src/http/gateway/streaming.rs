@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     http::{
+        context::ConnectionContext,
         grpc::methods::Method,
         response::{self, ApiBody, ApiResponse},
         v3::{
@@ -29,7 +30,7 @@ use crate::{
             methods::{EncodedMessages, Streaming},
         },
     },
-    service::{ApiContext, caller::RequestContext, rpc_metrics::CallMetricsGuard},
+    service::{caller::RequestContext, rpc_metrics::CallMetricsGuard},
 };
 
 /// How long the response head is delayed while waiting for the first line. An error within this
@@ -50,7 +51,7 @@ pub struct StreamingCall {
 
 /// Starts the RPC and returns a response whose body is the stream of its responses.
 pub async fn handle(
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     mut call: StreamingCall,
     payload: Payload,
     declared: Option<u64>,
@@ -82,7 +83,7 @@ type Line = (usize, Bytes);
 /// Starts the RPC. Returns its stream, and the first line if it arrived within `FIRST_WAIT`. The
 /// line is empty if the stream ended without a response.
 async fn start(
-    api: &Arc<ApiContext>,
+    api: &ConnectionContext,
     StreamingCall { rpc, caller, .. }: &StreamingCall,
     payload: Payload,
     declared: Option<u64>,
@@ -94,7 +95,7 @@ async fn start(
         let request = read_message(api, payload, declared).await;
         Box::pin(stream::iter([request]))
     };
-    let rpcs = RpcHandlers::new(Arc::clone(api));
+    let rpcs = RpcHandlers::new(api.clone());
     let grpc_metrics = Arc::clone(&api.monitoring.grpc);
     let (method, path) = (Method::Streaming(*rpc), rpc.grpc_path());
     let requests = requests.map(move |json| {
@@ -162,7 +163,7 @@ fn to_line(response: Result<EncodedMessages, RpcError>) -> Result<Line, RpcError
 
 /// Waits until the stream must be cancelled, and returns the error for its client.
 async fn cancelled(
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     caller: RequestContext,
     deadline: Option<Instant>,
 ) -> RpcError {

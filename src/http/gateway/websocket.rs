@@ -11,7 +11,6 @@ use std::{
     mem,
     pin::Pin,
     rc::Rc,
-    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -31,10 +30,11 @@ use super::{Rpc, error, message_bytes_max, run, timeout};
 use crate::{
     http::{
         body::RequestBody,
+        context::ConnectionContext,
         credentials::caller,
         response::{self, ApiBody, ApiResponse},
     },
-    service::{ApiContext, auth::bare_token},
+    service::auth::bare_token,
 };
 
 /// Whether the request is a WebSocket upgrade.
@@ -45,7 +45,7 @@ pub fn is_wanted(request: &RequestHead) -> bool {
 
 /// Handles a WebSocket upgrade request.
 pub(super) fn handle(
-    api: &Arc<ApiContext>,
+    api: &ConnectionContext,
     rpc: Rpc,
     request: &HttpRequest,
     body: RequestBody,
@@ -81,7 +81,7 @@ pub(super) fn handle(
     }));
     let messages: BoxedPayloadStream = Box::pin(Messages(Rc::clone(&reader)));
     let payload = Payload::Stream { payload: messages };
-    let pending = run(Arc::clone(api), rpc, caller, timeout, payload, None);
+    let pending = run(api.clone(), rpc, caller, timeout, payload, None);
     let session = WebSocketSession {
         reader,
         pending: Some(Box::pin(pending)),
@@ -94,8 +94,8 @@ pub(super) fn handle(
         let frames = poll_fn(|cx| session.poll(cx)).await?;
         Some((frames, session))
     });
-    let budget = Arc::clone(&api.limits.events);
-    let frames = frames.map(move |frames| budget.track_shared(frames));
+    let api = api.clone();
+    let frames = frames.map(move |frames| api.limits.events.track_shared(api.connection(), frames));
     match upgrade_response.message_body(ApiBody::stream(frames)) {
         Ok(response) => response.into(),
         Err(_) => response::empty(StatusCode::INTERNAL_SERVER_ERROR), // impossible: fixed headers

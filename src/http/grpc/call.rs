@@ -87,7 +87,8 @@ pub fn start(
     if is_reset {
         return; // dropping the responder counts the call as canceled
     }
-    let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
+    let (api, bytes_max) = (context.worker.on(Rc::clone(tracked)), context.message_bytes_max);
+    let mut incoming = GrpcRequestStream::new(api, bytes_max, method, body, metadata.encoding);
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));
     if matches!(method, Method::Streaming(_)) {
@@ -141,7 +142,7 @@ async fn run_unary(
             let Method::Unary(rpc) = method else {
                 return health::check(&context.api, request).map(EncodedResponse::from);
             };
-            rpc.call(&context.rpcs, &metadata.caller, &Proto::Unary, request).await
+            rpc.call(&incoming.rpcs(), &metadata.caller, &Proto::Unary, request).await
         });
         poll_fn(|cx| {
             if let Poll::Ready(outcome) = rpc_future.as_mut().poll(cx) {

@@ -9,7 +9,6 @@ use std::{
     io::Read as _,
     mem,
     pin::Pin,
-    rc::Rc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -21,13 +20,18 @@ use h2::RecvStream;
 use tokio::time::timeout;
 
 use super::{
-    GrpcContext,
     framing::{GrpcFrameDecoder, GrpcFrameError, Message},
     metadata::Encoding,
     methods::Method,
 };
 use crate::{
-    http::v3::error::{Code, RpcError},
+    http::{
+        context::ConnectionContext,
+        v3::{
+            RpcHandlers,
+            error::{Code, RpcError},
+        },
+    },
     service::{
         activity::trace,
         error::RequestError,
@@ -37,7 +41,8 @@ use crate::{
 
 /// The decoded and decompressed request messages of one call.
 pub struct GrpcRequestStream {
-    context: Rc<GrpcContext>,
+    api: ConnectionContext,
+    message_bytes_max: usize,
     method: Method,
     body: RecvStream,
     decoder: GrpcFrameDecoder,
@@ -61,14 +66,16 @@ enum MessagePermit {
 impl GrpcRequestStream {
     /// Reads the messages in `body`.
     pub fn new(
-        context: &Rc<GrpcContext>,
+        api: ConnectionContext,
+        message_bytes_max: usize,
         method: Method,
         body: RecvStream,
         encoding: Encoding,
     ) -> GrpcRequestStream {
-        let decoder = GrpcFrameDecoder::new(context.message_bytes_max);
+        let decoder = GrpcFrameDecoder::new(message_bytes_max);
         GrpcRequestStream {
-            context: Rc::clone(context),
+            api,
+            message_bytes_max,
             method,
             body,
             decoder,
@@ -95,7 +102,7 @@ impl GrpcRequestStream {
             }
             match self.decoder.take() {
                 Ok(Some(Message { compressed, bytes })) => {
-                    self.context.api.monitoring.grpc.received(self.method.index(), bytes.len());
+                    self.api.monitoring.grpc.received(self.method.index(), bytes.len());
                     trace::count_request(bytes.len());
                     if !compressed {
                         return Poll::Ready(Some(Ok(self.with_permit(bytes))));
@@ -128,13 +135,18 @@ impl GrpcRequestStream {
         }
     }
 
+    /// Returns the RPCs, as the call's connection uses them.
+    pub fn rpcs(&self) -> RpcHandlers {
+        RpcHandlers::new(self.api.clone())
+    }
+
     /// Ready when a message of `len` bytes may be held in memory.
     fn poll_permit(&mut self, len: usize, cx: &mut Context<'_>) -> Poll<Result<(), RpcError>> {
         if len > BUFFERED_BODY_BYTES && matches!(self.permit, MessagePermit::NotNeeded) {
-            let context = Rc::clone(&self.context);
+            let api = self.api.clone();
             let permit = async move {
-                let permit = context.api.body_permit(len).await?;
-                context.api.reserve_body(len).await.map(|()| permit)
+                let permit = api.body_permit(&api.tracked, len).await?;
+                api.reserve_body(len).await.map(|()| permit)
             };
             self.permit = MessagePermit::Waiting(Box::pin(permit));
         }

@@ -28,7 +28,7 @@ use crate::{
     service::{ApiContext, activity::clients::ClientTable},
 };
 
-use super::{api_set::ApiSet, cors::Cors, v3::RpcHandlers};
+use super::{api_set::ApiSet, context::WorkerContext, cors::Cors};
 
 mod authority;
 mod bridge;
@@ -60,7 +60,7 @@ pub type HttpHandler = BoxService<Request, ServiceResponse, actix_web::Error>;
 /// State shared by all of a listener's connections on one thread.
 pub struct GrpcContext {
     api: Arc<ApiContext>,
-    rpcs: RpcHandlers,
+    pub(super) worker: WorkerContext,
     /// Handles non-gRPC requests.
     http: HttpHandler,
     apis: ApiSet,
@@ -71,11 +71,11 @@ pub struct GrpcContext {
 
 impl GrpcContext {
     /// Creates a listener's context. `http` handles non-gRPC requests.
-    pub fn new(api: Arc<ApiContext>, http: HttpHandler, apis: ApiSet) -> GrpcContext {
+    pub fn new(worker: WorkerContext, http: HttpHandler, apis: ApiSet) -> GrpcContext {
+        let api = Arc::clone(worker.api());
         let message_bytes_max = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
-        let rpcs = RpcHandlers::new(Arc::clone(&api));
         let cors = Cors::new(&api.settings.cors);
-        GrpcContext { api, rpcs, http, apis, cors, message_bytes_max }
+        GrpcContext { api, worker, http, apis, cors, message_bytes_max }
     }
 
     /// Whether a client certificate authenticates its user (`--client-cert-auth`).

@@ -135,7 +135,7 @@ async fn start_rpc(
     match method {
         Method::Streaming(rpc) => {
             let codec = if method.takes_stream() { &Proto::Streamed } else { &Proto::Unary };
-            rpc.call(&context.rpcs, &metadata.caller, codec, Box::pin(incoming)).await
+            rpc.call(&incoming.rpcs(), &metadata.caller, codec, Box::pin(incoming)).await
         }
         Method::HealthWatch => {
             let request = poll_fn(|cx| incoming.poll_single(cx)).await?;

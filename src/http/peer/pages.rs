@@ -12,6 +12,7 @@ use crate::{
     http::{activity::members, json, probes::version_json, scrape},
     service::jobs::JOBS,
     storage::mvcc::Member,
+    types::ConnectionId,
 };
 
 /// Handles all requests other than streams and snapshots.
@@ -103,7 +104,7 @@ fn push_strings(out: &mut Vec<u8>, strings: &[String]) {
 /// Serves the same metrics as the client port. Other members fetch them for `/cluster`.
 async fn metrics(page: MetricsPage) -> PeerResponse {
     // This thread carries Raft's messages, and must not wait for the locks of the HTTP workers.
-    match JOBS.encodings.run(move || page()).await {
+    match JOBS.encodings.run(ConnectionId::MEMBER, move || page()).await {
         Ok(page) => whole(StatusCode::OK, scrape::CONTENT_TYPE, page),
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }

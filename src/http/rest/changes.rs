@@ -10,11 +10,8 @@ use super::{
 };
 use crate::{
     command::KeyRange,
-    http::{json, v3::pb::Event},
-    service::{
-        ApiContext,
-        feed::{Batch, BatchSize, EncodedBatch, PolledChange},
-    },
+    http::{context::ConnectionContext, json, v3::pb::Event},
+    service::feed::{Batch, BatchSize, EncodedBatch, PolledChange},
     storage::mvcc::record::{KeyRecord, RevisionRecord},
     types::Revision,
 };
@@ -24,7 +21,7 @@ pub(super) const FIELDS_BYTES: usize = 100;
 
 /// Encodes the changes to a range of keys.
 pub(super) struct ChangeEncoder<'a> {
-    pub api: &'a ApiContext,
+    pub api: &'a ConnectionContext,
     pub keys: &'a KeyRange,
     pub values: ValueFormat,
 }
@@ -37,13 +34,13 @@ impl ChangeEncoder<'_> {
             let written = record.changes.iter().filter_map(|change| change.after.as_ref());
             let len =
                 if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
-            self.api.limits.events.wait_for_room(len).await;
+            self.api.limits.events.wait_for_room(self.api.connection(), len).await;
         }
         let encode = || {
             let mut body = opening(record.revision);
             self.push_events(&mut body, record, false);
             body.extend_from_slice(b"]}\n");
-            self.api.limits.events.track(body.into())
+            self.api.limits.events.track(self.api.connection(), body.into())
         };
         body.get_or_init(encode).clone()
     }
@@ -69,10 +66,10 @@ impl ChangeEncoder<'_> {
         let read = || Batch::read(self.api, self.keys, &first.shared.record, max);
         let (mut batch, budget) = (read().await, &self.api.limits.events);
         let len = batch.size.bytes + batch.size.events * FIELDS_BYTES;
-        if !budget.has_room(len) {
+        if !budget.has_room(self.api.connection(), len) {
             drop(batch); // a waiting poll must not keep compacted revisions in memory
             tokio::select! {
-                () = budget.wait_for_room(len) => {}
+                () = budget.wait_for_room(self.api.connection(), len) => {}
                 () = first.batch_encoded.notified() => {
                     return Box::pin(self.batch(first, limit, started)).await;
                 }
@@ -105,7 +102,11 @@ impl ChangeEncoder<'_> {
             revision = record.revision;
         }
         body.extend_from_slice(format!("],\"more\":{}}}\n", complete_until.is_none()).as_bytes());
-        EncodedBatch { body: self.api.limits.events.track(body.into()), revision, complete_until }
+        EncodedBatch {
+            body: self.api.limits.events.track(self.api.connection(), body.into()),
+            revision,
+            complete_until,
+        }
     }
 
     /// Appends the events of a revision to the elements of a JSON array. `may_recur` says whether

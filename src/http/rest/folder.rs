@@ -1,6 +1,6 @@
 //! The list of a folder and its entity tag, shared by the polls of one worker thread.
 
-use std::{cell::RefCell, collections::BTreeMap, fmt, ptr, rc::Rc, time::Duration};
+use std::{cell::RefCell, fmt, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use tokio::{sync::Notify, time::sleep};
@@ -12,12 +12,11 @@ use super::{
 };
 use crate::{
     command::KeyRange,
-    http::{stale, v3::pb::KeyValue},
+    http::{context::ConnectionContext, stale, v3::pb::KeyValue},
     service::{
-        ApiContext,
         feed::RECORDS_MAX,
         responses::SHORT_BYTES,
-        shared_future::{self, Entry, SharedValues},
+        shared_future::{Entry, SharedValues},
     },
     storage::mvcc::{
         State,
@@ -94,12 +93,8 @@ pub(super) struct FolderList {
 /// The folder does not fit in a page.
 pub(super) struct TooLarge;
 
-/// The address of the member's context, and the query.
-type FolderKey = (usize, FolderQuery);
-
-thread_local! {
-    static FOLDERS: SharedValues<FolderKey, SharedFolder> = const { RefCell::new(BTreeMap::new()) };
-}
+/// The folders that polls are using.
+pub(super) type SharedFolders = SharedValues<FolderQuery, SharedFolder>;
 
 /// The latest list for a query. It exists for as long as a poll uses it.
 pub(super) struct SharedFolder {
@@ -107,12 +102,12 @@ pub(super) struct SharedFolder {
     latest: RefCell<Option<FolderList>>,
     /// Wakes the polls that wait for memory when another has made the list.
     listed: Notify,
-    _entry: Entry<FolderKey, SharedFolder>,
+    _entry: Entry<FolderQuery, SharedFolder>,
 }
 
 impl SharedFolder {
-    pub fn of(api: &ApiContext, query: FolderQuery) -> Rc<SharedFolder> {
-        shared_future::share(&FOLDERS, &(ptr::from_ref(api).addr(), query.clone()), |entry| {
+    pub fn of(folders: &SharedFolders, query: FolderQuery) -> Rc<SharedFolder> {
+        folders.share(&query.clone(), |entry| {
             Rc::new(SharedFolder {
                 query,
                 latest: <_>::default(),
@@ -126,7 +121,7 @@ impl SharedFolder {
     /// `needs_json` says so.
     pub async fn list(
         self: &Rc<Self>,
-        api: &ApiContext,
+        api: &ConnectionContext,
         min: Revision,
         needs_json: impl Fn(&FolderList) -> bool,
     ) -> Result<FolderList, TooLarge> {
@@ -139,13 +134,13 @@ impl SharedFolder {
                     return Ok(list);
                 }
                 let len = self.estimate_len(&state)?;
-                if has_waited || api.limits.events.has_room(len) {
+                if has_waited || api.limits.events.has_room(api.connection(), len) {
                     return self.encode(api, &state);
                 }
                 len
             };
             has_waited = tokio::select! {
-                () = api.limits.events.wait_for_room(len) => true,
+                () = api.limits.events.wait_for_room(api.connection(), len) => true,
                 () = self.listed.notified() => false,
             };
         }
@@ -193,7 +188,11 @@ impl SharedFolder {
         Ok(bytes + keys * FIELDS_BYTES)
     }
 
-    fn encode(self: &Rc<Self>, api: &ApiContext, state: &State) -> Result<FolderList, TooLarge> {
+    fn encode(
+        self: &Rc<Self>,
+        api: &ConnectionContext,
+        state: &State,
+    ) -> Result<FolderList, TooLarge> {
         let (mut json, mut modified, mut keys) = (br#""keys":["#.to_vec(), 0, 0);
         for record in self.records(state) {
             if json.len() >= PAGE_BYTES_MAX {
@@ -213,7 +212,7 @@ impl SharedFolder {
         if json.len() > SHORT_BYTES {
             self.discard_later(tag);
         }
-        let json = Some(api.limits.events.track(json.into()));
+        let json = Some(api.limits.events.track(api.connection(), json.into()));
         let list = FolderList { revision: state.revision, tag, json };
         self.latest.replace(Some(list.clone()));
         self.listed.notify_waiters();

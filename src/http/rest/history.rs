@@ -42,7 +42,11 @@ impl RestRequest {
         };
         self.rpcs.reject_learner()?;
         let page = self.rpcs.changes(&self.caller, request).await?.message;
-        self.api.limits.read_responses.wait_for_room(prost::Message::encoded_len(&page)).await;
+        self.api
+            .limits
+            .read_responses
+            .wait_for_room(self.api.connection(), prost::Message::encoded_len(&page))
+            .await;
         let revision = page.header.map_or(0, |header| header.revision);
         let tracked = page.tracked;
         let mut body =

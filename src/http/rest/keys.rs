@@ -63,8 +63,16 @@ impl RestRequest {
         let mut response = if self.conditions.is_not_modified(current.mod_revision) {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
-            self.api.limits.read_responses.wait_for_room(current.value.len()).await;
-            let value = self.api.limits.read_responses.track_shared(current.value.to_vec().into());
+            self.api
+                .limits
+                .read_responses
+                .wait_for_room(self.api.connection(), current.value.len())
+                .await;
+            let value = self
+                .api
+                .limits
+                .read_responses
+                .track_shared(self.api.connection(), current.value.to_vec().into());
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
         set_key_headers(&mut response, &current);

@@ -8,7 +8,7 @@
 //! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes. All of them apply the same checks as
 //! the v3 RPCs, which most of them call.
 
-use std::{pin::pin, sync::Arc};
+use std::pin::pin;
 
 use actix_web::{
     HttpRequest, HttpResponse,
@@ -21,15 +21,16 @@ use actix_web::{
 use bytes::Bytes;
 
 pub use self::{caller::HttpCaller, error::RestError, patch::PatchedKeys};
-use self::{conditions::Conditions, params::Params};
+use self::{conditions::Conditions, folder::SharedFolders, params::Params};
 use super::{
     availability,
     body::RequestBody,
     caching,
     connection::await_event,
+    context::ConnectionContext,
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
-    routing::{Api, path_tail, strip_scope},
+    routing::{path_tail, strip_scope},
     stale,
     v3::{RpcHandlers, error::RpcError, pb::etcdserverpb::RangeRequest},
 };
@@ -37,7 +38,7 @@ use crate::{
     audit_log::AuditedOperation,
     command::prefix_range_end,
     metrics::V2RequestKind,
-    service::{ApiContext, caller::RequestContext, staleness::MaxStale},
+    service::{caller::RequestContext, staleness::MaxStale},
 };
 
 pub mod browse;
@@ -62,6 +63,7 @@ pub mod ttl;
 pub const SCOPE: &str = "/kv";
 
 pub fn routes(config: &mut ServiceConfig) {
+    config.app_data(SharedFolders::default());
     config.service(web::scope(SCOPE).default_service(web::to(handle)));
 }
 
@@ -73,8 +75,9 @@ pub fn is_key(path: &[u8]) -> bool {
 
 /// A parsed request, with the context common to all handlers.
 struct RestRequest {
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     rpcs: RpcHandlers,
+    folders: SharedFolders,
     caller: RequestContext,
     key: Vec<u8>,
     params: Params,
@@ -109,7 +112,7 @@ enum Verb {
 }
 
 async fn handle(
-    api: Api,
+    api: ConnectionContext,
     request: HttpRequest,
     mut caller: HttpCaller,
     body: RequestBody,
@@ -158,7 +161,7 @@ async fn handle(
 }
 
 /// Parses a request, whose caller is still to be authenticated.
-fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestRequest, RestError> {
+fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestRequest, RestError> {
     let (mut params, path_key) = (Params::parse(request.query_string())?, path_tail(request));
     let key = match params.key.take() {
         None => path_key.into_owned(),
@@ -176,8 +179,9 @@ fn parse_request(api: &Arc<ApiContext>, request: &HttpRequest) -> Result<RestReq
     }
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("");
     Ok(RestRequest {
-        api: Arc::clone(api),
-        rpcs: RpcHandlers::new(Arc::clone(api)),
+        api: api.clone(),
+        rpcs: RpcHandlers::new(api.clone()),
+        folders: request.app_data().cloned().expect("`routes` has added them"),
         caller: RequestContext::default(),
         key,
         poll: LongPoll::start(params.timeout),
@@ -215,7 +219,7 @@ impl RestRequest {
             return Box::pin(self.change(verb, body)).await;
         }
         if !(wait || serializable || self.wants_events) {
-            let (api, accepts_stale) = (Arc::clone(&self.api), self.max_stale().is_some());
+            let (api, accepts_stale) = (self.api.clone(), self.max_stale().is_some());
             return availability::read(&api, accepts_stale, Box::pin(self.read()).as_mut()).await;
         }
         self.api.require_data().map_err(RpcError::from)?;
@@ -229,7 +233,7 @@ impl RestRequest {
     }
 
     async fn change(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
-        let api = &Arc::clone(&self.api);
+        let api = &self.api.clone();
         if verb == Verb::Put {
             let value = body.read(api.settings.max_request_bytes, Some(api)).await?;
             availability::write(api, pin!(self.put(value))).await
@@ -293,7 +297,7 @@ impl RestRequest {
 
     /// Counts a body towards `--max-response-bytes` until it is sent.
     fn track_response(&self, body: Vec<u8>) -> Bytes {
-        self.api.limits.read_responses.track(body.into())
+        self.api.limits.read_responses.track(self.api.connection(), body.into())
     }
 
     /// Returns the start and end of the range selected by the key and the `prefix` parameter.

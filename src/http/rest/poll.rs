@@ -228,7 +228,8 @@ impl RestRequest {
         let limit = self.params.given_limit().unwrap_or(LIMIT_MAX as usize);
         self.authorize_poll().await?;
         let api = &self.api;
-        let folder = SharedFolder::of(api, FolderQuery { keys: keys.clone(), values, limit });
+        let folder =
+            SharedFolder::of(&self.folders, FolderQuery { keys: keys.clone(), values, limit });
         // A stale member must not replace a copy that the client has from a later state.
         let known_tag = |list: &FolderList| {
             let mut tags = self.conditions.folder_tags.iter().copied();
@@ -310,7 +311,7 @@ impl KeyPoll<'_> {
         let authorize = || Ok(api.reauthorize_watch(user, &self.keys)?);
         self.request
             .poll
-            .wait(api, self.request.max_stale(), pin!(self.poll.next(api, authorize)))
+            .wait(api, self.request.max_stale(), pin!(self.poll.next(api.polls(), authorize)))
             .await
     }
 }

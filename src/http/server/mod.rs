@@ -34,6 +34,7 @@ use crate::{
     http::{
         api_set::ApiSet,
         app::{app, handshake_rejected},
+        context::WorkerContext,
         cors::HasCertificate,
         direct_body::WRITE_BUFFER_BYTES,
         gateway,
@@ -48,7 +49,6 @@ use crate::{
     },
     service::{
         ApiContext,
-        activity::connection::TrackedConnection,
         auth::certificate::{ClientInfo, CommonName},
         limits::connections::{ConnectionLimiter, PROBES_MAX, connections_per_listener},
     },
@@ -290,7 +290,8 @@ fn connections<C: Connection>(
             // This runs on the worker's own thread.
             send_batch::start();
             wake_batch::start();
-            let app = || map_config(app(&api, apis), |()| AppConfig::default());
+            let worker = WorkerContext::new(Arc::clone(&api));
+            let app = || map_config(app(&worker, apis), |()| AppConfig::default());
             let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));
             let needs_name = is_user || api.monitoring.audit.is_some();
             let http1 = HttpService::build()
@@ -316,7 +317,7 @@ fn connections<C: Connection>(
                 .h1(app());
             let http = Rc::new(http1.new_service(()).await?);
             let http2 = actix_service::boxed::service(app().new_service(()).await?);
-            let grpc = Rc::new(GrpcContext::new(Arc::clone(&api), http2, apis));
+            let grpc = Rc::new(GrpcContext::new(worker, http2, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
                 let permit = connection.address().and_then(|from| {
                     let permit = limiter.acquire_up_to(from, api.published.memory.clients_max());
@@ -388,7 +389,7 @@ pub(super) async fn serve<S>(
 where
     S: Service<Parsed>,
 {
-    let tracked = TrackedConnection::open(grpc.clients(), peer);
+    let tracked = grpc.worker.open(peer).tracked;
     let detected = tokio::select! {
         detected = tokio::time::timeout(HEAD_TIMEOUT, protocol::read(io)) => detected,
         () = grpc.stopping() => return Ok(()),

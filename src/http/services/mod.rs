@@ -17,15 +17,16 @@ use futures_util::future::OptionFuture;
 
 use self::{
     query::{Format, ServicesQuery},
-    view::{SharedView, View},
+    view::{SharedView, SharedViews, View},
 };
 use super::{
     caching,
     connection::await_event,
+    context::ConnectionContext,
     long_poll::{self, LongPoll, PollPermit},
     response::{self, ApiResponse},
     rest::{HttpCaller, RestError},
-    routing::{Api, path_tail},
+    routing::path_tail,
     stale,
     v3::{RpcHandlers, error::RpcError},
 };
@@ -52,10 +53,15 @@ use crate::{
 pub const SCOPE: &str = "/services";
 
 pub fn routes(config: &mut ServiceConfig) {
+    config.app_data(SharedViews::default());
     config.service(web::scope(SCOPE).default_service(web::to(handle)));
 }
 
-async fn handle(api: Api, request: HttpRequest, mut caller: HttpCaller) -> HttpResponse {
+async fn handle(
+    api: ConnectionContext,
+    request: HttpRequest,
+    mut caller: HttpCaller,
+) -> HttpResponse {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let text = "/services is read-only; register an instance by writing its key, for example \
                     with PUT /kv/services/NAME/ID?ttl=10\n";
@@ -77,7 +83,9 @@ async fn handle(api: Api, request: HttpRequest, mut caller: HttpCaller) -> HttpR
             caller.authenticate(&api, poll).await?;
             let keys = selected_keys(&api, &query);
             let caller = std::mem::take(&mut caller.context);
-            let mut request = ServicesRequest { api: Arc::clone(&api), caller, poll, query, keys };
+            let views = request.app_data().cloned().expect("`routes` has added them");
+            let mut request =
+                ServicesRequest { api: api.clone(), views, caller, poll, query, keys };
             let mut response = request.respond().await?;
             if request.query.is_serializable {
                 stale::mark_not_modified(&api, &mut response);
@@ -98,7 +106,8 @@ fn selected_keys(api: &ApiContext, query: &ServicesQuery) -> Vec<KeySpan> {
 }
 
 struct ServicesRequest {
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
+    views: SharedViews,
     caller: RequestContext,
     poll: LongPoll,
     query: ServicesQuery,
@@ -111,7 +120,7 @@ impl ServicesRequest {
         let (api, query) = (&self.api, &self.query);
         // This read has no result. It performs the same checks as any other, and waits for the read
         // index.
-        let (rpcs, keys) = (RpcHandlers::new(Arc::clone(api)), &self.keys[0]);
+        let (rpcs, keys) = (RpcHandlers::new(api.clone()), &self.keys[0]);
         // Only the leader can tell whether a client's later revision was lost in a restore.
         let known = query.known_etags.iter().filter_map(|tag| stale::split_tag(tag).1);
         let known = known.chain(query.since.map(Revision)).max().filter(|_| query.waits);
@@ -132,9 +141,9 @@ impl ServicesRequest {
     async fn respond(&mut self) -> Result<ApiResponse, RpcError> {
         self.authorize().await?;
         let (api, query) = (&self.api, &self.query);
-        let mut auth_change = query.waits.then(|| api.next_auth_change());
+        let mut auth_change = query.waits.then(|| api.polls().next_auth_change());
         let mut shared = self.shared_view()?;
-        let mut view = shared.view(false).await?;
+        let mut view = shared.view(self.api.connection(), false).await?;
         let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
         if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
             let text = "the result does not match If-Match\n";
@@ -169,13 +178,13 @@ impl ServicesRequest {
                 }
             };
             let woken = self.poll.wait(api, self.caller.max_stale.as_deref(), pin!(change)).await?;
-            auth_change = Some(api.next_auth_change());
+            auth_change = Some(api.polls().next_auth_change());
             let (is_timed_out, permitted) = (woken.is_none(), self.shared_view()?);
             view = match woken.flatten() {
                 Some(next) if Rc::ptr_eq(&shared, &permitted) && next.revision > view.revision => {
                     next
                 }
-                _ => permitted.view(false).await?,
+                _ => permitted.view(self.api.connection(), false).await?,
             };
             shared = permitted;
             let has_changed = if let Some(since) = unreached {
@@ -225,7 +234,7 @@ impl ServicesRequest {
         for keys in &self.keys {
             readable.append(&mut self.api.readable_part(&self.caller, keys)?);
         }
-        Ok(SharedView::of(&self.api, &self.query.selection, readable))
+        Ok(SharedView::of(&self.views, &self.api, &self.query.selection, readable))
     }
 
     /// Whether the keys or the drains may have changed between revision `since` and the view.
@@ -248,7 +257,10 @@ impl ServicesRequest {
         let is_relevant =
             move |key: &[u8]| is_in_spans(&readable, key) || is_in_spans(&drains, key);
 
-        Ok(JOBS.encodings.run(move || has_changes(&state, since, is_relevant)).await?)
+        Ok(JOBS
+            .encodings
+            .run(self.api.connection(), move || has_changes(&state, since, is_relevant))
+            .await?)
     }
 
     /// Whether bodies with the same tag can differ, because they contain the store's revision.
@@ -269,7 +281,7 @@ impl ServicesRequest {
             return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
         }
         if view.body.is_none() {
-            view = shared.view(true).await?;
+            view = shared.view(self.api.connection(), true).await?;
         }
         let json = view.body.take().ok_or(RpcError::TooManyRequests)?;
         trace::attach(listing.receipt(view.revision));

@@ -3,13 +3,7 @@
 //! A result is encoded once, however many requests want it. While polls wait, one task follows the
 //! keys, and wakes them only when the result differs.
 
-use std::{
-    cell::RefCell,
-    collections::BTreeMap,
-    rc::{Rc, Weak},
-    sync::Arc,
-    time::Duration,
-};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use callboard_common::services::DRAINS_NAME;
@@ -26,10 +20,10 @@ use crate::{
         activity::progress::Progress,
         feed::{ChangeFeed, FeedError},
         jobs::JOBS,
-        shared_future::{self, PendingFutures, SharedFuture},
+        shared_future::{Entry, PendingFutures, SharedFuture, SharedValues},
     },
     storage::mvcc::{auth::KeySpan, watch::Topic},
-    types::Revision,
+    types::{ConnectionId, Revision},
 };
 
 /// Results with more instances than this are encoded on the blocking pool.
@@ -37,17 +31,10 @@ const INLINE_INSTANCES_MAX: usize = 400;
 /// How long an unchanged body is kept for polls that arrive late. Waiting needs only the tag.
 const BODY_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The address of the member's context, the selection, and the bounds of the readable keys.
-type ViewKey = (usize, Selection, Vec<(Bytes, Option<Bytes>)>);
-
-thread_local! {
-    static VIEWS: RefCell<BTreeMap<Arc<ViewKey>, Weak<SharedView>>> =
-        const { RefCell::new(BTreeMap::new()) };
-    /// The next results, by the address of the `SharedView`, the tag from which they differ, and
-    /// whether the wait needs a leader.
-    static NEXT_VIEWS: PendingFutures<(usize, Rc<str>, bool), Result<View, RpcError>> =
-        const { RefCell::new(BTreeMap::new()) };
-}
+/// The selection, and the bounds of the readable keys.
+type ViewKey = Arc<(Selection, Vec<(Bytes, Option<Bytes>)>)>;
+/// The results that requests are using.
+pub type SharedViews = SharedValues<ViewKey, SharedView>;
 
 /// The result of a selection at one revision.
 #[derive(Clone)]
@@ -68,34 +55,35 @@ pub struct View {
 /// a request uses it.
 pub struct SharedView {
     api: Arc<ApiContext>,
-    key: Arc<ViewKey>,
+    key: ViewKey,
     /// The part of the selected keys that the users may read, in ascending order.
     pub readable: Arc<[KeySpan]>,
     /// Locked while a result is encoded.
     latest: Mutex<Option<View>>,
+    /// The next results, by the tag from which they differ and whether the wait needs a leader.
+    next: PendingFutures<(Rc<str>, bool), Result<View, RpcError>>,
+    _entry: Entry<ViewKey, SharedView>,
 }
 
 impl SharedView {
     /// Returns the results, creating them if no other request uses them.
     pub fn of(
+        views: &SharedViews,
         api: &Arc<ApiContext>,
         selection: &Selection,
         readable: Vec<KeySpan>,
     ) -> Rc<SharedView> {
         let bounds = readable.iter().map(|span| (span.from.clone(), span.to.clone())).collect();
-        let key = (Arc::as_ptr(api).addr(), selection.clone(), bounds);
-        VIEWS.with_borrow_mut(|views| {
-            views.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let (api, key, readable) = (Arc::clone(api), Arc::new(key), readable.into());
-                let shared = Rc::new(SharedView { api, key, readable, latest: Mutex::default() });
-                views.insert(Arc::clone(&shared.key), Rc::downgrade(&shared));
-                shared
-            })
+        let key = Arc::new((selection.clone(), bounds));
+        views.share(&key, |entry| {
+            let (api, key, readable) = (Arc::clone(api), Arc::clone(&key), readable.into());
+            let (latest, next) = Default::default();
+            Rc::new(SharedView { api, key, readable, latest, next, _entry: entry })
         })
     }
 
     /// Returns the result for the published state or a later one.
-    pub async fn view(&self, needs_body: bool) -> Result<View, RpcError> {
+    pub async fn view(&self, connection: ConnectionId, needs_body: bool) -> Result<View, RpcError> {
         let api = &self.api;
         let catalog = api.catalog.current(api.published.state.load_full()).await?;
         let (revision, changed_at) = (catalog.revision(), catalog.changed_at());
@@ -107,20 +95,20 @@ impl SharedView {
             view.unchanged.advance(revision);
             return Ok(View { revision: revision.max(view.revision), ..view.clone() });
         }
-        let instances = self.key.1.names().flat_map(|name| catalog.instances(name));
+        let instances = self.key.0.names().flat_map(|name| catalog.instances(name));
         let is_large = instances.take(INLINE_INSTANCES_MAX + 1).count() > INLINE_INSTANCES_MAX;
         let (key, readable) = (Arc::clone(&self.key), Arc::clone(&self.readable));
-        let encode = move || render(&catalog, &readable, &key.1);
+        let encode = move || render(&catalog, &readable, &key.0);
         let rendered = if is_large {
             if let Some(outdated) = &mut *latest {
                 outdated.body = None; // it could hold the memory that its successor waits for
             }
-            api.limits.events.wait_for_room(usize::MAX).await;
-            JOBS.encodings.run(encode).await?
+            api.limits.events.wait_for_room(connection, usize::MAX).await;
+            JOBS.encodings.run(connection, encode).await?
         } else {
             encode()
         };
-        let body = Some(api.limits.events.track(rendered.body.into()));
+        let body = Some(api.limits.events.track(connection, rendered.body.into()));
         let same = latest.take().filter(|view| *view.etag == *rendered.etag);
         let unchanged = same.map(|view| view.unchanged).unwrap_or_default();
         unchanged.advance(revision);
@@ -135,8 +123,7 @@ impl SharedView {
         seen: &View,
         needs_leader: bool,
     ) -> SharedFuture<Result<View, RpcError>> {
-        let key = (Rc::as_ptr(self).addr(), Rc::clone(&seen.etag), needs_leader);
-        shared_future::join(&NEXT_VIEWS, &key, || {
+        self.next.join(&(Rc::clone(&seen.etag), needs_leader), || {
             let (shared, etag, revision) = (Rc::clone(self), Rc::clone(&seen.etag), seen.revision);
             async move { shared.follow(&etag, revision, needs_leader).await }
         })
@@ -144,7 +131,7 @@ impl SharedView {
 
     /// Returns the keys on which the result depends.
     pub fn ranges(&self) -> Vec<KeyRange> {
-        let (catalog, selection) = (self.api.catalog.latest(), &self.key.1);
+        let (catalog, selection) = (self.api.catalog.latest(), &self.key.0);
         let drains = (!selection.services.is_empty()).then_some(Some(DRAINS_NAME));
         let ranges = selection.names().chain(drains).map(|name| {
             let KeySpan { from, to } = catalog.span(name);
@@ -174,7 +161,7 @@ impl SharedView {
                 () = api.gives_up(RequestKind::FailFast), if needs_leader => return Err(RpcError::NoLeader),
                 never = self.discard_bodies() => match never {},
             }
-            let view = self.view(false).await?;
+            let view = self.view(ConnectionId::MEMBER, false).await?;
             if *view.etag != *etag {
                 return Ok(view);
             }
@@ -191,12 +178,5 @@ impl SharedView {
                 view.body = None;
             }
         }
-    }
-}
-
-impl Drop for SharedView {
-    fn drop(&mut self) {
-        // The map is already gone if the thread is exiting.
-        _ = VIEWS.try_with(|views| views.borrow_mut().remove(&self.key));
     }
 }

@@ -9,11 +9,12 @@ use super::headers::{X_ETCD_INDEX, set_cluster_id};
 use crate::{
     actors::mailbox::MailboxError,
     http::{
+        context::ConnectionContext,
         json,
         response::{self, ApiResponse},
     },
     service::{
-        ApiContext, error::RequestError, limits::LimitExceeded, v2_access::V2AccessError,
+        error::RequestError, limits::LimitExceeded, v2_access::V2AccessError,
         write_permits::AdmissionError,
     },
     storage::v2_tree::{V2Code, V2StoreError},
@@ -153,7 +154,7 @@ impl V2Error {
     }
 
     /// Builds the JSON response. The index is the store's for store errors, and 0 otherwise.
-    pub fn to_response(&self, api: &ApiContext) -> ApiResponse {
+    pub fn to_response(&self, api: &ConnectionContext) -> ApiResponse {
         let (code, text, status) = self.row();
         let words;
         let (cause, index) = match self {
@@ -176,7 +177,8 @@ impl V2Error {
         body.extend_from_slice(br#","index":"#);
         json::push_u64(&mut body, index);
         body.extend_from_slice(b"}\n");
-        let mut response = response::json(status, api.limits.write_responses.track(body.into()));
+        let mut response =
+            response::json(status, api.limits.write_responses.track(api.connection(), body.into()));
         set_cluster_id(&mut response, api);
         response::set_number(&mut response, &X_ETCD_INDEX, index);
         match self {

@@ -25,9 +25,10 @@ use crate::{
         body::{BodyError, RequestBody},
         chunked::EncodedResponse,
         connection::{AwaitedEvent, needs_clean_end, stream_events},
+        context::ConnectionContext,
         path::{COMPONENTS_MAX, is_too_deep},
         response::{self, ApiResponse},
-        routing::{api_of, path_tail},
+        routing::path_tail,
     },
     metrics::V2RequestKind,
     service::{
@@ -86,8 +87,13 @@ pub fn routes(config: &mut ServiceConfig) {
     config.service(web::scope(SCOPE).default_service(web::to(handle)));
 }
 
-async fn handle(request: HttpRequest, credentials: Credentials, body: RequestBody) -> HttpResponse {
-    let api = api_of(&request);
+async fn handle(
+    api: ConnectionContext,
+    request: HttpRequest,
+    credentials: Credentials,
+    body: RequestBody,
+) -> HttpResponse {
+    let api = &api;
     let response = match Verb::from_method(request.method()) {
         None => Ok(response::method_not_allowed(Some("HEAD,GET,PUT,POST,DELETE"))),
         Some(verb) => dispatch(api, verb, &request, &credentials, body).await,
@@ -97,7 +103,7 @@ async fn handle(request: HttpRequest, credentials: Credentials, body: RequestBod
 
 /// The futures that wait are boxed, so that they do not enlarge that of a plain read.
 async fn dispatch(
-    api: &Arc<ApiContext>,
+    api: &ConnectionContext,
     verb: Verb,
     request: &HttpRequest,
     credentials: &Credentials,
@@ -140,14 +146,14 @@ async fn dispatch(
         let is_local = matches!(get, GetRequest::Read { .. });
         let confirm = if is_local { Confirm::IfPossible } else { Confirm::Always };
         let grant = credentials.authorize(api, &scope, confirm).await?;
-        Ok(get.handle(Arc::clone(api), request, scope.path, grant).await)
+        Ok(get.handle(api.clone(), request, scope.path, grant).await)
     })
     .await
 }
 
 /// Handles a PUT, POST or DELETE.
 async fn change(
-    api: &ApiContext,
+    api: &ConnectionContext,
     verb: Verb,
     request: &HttpRequest,
     credentials: &Credentials,
@@ -166,7 +172,7 @@ async fn change(
 
 /// Reads a form body. A body of any other content type is read and discarded.
 async fn form_body(
-    api: &ApiContext,
+    api: &ConnectionContext,
     request: &HttpRequest,
     body: RequestBody,
 ) -> Result<Bytes, V2Error> {
@@ -221,7 +227,7 @@ impl GetRequest {
 
     async fn handle(
         self,
-        api: Arc<ApiContext>,
+        api: ConnectionContext,
         request: &HttpRequest,
         key: Bytes,
         grant: ReadGrant,
@@ -251,7 +257,12 @@ impl GetRequest {
 
 /// Reads a node for an authorized client. The permission is rechecked because the state may have
 /// changed since authorization.
-async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGrant) -> ApiResponse {
+async fn read(
+    api: ConnectionContext,
+    key: Bytes,
+    recursive: bool,
+    grant: ReadGrant,
+) -> ApiResponse {
     {
         let state = api.published.state.load();
         if !grant.is_still_valid(&state) {
@@ -266,7 +277,12 @@ async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGran
 
 /// Reads a file or a small directory (few keys, little data). Returns `None` if the read is too
 /// expensive for this thread, or has to wait for memory.
-fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Option<ApiResponse> {
+fn read_now(
+    api: &ConnectionContext,
+    state: &State,
+    key: &[u8],
+    recursive: bool,
+) -> Option<ApiResponse> {
     const KEYS_MAX: usize = 200;
     const BYTES_MAX: usize = 1 << 20;
     let node = match read::file(state, key, recursive) {
@@ -278,20 +294,23 @@ fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Opt
     };
     let body = node.map(|node| event::node_json(node, wall_clock()));
     let len = if let Ok(EncodedResponse::Whole(bytes)) = &body { bytes.len() } else { 0 };
-    api.limits.read_responses.has_room(len).then(|| read_response(api, state.revision, body, None))
+    api.limits
+        .read_responses
+        .has_room(api.connection(), len)
+        .then(|| read_response(api, state.revision, body, None))
 }
 
 /// Reads a large directory on the blocking pool, to avoid delaying this thread's other connections.
 /// The state being read is immutable.
 async fn read_on_blocking_pool(
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     key: Bytes,
     recursive: bool,
     grant: ReadGrant,
 ) -> ApiResponse {
     /// The memory of a node in a listing, with a short name.
     const NODE_BYTES: usize = 200;
-    let (published, client) = (Arc::clone(&api), grant.budget_client());
+    let (published, client) = (Arc::clone(&api), grant.budget_client().on(api.connection()));
     let keys = KeyRange::children_of(key.strip_suffix(b"/").unwrap_or(&key));
     let nodes =
         v3::range_cost(&api.published.state.load(), &V3Range { keys, ..V3Range::default() });
@@ -314,16 +333,19 @@ async fn read_on_blocking_pool(
 }
 
 fn read_response(
-    api: &ApiContext,
+    api: &ConnectionContext,
     revision: Revision,
     body: Result<EncodedResponse, V2StoreError>,
     permit: Option<BudgetPermit>,
 ) -> ApiResponse {
     api.monitoring.v2_stats.gets.count(body.is_ok());
-    match body.map(|body| body.track(&api.limits.read_responses, permit)) {
+    match body.map(|body| body.track(&api.limits.read_responses, api.connection(), permit)) {
         Ok(body) => {
-            let mut response =
-                response::with_body(StatusCode::OK, response::JSON, body.into_body());
+            let mut response = response::with_body(
+                StatusCode::OK,
+                response::JSON,
+                body.into_body(api.connection()),
+            );
             set_indexes(&mut response, api, revision.0);
             count(api, V2RequestKind::Read, response)
         }
@@ -331,7 +353,7 @@ fn read_response(
     }
 }
 
-fn error_response(api: &ApiContext, error: &V2Error) -> ApiResponse {
+fn error_response(api: &ConnectionContext, error: &V2Error) -> ApiResponse {
     count(api, V2RequestKind::Rejected, error.to_response(api))
 }
 
@@ -387,7 +409,7 @@ fn shared_value(value: Cow<'_, [u8]>, body: &Bytes) -> Bytes {
 /// stale. If that check fails, the write is reauthorized against the latest ones and proposed
 /// again.
 async fn write(
-    api: &ApiContext,
+    api: &ConnectionContext,
     credentials: &Credentials,
     mut command: V2Command,
     (has_slash, no_value_on_success): (bool, bool),
@@ -396,7 +418,7 @@ async fn write(
     for attempt in 0..ATTEMPTS {
         let request_path = RequestPath { path: &command.path, has_slash };
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
-        let client = || credentials.budget_client(&grant);
+        let client = (|| credentials.budget_client(&grant), api.connection());
         check_depth(&command)?;
         let copied_bytes = quota::v2_copied_bytes(api, &command);
         let permit = api.admit_write(client, quota::v2_cost(&command), copied_bytes).await?;
@@ -412,13 +434,16 @@ async fn write(
         };
         if let Err(error) = &result {
             // It can hold a copy of the value, which the permit covers until it is a response.
-            api.limits.write_responses.wait_for_room(error.cause.len()).await;
+            api.limits.write_responses.wait_for_room(api.connection(), error.cause.len()).await;
         }
         drop(permit);
         let record = result?;
         let versions =
             record.changes.iter().take(1).flat_map(|it| it.before.iter().chain(&it.after));
-        api.limits.write_responses.wait_for_room(versions.map(KeyRecord::len).sum()).await;
+        api.limits
+            .write_responses
+            .wait_for_room(api.connection(), versions.map(KeyRecord::len).sum())
+            .await;
         let state = api.published.state.load();
         let request_path = RequestPath { path: &command.path, has_slash };
         let may_read = permissions::is_authorized(&state, &grant.caller, |held| {
@@ -463,7 +488,7 @@ fn event_of(record: &RevisionRecord) -> EventSelector {
 }
 
 fn write_response(
-    api: &ApiContext,
+    api: &ConnectionContext,
     record: &RevisionRecord,
     no_value_on_success: bool,
     may_read: bool,
@@ -480,7 +505,8 @@ fn write_response(
     } else {
         event::event_json(&event)
     };
-    let mut response = response::json(status, api.limits.write_responses.track(body.into()));
+    let mut response =
+        response::json(status, api.limits.write_responses.track(api.connection(), body.into()));
     set_indexes(&mut response, api, record.revision.0);
     count(api, V2RequestKind::Write, response)
 }

@@ -32,7 +32,10 @@ use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
     clock::wall_clock,
     command::KeyRange,
-    http::response::{self, ApiBody, ApiResponse, Chunk, Interrupted},
+    http::{
+        context::ConnectionContext,
+        response::{self, ApiBody, ApiResponse, Chunk, Interrupted},
+    },
     published::Unavailable,
     service::{
         ApiContext,
@@ -80,7 +83,10 @@ pub struct V2WatchRequest {
 }
 
 /// Starts a watch. The response headers are returned immediately; the body delivers the events.
-pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<ApiResponse, V2Error> {
+pub async fn watch(
+    api: &ConnectionContext,
+    request: V2WatchRequest,
+) -> Result<ApiResponse, V2Error> {
     if api.published.availability().is(Unavailable::DiskUnwritable) {
         return Err(RequestError::Unwritable.into());
     }
@@ -99,7 +105,7 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
     let interest = interest(&pattern, !request.stream);
     api.monitoring.v2_stats.watchers.fetch_add(1, Ordering::Relaxed);
     let watcher = Watcher {
-        api: Arc::clone(api),
+        api: api.clone(),
         listing: api.monitoring.activity.watchers.register(interest, since, index),
         pattern,
         grant: request.grant,
@@ -154,13 +160,13 @@ fn must_reread(index: Revision, cause: String) -> V2Error {
 /// node-etcd immediately polls again at the error's index, which is this very revision until another
 /// follows. A delay that grows with the revision's age makes it back off, and costs the clients that
 /// ask only once almost nothing.
-async fn several_keys_error(api: &ApiContext, record: &RevisionRecord) -> V2Error {
+async fn several_keys_error(api: &ConnectionContext, record: &RevisionRecord) -> V2Error {
     api.monitoring.metrics.v2_poll_rereads.inc();
     let (revision, mut index) = (record.revision, api.published.state.load().revision);
     if index == revision {
         let age = Duration::from_nanos(wall_clock().0.abs_diff(record.time.0));
         let delay = age.clamp(REREAD_DELAY_MIN, REREAD_DELAY_MAX);
-        if tokio::time::timeout(delay, api.revision_after(revision)).await.is_ok() {
+        if tokio::time::timeout(delay, api.polls().revision_after(revision)).await.is_ok() {
             index = revision.next(); // a later index would make node-etcd skip writes
         }
     }
@@ -187,7 +193,7 @@ impl From<FeedError> for Ended {
 
 /// An open watch.
 struct Watcher {
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
     /// Lists the watch in `/watchers`.
     listing: WatcherGuard,
     pattern: WatchPattern,
@@ -242,7 +248,7 @@ impl Watcher {
         mut poll: ChangePoll,
         after: Revision,
     ) -> Result<ApiBody, V2Error> {
-        let found = poll.try_next(&self.api).await;
+        let found = poll.try_next(self.api.polls()).await;
         if let Some(change) = found.map_err(|error| feed_error(&self.api, error, after))? {
             self.authorize().map_err(|_| V2Error::Unauthorized)?;
             let record = &change.shared.record;
@@ -257,7 +263,7 @@ impl Watcher {
         }
         self.listing.set_live(true);
         Ok(ApiBody::Once(Some(Box::pin(async move {
-            match poll.next(&self.api, || self.authorize()).await {
+            match poll.next(self.api.polls(), || self.authorize()).await {
                 Ok(change) => Some(Ok(self.poll_body(poll.cursor(), &change))),
                 Err(ended) => self.last_chunk(ended),
             }

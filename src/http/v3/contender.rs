@@ -4,7 +4,7 @@
 //! owner of the oldest key holds the lock or is the leader. The others wait until all keys created
 //! before theirs are deleted.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -19,6 +19,7 @@ use crate::{
         V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
     },
     service::{
+        ApiContext,
         access::{Access, Confirm, StreamAuthorization},
         caller::RequestContext,
         error::RequestError,
@@ -128,7 +129,7 @@ impl RpcHandlers {
         txn: V3Txn,
     ) -> Result<(Revision, TxnOutcome, ContenderKey, Option<ContenderGuard>), RpcError> {
         let (rpcs, caller) = (self.clone(), caller.clone());
-        let task = tokio::spawn(async move {
+        let task = actix::spawn(async move {
             let (revision, outcome) = rpcs.write_txn(&caller, txn).await?;
             let own_key = first_key(outcome.responses.first());
             let created = own_key.map_or(revision, |own_key| own_key.create_revision);
@@ -221,12 +222,12 @@ pub fn first_key(outcome: Option<&OpOutcome>) -> Option<&KeyRecord> {
 pub struct ContenderGuard {
     /// None once the wait has ended.
     contender: Option<ContenderKey>,
-    rpcs: RpcHandlers,
+    api: Arc<ApiContext>,
 }
 
 impl ContenderGuard {
     pub fn new(rpcs: &RpcHandlers, contender: ContenderKey) -> ContenderGuard {
-        ContenderGuard { contender: Some(contender), rpcs: rpcs.clone() }
+        ContenderGuard { contender: Some(contender), api: Arc::clone(&rpcs.api) }
     }
 
     /// Keeps the key.
@@ -240,31 +241,30 @@ impl Drop for ContenderGuard {
         let Some(contender) = self.contender.take() else { return };
         // Without a runtime, the process is exiting; the key is deleted when its lease expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let rpcs = self.rpcs.clone();
-        runtime.spawn(async move { rpcs.release(contender).await });
+        runtime.spawn(release(Arc::clone(&self.api), contender));
     }
 }
 
-impl RpcHandlers {
-    /// Deletes the key of a contender that has stopped waiting. After several failed attempts,
-    /// falls back to lease expiry.
-    async fn release(&self, ContenderKey { key, created }: ContenderKey) {
-        const DELAYS_MS: [u64; 5] = [0, 100, 500, 2000, 5000];
-        for delay in DELAYS_MS {
-            tokio::time::sleep(Duration::from_millis(delay)).await;
-            let op = V3Op::ReleaseContender { key: key.clone(), created };
-            match self.api.propose(Command::V3(V3Command { caller: None, op })).await {
-                Ok(_) => return,
-                // The waiter was sent to another member, where it may be using the same key.
-                Err(RequestError::Unwritable) => break,
-                Err(error) => {
-                    tracing::debug!(%error, "failed to delete the key of a canceled waiter");
-                }
+/// Deletes the key of a contender that has stopped waiting. After several failed attempts,
+/// falls back to lease expiry.
+async fn release(api: Arc<ApiContext>, ContenderKey { key, created }: ContenderKey) {
+    const DELAYS_MS: [u64; 5] = [0, 100, 500, 2000, 5000];
+    for delay in DELAYS_MS {
+        tokio::time::sleep(Duration::from_millis(delay)).await;
+        let op = V3Op::ReleaseContender { key: key.clone(), created };
+        match api.propose(Command::V3(V3Command { caller: None, op })).await {
+            Ok(_) => return,
+            // The waiter was sent to another member, where it may be using the same key.
+            Err(RequestError::Unwritable) => break,
+            Err(error) => {
+                tracing::debug!(%error, "failed to delete the key of a canceled waiter");
             }
         }
-        tracing::warn!("the key of a canceled waiter remains until its lease expires");
     }
+    tracing::warn!("the key of a canceled waiter remains until its lease expires");
+}
 
+impl RpcHandlers {
     /// Deletes a contender's key, unless it has since been recreated. Returns the revision.
     pub(super) async fn delete_contender(
         &self,

@@ -79,7 +79,10 @@ impl RpcHandlers {
         task: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, RpcError> {
         let published = Arc::clone(&self.api.published);
-        Ok(JOBS.state_scans.run(move || task(&published.state.load_full())).await?)
+        Ok(JOBS
+            .state_scans
+            .run(self.api.connection(), move || task(&published.state.load_full()))
+            .await?)
     }
 }
 

@@ -138,7 +138,7 @@ impl RpcHandlers {
         self.api.authorize_lease_list(caller)?;
         let revision = self.api.published.state.load().revision;
         let mut expiries = self.api.store.lease_expiries.send_exempt(ListLeaseExpiries)?.await?;
-        let sorted = JOBS.encodings.run(move || {
+        let sorted = JOBS.encodings.run(self.api.connection(), move || {
             expiries.sort_unstable();
             expiries.into_iter().map(|(_, LeaseId(id))| LeaseStatus { id }).collect()
         });

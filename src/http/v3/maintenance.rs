@@ -22,7 +22,6 @@ use crate::{
     http::probes::{ETCD_VERSION, alarm_name},
     service::{
         access::{Access, Confirm},
-        budget::BudgetClient,
         caller::RequestContext,
         jobs::JOBS,
         memory,
@@ -175,10 +174,8 @@ impl RpcHandlers {
         self.api.require_root(caller, Confirm::Briefly).await?;
         let authorization =
             self.api.stream_authorization(self.api.stream_user(caller)?, Access::Root);
-        let permit = JOBS
-            .snapshots
-            .try_enter(BudgetClient::connection(), 0)
-            .ok_or(RpcError::TooManyRequests)?;
+        let permit =
+            JOBS.snapshots.try_enter(self.api.connection(), 0).ok_or(RpcError::TooManyRequests)?;
         let state = self.api.published.state.load_full();
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);

@@ -1,8 +1,6 @@
 //! The RPC dispatch table, which calls RPCs by name with encoded messages. gRPC and the JSON
 //! gateway share it, so both expose every RPC.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream};
 use tokio::time::Instant;
@@ -443,21 +441,22 @@ fn encoded<M>(
 where
     M: Encode,
 {
-    let budget = Arc::clone(&rpcs.api.limits.read_responses);
+    let api = rpcs.api.clone();
     let responses = responses.inspect(move |response| {
         let _permit = &permit;
         if let (Some(audit), Err(error)) = (&audit, response) {
             audit.failed(error);
         }
     });
-    Box::pin(stream::unfold((responses, budget), move |(mut responses, budget)| async move {
+    Box::pin(stream::unfold((responses, api), move |(mut responses, api)| async move {
         let encoded = match responses.next().await? {
             Ok(response) => {
-                budget.wait_for_room(response.protobuf_len()).await;
-                Ok(budget.track(codec.encode(&response)).into())
+                let budget = &api.limits.read_responses;
+                budget.wait_for_room(api.connection(), response.protobuf_len()).await;
+                Ok(budget.track(api.connection(), codec.encode(&response)).into())
             }
             Err(error) => Err(error),
         };
-        Some((encoded, (responses, budget)))
+        Some((encoded, (responses, api)))
     }))
 }

@@ -2,16 +2,18 @@
 //!
 //! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`])
 //! and the JSON gateway both go through it; the plain HTTP API calls [`RpcHandlers`] directly. This
-//! module sends messages to actors and reads the published state; it is unaware of connections.
+//! module sends messages to actors and reads the published state. It knows of
+//! a connection only what the budgets need.
 
-use std::{pin::Pin, sync::Arc};
+use std::pin::Pin;
 
 use futures_util::Stream;
 
 use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
 use crate::{
     command::{Command, V3Command, V3Op},
-    service::{ApiContext, access::Confirm, caller::RequestContext, quota},
+    http::context::ConnectionContext,
+    service::{access::Confirm, caller::RequestContext, quota},
     storage::mvcc::Member,
     storage::{
         apply::Applied,
@@ -60,7 +62,7 @@ pub fn is_sound(request: &pb::etcdserverpb::TxnRequest, ops_max: usize) -> bool 
 /// The implementation of the RPCs. Cheap to clone.
 #[derive(Clone)]
 pub struct RpcHandlers {
-    api: Arc<ApiContext>,
+    api: ConnectionContext,
 }
 
 /// Messages from the client of a streaming RPC. The stream ends when the client half-closes.
@@ -69,8 +71,8 @@ pub type RequestStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 pub type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, RpcError>>>>;
 
 impl RpcHandlers {
-    /// Creates the RPC handlers of a member.
-    pub fn new(api: Arc<ApiContext>) -> RpcHandlers {
+    /// Creates the RPC handlers for a connection.
+    pub fn new(api: ConnectionContext) -> RpcHandlers {
         RpcHandlers { api }
     }
 
@@ -97,7 +99,8 @@ impl RpcHandlers {
         caller: &RequestContext,
         op: V3Op,
     ) -> Result<(Revision, V3Outcome), RpcError> {
-        let (client, cost) = (|| self.api.budget_client(caller), quota::v3_cost(&op));
+        let client = (|| self.api.budget_client(caller), self.api.connection());
+        let cost = quota::v3_cost(&op);
         let caller =
             self.api.confirm_denial(Confirm::Always, || self.api.authorize(caller, &op)).await?;
         let copied_bytes = quota::v3_copied_bytes(&self.api, &op);

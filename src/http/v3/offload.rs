@@ -13,9 +13,15 @@ use super::{
     },
 };
 use crate::{
-    http::chunked::{EncodedResponse, WHOLE_BYTES_MAX},
+    http::{
+        chunked::{EncodedResponse, WHOLE_BYTES_MAX},
+        context::ConnectionContext,
+    },
     service::{
-        ApiContext, access::Confirm, budget::BudgetPermit, caller::RequestContext, jobs::JOBS,
+        access::Confirm,
+        budget::{BudgetPermit, Holder},
+        caller::RequestContext,
+        jobs::JOBS,
     },
     storage::{mvcc::State, v3::V3Error},
 };
@@ -80,7 +86,7 @@ impl RpcHandlers {
         // The encoding may take twice as much, but that would never fit in the budget's reserve.
         let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX / 2);
         let mut permit =
-            self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
+            self.api.limits.large_reads.enter(holder(&self.api, caller), bytes).await?;
         permit.finish(bytes);
         Ok(permit)
     }
@@ -110,7 +116,7 @@ impl RpcHandlers {
         Box::pin(async move {
             let bytes = work.saturating_mul(size_of::<KeyValue>());
             let permit =
-                self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
+                self.api.limits.large_reads.enter(holder(&self.api, caller), bytes).await?;
             // A waiting read holds no state, which would keep compacted versions in memory.
             let (granted, state) = (authorize(&query)?, self.state()?);
             let (message, permit) = permit.run(move || read(&state, &query, &granted)).await?;
@@ -120,38 +126,46 @@ impl RpcHandlers {
     }
 }
 
+fn holder(api: &ConnectionContext, caller: &RequestContext) -> Holder {
+    api.budget_client(caller).on(api.connection())
+}
+
 /// Waits for memory and encodes a response. That of a write is never rejected, because the client
 /// must know that it was applied.
 pub async fn encode(
-    api: &ApiContext,
+    api: &ConnectionContext,
     caller: &RequestContext,
     codec: &'static dyn Codec,
     WithPermit { message, permit }: WithPermit<Box<dyn Encode>>,
     only_read: bool,
 ) -> Result<EncodedResponse, RpcError> {
-    let limits = &api.limits;
+    let (limits, connection) = (&api.limits, api.connection());
     let budget = if only_read { &*limits.read_responses } else { &limits.write_responses };
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
         if permit.is_none() {
-            budget.wait_for_room(len).await;
+            budget.wait_for_room(connection, len).await;
         }
-        return Ok(EncodedResponse::from(codec.encode(&*message)).track(budget, permit));
+        return Ok(EncodedResponse::from(codec.encode(&*message)).track(budget, connection, permit));
     }
     let encode = move || encode_long(codec, message);
     Box::pin(async move {
         let permit = match permit {
             Some(permit) => permit,
-            None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
+            None if only_read => limits.large_reads.enter(holder(api, caller), 0).await?,
             None => {
-                budget.wait_for_room(WHOLE_BYTES_MAX).await;
-                let _encoding = budget.hold(WHOLE_BYTES_MAX);
-                return Ok(JOBS.encodings.run(encode).await?.track(budget, None));
+                budget.wait_for_room(connection, WHOLE_BYTES_MAX).await;
+                let _encoding = budget.hold(connection, WHOLE_BYTES_MAX);
+                return Ok(JOBS
+                    .encodings
+                    .run(connection, encode)
+                    .await?
+                    .track(budget, connection, None));
             }
         };
         let (encoded, permit) = permit.run(encode).await?;
-        Ok(encoded.track(budget, Some(permit)))
+        Ok(encoded.track(budget, connection, Some(permit)))
     })
     .await
 }

@@ -6,7 +6,10 @@ use std::{
     hash::{DefaultHasher, Hash as _},
     net::SocketAddr,
     rc::Rc,
-    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::Context,
 };
 
@@ -17,6 +20,7 @@ use super::{
     clients::{ClientCounters, ClientKey, ClientTable},
     progress::Receipt,
 };
+use crate::types::ConnectionId;
 
 /// Longer agents and forwarded addresses are truncated.
 const HEADER_BYTES_MAX: usize = 128;
@@ -44,6 +48,7 @@ impl TrackedClient {
 /// An open client connection.
 #[derive(Debug)]
 pub struct TrackedConnection {
+    pub id: ConnectionId,
     table: Arc<ClientTable>,
     /// The source address. `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
@@ -103,10 +108,12 @@ impl TrackedConnection {
 
     /// Counts a new connection.
     pub fn open(table: &Arc<ClientTable>, remote: Option<SocketAddr>) -> Rc<TrackedConnection> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(ConnectionId::MEMBER.0 + 1);
         let key = ClientKey { address: remote.map(|remote| remote.ip()), ..ClientKey::default() };
         let client = TrackedClient::new(table, key);
         client.counters.connections.fetch_add(1, Relaxed);
         Rc::new(TrackedConnection {
+            id: ConnectionId(NEXT_ID.fetch_add(1, Relaxed)),
             window_bytes: Cell::new(None),
             waiting_bytes: Cell::new(0),
             transport: AtomicWaker::new(),

@@ -12,7 +12,6 @@ mod batch;
 mod cursor;
 mod poll;
 mod quiet_spans;
-mod signals;
 mod subscription;
 
 use std::sync::Arc;
@@ -21,7 +20,7 @@ use self::subscription::{LiveChanges, delay_if_busy};
 pub use self::{
     batch::{Batch, BatchSize, EncodedBatch},
     cursor::{Backlog, Cursor, FeedError, RECORDS_MAX},
-    poll::{ChangePoll, PolledChange},
+    poll::{ChangePoll, PolledChange, SharedPolls},
     subscription::Subscription,
 };
 use super::ApiContext;

@@ -4,7 +4,6 @@
 use std::{
     cell::{OnceCell, RefCell},
     collections::BTreeMap,
-    ptr,
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -31,7 +30,7 @@ use crate::{
     service::{
         ApiContext,
         error::RequestError,
-        shared_future::{self, Entry, PendingFutures, SharedFuture, SharedValues},
+        shared_future::{Entry, PendingFutures, SharedFuture, SharedValues},
     },
     storage::mvcc::watch::{SharedRecord, Topic},
     types::Revision,
@@ -52,35 +51,60 @@ pub struct PolledChange {
     _entry: Option<Entry<ChangeKey, PolledChange>>,
 }
 
-/// The address of the member's context, the revision and the topic.
-type ChangeKey = (usize, Revision, Topic);
+type ChangeKey = (Revision, Topic);
 
 impl PolledChange {
     fn new(shared: Arc<SharedRecord>, entry: Option<Entry<ChangeKey, Self>>) -> Rc<Self> {
         let (bodies, batches, batch_encoded) = Default::default();
         Rc::new(PolledChange { shared, bodies, batches, batch_encoded, _entry: entry })
     }
-
-    /// Returns a change from the history, which the polls that are equally far behind share.
-    fn replayed(api: &ApiContext, topic: &Topic, shared: Arc<SharedRecord>) -> Rc<Self> {
-        if matches!(topic, Topic::Path(_)) {
-            return PolledChange::new(shared, None); // its events depend on the poll's mode
-        }
-        let key = (ptr::from_ref(api).addr(), shared.record.revision, topic.clone());
-        shared_future::share(&REPLAYED, &key, |entry| PolledChange::new(shared, Some(entry)))
-    }
 }
 
 /// The result of a subscription. After `None`, the polls read the history.
 type Wakeup = Result<Option<Rc<PolledChange>>, FeedError>;
 
-thread_local! {
-    /// What the polls have found in the history. A worker thread serves only one member.
-    static QUIET_SPANS: RefCell<QuietSpans> = RefCell::default();
-    /// The subscriptions, by the address of the member's context, the topic and `needs_leader`.
-    static SUBSCRIPTIONS: PendingFutures<(usize, Topic, bool), Wakeup> =
-        const { RefCell::new(BTreeMap::new()) };
-    static REPLAYED: SharedValues<ChangeKey, PolledChange> = const { RefCell::new(BTreeMap::new()) };
+/// What the polls of one worker thread share, so that Store does not wake every one of them.
+pub struct SharedPolls {
+    pub api: Arc<ApiContext>,
+    /// What the polls have found in the history.
+    quiet_spans: RefCell<QuietSpans>,
+    /// The subscriptions, by the topic and `needs_leader`.
+    subscriptions: PendingFutures<(Topic, bool), Wakeup>,
+    replayed: SharedValues<ChangeKey, PolledChange>,
+    auth_changes: PendingFutures<(), ()>,
+    revisions: PendingFutures<Revision, ()>,
+}
+
+impl SharedPolls {
+    pub fn new(api: Arc<ApiContext>) -> SharedPolls {
+        let (quiet_spans, subscriptions, replayed, auth_changes, revisions) = Default::default();
+        SharedPolls { api, quiet_spans, subscriptions, replayed, auth_changes, revisions }
+    }
+
+    /// Completes when users or roles change after this call, and possibly earlier.
+    pub fn next_auth_change(&self) -> SharedFuture<()> {
+        self.auth_changes.join(&(), || {
+            let mut stamps = self.api.published.auth_stamp.subscribe();
+            async move { _ = stamps.changed().await }
+        })
+    }
+
+    /// Completes once a later revision is published.
+    pub fn revision_after(&self, revision: Revision) -> SharedFuture<()> {
+        self.revisions.join(&revision, || {
+            let mut revisions = self.api.published.revision.subscribe();
+            async move { _ = revisions.wait_for(|published| *published > revision).await }
+        })
+    }
+
+    /// Returns a change from the history, which the polls that are equally far behind share.
+    fn replayed(&self, topic: &Topic, shared: Arc<SharedRecord>) -> Rc<PolledChange> {
+        if matches!(topic, Topic::Path(_)) {
+            return PolledChange::new(shared, None); // its events depend on the poll's mode
+        }
+        let key = (shared.record.revision, topic.clone());
+        self.replayed.share(&key, |entry| PolledChange::new(shared, Some(entry)))
+    }
 }
 
 /// One poll's wait for a change.
@@ -113,12 +137,12 @@ impl ChangePoll {
     }
 
     /// Returns the change if it has been published. Cancel safe.
-    pub async fn try_next(&mut self, api: &ApiContext) -> Wakeup {
-        let cursor = &mut self.cursor;
+    pub async fn try_next(&mut self, polls: &SharedPolls) -> Wakeup {
+        let (api, cursor) = (&polls.api, &mut self.cursor);
         let start = cursor.after;
         // Whether a poll fails after a compaction must not depend on other polls.
         if start < cursor.started && start >= api.published.state.load().compacted {
-            cursor.after = QUIET_SPANS.with_borrow(|spans| spans.skip(&cursor.topic, start));
+            cursor.after = polls.quiet_spans.borrow().skip(&cursor.topic, start);
         }
         let change = cursor.read(api).await?;
         if let Some(change) = &change {
@@ -127,9 +151,9 @@ impl ChangePoll {
         }
         // Later revisions were read as live ones, which have fewer events than in a replay.
         let replayed = start..cursor.after.min(cursor.started);
-        QUIET_SPANS.with_borrow_mut(|spans| spans.record(&cursor.topic, replayed));
+        polls.quiet_spans.borrow_mut().record(&cursor.topic, replayed);
         let Some(change) = change else { return Ok(None) };
-        let change = PolledChange::replayed(api, &cursor.topic, change);
+        let change = polls.replayed(&cursor.topic, change);
         Box::pin(pacing::wait_for_slice()).await; // boxing keeps waiting futures small
         Ok(Some(change))
     }
@@ -138,10 +162,10 @@ impl ChangePoll {
     /// the member stops or cannot write. Cancel safe.
     pub async fn next<E: From<FeedError>>(
         &mut self,
-        api: &Arc<ApiContext>,
+        polls: &SharedPolls,
         authorize: impl Fn() -> Result<(), E>,
     ) -> Result<Rc<PolledChange>, E> {
-        let mut auth_change = api.next_auth_change();
+        let mut auth_change = polls.next_auth_change();
         loop {
             let change = if let Some(subscription) = &mut self.subscription {
                 let wakeup = tokio::select! {
@@ -149,7 +173,7 @@ impl ChangePoll {
                     wakeup = subscription => wakeup,
                     // It stays subscribed, because the history since the cursor may be gone.
                     () = &mut auth_change => {
-                        auth_change = api.next_auth_change();
+                        auth_change = polls.next_auth_change();
                         authorize()?;
                         continue;
                     }
@@ -159,8 +183,8 @@ impl ChangePoll {
                 let change = delay_if_busy(wakeup).await?;
                 change.filter(|change| change.shared.record.revision > self.cursor.after)
             } else {
-                let change = self.try_next(api).await?;
-                self.subscription = change.is_none().then(|| self.subscribe(api));
+                let change = self.try_next(polls).await?;
+                self.subscription = change.is_none().then(|| self.subscribe(polls));
                 change
             };
             authorize()?;
@@ -170,12 +194,12 @@ impl ChangePoll {
         }
     }
 
-    fn subscribe(&self, api: &Arc<ApiContext>) -> SharedFuture<Wakeup> {
-        let key = (Arc::as_ptr(api).addr(), self.cursor.topic.clone(), self.needs_leader);
-        shared_future::join(&SUBSCRIPTIONS, &key, || {
+    fn subscribe(&self, polls: &SharedPolls) -> SharedFuture<Wakeup> {
+        let (api, key) = (&polls.api, (self.cursor.topic.clone(), self.needs_leader));
+        polls.subscriptions.join(&key, || {
             // No poll that joins later is at an earlier revision.
             let after = self.cursor.after.min(api.published.state.load().revision);
-            let (api, (_, topic, needs_leader)) = (Arc::clone(api), key.clone());
+            let (api, (topic, needs_leader)) = (Arc::clone(api), key.clone());
             async move {
                 let change = async {
                     let live = LiveChanges::try_start(&api, topic, after, Demand::First).await?;

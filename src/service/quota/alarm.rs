@@ -17,6 +17,7 @@ use crate::{
     published::Unavailable,
     service::{ApiContext, activity::usage, capacity::MemoryUsage, jobs::JOBS},
     storage::mvcc::State,
+    types::ConnectionId,
 };
 
 /// How often usage is checked.
@@ -254,7 +255,9 @@ pub async fn guard(api: Arc<ApiContext>) {
 
 /// Returns the prefix that uses most of the quota, and the size of its keys, values and history.
 async fn largest_prefix(state: Arc<State>) -> Option<(String, u64)> {
-    let largest = JOBS.report_scans.run(move || usage::largest_prefix(&state, wall_clock()));
+    let largest = JOBS
+        .report_scans
+        .run(ConnectionId::MEMBER, move || usage::largest_prefix(&state, wall_clock()));
     largest.await.ok()?.map(|it| (it.prefix, it.bytes + it.history_bytes))
 }
 

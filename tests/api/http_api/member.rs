@@ -34,8 +34,10 @@ use callboard::{
     config::{Config, MemoryTable},
     freshness::{Freshness, FreshnessState},
     http::{
+        context::WorkerContext,
         grpc::methods::Method,
         server::{BoundListener, HttpServer, Shutdown, Start},
+        v3::RpcHandlers,
     },
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
@@ -332,6 +334,11 @@ impl Member {
     pub async fn propose(&self, command: Command) {
         let reply = self.api.raft_node.propose.send(Propose(command)).expect("a free permit");
         reply.await.expect("a reply").expect("the command is applied");
+    }
+
+    /// Returns the RPCs of a new connection.
+    pub fn rpcs(&self) -> RpcHandlers {
+        RpcHandlers::new(WorkerContext::new(Arc::clone(&self.api)).open(None))
     }
 
     pub async fn shut_down(&self) {

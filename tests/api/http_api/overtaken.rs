@@ -22,7 +22,7 @@ fn command(op: V3Op) -> Command {
 /// Adds the user `root`. Returns the command that enables authentication, which revokes all
 /// permissions of clients without credentials.
 pub async fn prepare_revocation(member: &Member) -> Command {
-    let (rpcs, caller) = (RpcHandlers::new(member.api.clone()), RequestContext::default());
+    let (rpcs, caller) = (member.rpcs(), RequestContext::default());
     let (name, password) = ("root".to_owned(), "pw-root".to_owned());
     let user = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };
     rpcs.user_add(&caller, user).await.unwrap();

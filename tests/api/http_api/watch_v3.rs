@@ -71,7 +71,7 @@ impl Client {
         member: &Member,
         watch: impl FnOnce(&RpcHandlers, RequestStream<WatchRequest>) -> ResponseStream<WatchResponse>,
     ) -> Client {
-        let rpcs = RpcHandlers::new(member.api.clone());
+        let rpcs = member.rpcs();
         let (requests, receiver) = mpsc::unbounded_channel();
         let receiver = futures_util::stream::unfold(receiver, async |mut receiver| {
             let request: WatchRequest = receiver.recv().await?;

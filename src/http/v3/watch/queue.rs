@@ -106,10 +106,11 @@ impl ResponseSender {
 
     /// Waits until `--max-response-bytes` allows a response of `len` bytes.
     pub async fn wait_for_memory(&self, len: usize) {
-        if !self.0.borrow().budget().has_room(len) {
+        let connection = self.0.borrow().connection;
+        if !self.0.borrow().budget().has_room(connection, len) {
             trace::set_blocked();
             let budget = Arc::clone(self.0.borrow().budget());
-            budget.wait_for_room(len).await;
+            budget.wait_for_room(connection, len).await;
         }
     }
 
@@ -184,6 +185,7 @@ mod tests {
     use crate::{
         http::v3::{codec::FrameHead, error::RpcError},
         service::responses::SHORT_BYTES,
+        types::ConnectionId,
     };
 
     /// Creates a buffer in which every response has the maximum length that still counts as short.
@@ -191,7 +193,8 @@ mod tests {
         let encode = |response: &WatchResponse, _: Option<&RpcError>| {
             Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]))
         };
-        ResponseBuffer::new(Box::new(encode), None, Arc::default()).batching(frame_head)
+        ResponseBuffer::new(Box::new(encode), None, Arc::default(), ConnectionId::MEMBER)
+            .batching(frame_head)
     }
 
     fn response(watch_id: i64) -> WatchResponse {

@@ -20,6 +20,7 @@ use crate::{
         activity::progress::Receipt,
         responses::{ResponseBudget, SHORT_BYTES},
     },
+    types::ConnectionId,
 };
 
 /// Maximum size of a batch of small responses: the payload of one HTTP/2 frame.
@@ -41,6 +42,7 @@ pub struct ResponseBuffer {
     /// Set if responses are Protobuf messages that can be batched.
     frame_head: Option<FrameHead>,
     budget: Arc<ResponseBudget>,
+    pub connection: ConnectionId,
     /// Complete items, in order.
     closed: VecDeque<EncodedMessages>,
     /// The encoded part of the current batch.
@@ -64,12 +66,14 @@ impl ResponseBuffer {
         encode: EncodeResponse,
         codec: Option<&'static dyn Codec>,
         budget: Arc<ResponseBudget>,
+        connection: ConnectionId,
     ) -> ResponseBuffer {
         ResponseBuffer {
             encode,
             codec,
             frame_head: codec.and_then(Codec::frame_head),
             budget,
+            connection,
             closed: VecDeque::new(),
             open: BytesMut::new(),
             run: None,
@@ -138,7 +142,7 @@ impl ResponseBuffer {
             && events.len() > SHORT_BYTES
         {
             // Several watches may share these events, so avoid copying them for each.
-            let events = self.budget.track_shared(events.clone());
+            let events = self.budget.track_shared(self.connection, events.clone());
             let mut head = BytesMut::new();
             put_head(&mut head, len);
             changes.write_head(&mut head);
@@ -255,7 +259,7 @@ impl ResponseBuffer {
 
     /// Adds a separate item in which this many responses start.
     fn push_alone(&mut self, bytes: Bytes, messages: usize) {
-        let bytes = self.budget.track_shared(bytes);
+        let bytes = self.budget.track_shared(self.connection, bytes);
         self.close();
         self.closed.push_back(EncodedMessages { bytes, messages, is_last: false });
     }
