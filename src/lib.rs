@@ -14,6 +14,7 @@ pub mod config;
 pub mod freshness;
 pub mod http;
 pub mod identity;
+pub mod memory;
 pub mod metrics;
 mod net;
 mod node;

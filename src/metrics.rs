@@ -7,7 +7,6 @@
 mod adder;
 mod healing;
 mod http_requests;
-mod load_guard;
 mod mailbox;
 mod memory;
 mod page;
@@ -37,9 +36,7 @@ use self::{
 pub use self::{
     healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
     http_requests::V2RequestKind,
-    load_guard::{InsufficientMemory, LoadGuard},
     mailbox::{MailboxMetrics, PeakDepth},
-    memory::{fatal_limit, memory_limit, return_freed_memory, set_memory_limit},
     page::{Kind, Page},
     process::ProcessCollector,
 };
@@ -252,9 +249,7 @@ impl CompactionMetrics {
 impl Metrics {
     /// Creates all metrics.
     pub fn new() -> Arc<Metrics> {
-        let metrics = Metrics::register(&Adder::default());
-        metrics.memory.limit.set(memory_limit().unwrap_or(0) as i64);
-        Arc::new(metrics)
+        Arc::new(Metrics::register(&Adder::default()))
     }
 
     /// Records a WAL write, which included an fdatasync if `synced` is set.

@@ -210,6 +210,7 @@ async fn serve(
 
     let dialer = config.peer_tls.dialer()?;
     let metrics = Metrics::new();
+    metrics.memory.limit.set(crate::memory::memory_limit().unwrap_or(0) as i64);
     for (source, name) in &sources.0 {
         metrics.config_sources.with_label_values(&[source, name.as_str()]).set(1);
     }

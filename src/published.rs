@@ -20,12 +20,12 @@ pub use self::{
     disk::DiskStatus,
     freshness::FreshnessStatus,
     history::HistoryStatus,
-    memory::MemoryStatus,
     orphans::{Orphan, OrphanStatus},
     sessions::{Sessions, TokenSession},
 };
 
 use crate::{
+    memory::MemoryStatus,
     storage::{mvcc::State, roster::Roster},
     types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos, Version},
     wire::introduction::Acquaintances,
@@ -36,9 +36,7 @@ mod catalog;
 mod disk;
 mod freshness;
 mod history;
-pub mod memory;
 mod orphans;
-mod send_allowance;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.

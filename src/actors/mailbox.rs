@@ -33,7 +33,10 @@ use std::{
 use actix::dev::Recipient;
 use wake_batch::WakeQueue;
 
-use crate::metrics::{MailboxMetrics, PeakDepth};
+use crate::{
+    memory::{QueueLimit, QueueSlot},
+    metrics::{MailboxMetrics, PeakDepth},
+};
 
 pub trait ActorRequest: Send + 'static {
     type Response: Send + 'static;
@@ -184,6 +187,12 @@ impl MailboxLimiter {
         };
         self.peak.record(depth + 1);
         Some(MailboxPermit { limiter: Arc::clone(self), bytes, is_exempt: false, since: now() })
+    }
+}
+
+impl QueueLimit for Arc<MailboxLimiter> {
+    fn try_enter(&self, bytes: usize) -> Option<QueueSlot> {
+        Some(Box::new(self.try_acquire_bytes(bytes).ok()?))
     }
 }
 

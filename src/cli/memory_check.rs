@@ -6,7 +6,7 @@ use callboard_common::capacity::{capacity, memory_for};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use crate::{
-    metrics::{LoadGuard, fatal_limit},
+    memory::{LoadGuard, fatal_limit},
     storage::mvcc::{State, record::KeyRecord},
     telemetry,
 };

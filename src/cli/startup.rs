@@ -145,7 +145,7 @@ pub(super) fn with_logging<E: Display>(
     };
     panics::log_and_abort();
     if let Some(bytes) = config.memory_limit {
-        crate::metrics::set_memory_limit(bytes as u64);
+        crate::memory::set_memory_limit(bytes as u64);
     }
     for notice in &notices {
         tracing::warn!("{notice}");

@@ -16,13 +16,15 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::ConnectionContext;
-use crate::service::{
-    activity::{
-        clients::Counter,
-        trace::{self, Stage},
+use crate::{
+    memory::{BUFFERED_BODY_BYTES, BodyPermit, SMALL_WRITE_BYTES},
+    service::{
+        activity::{
+            clients::Counter,
+            trace::{self, Stage},
+        },
+        error::RequestError,
     },
-    error::RequestError,
-    write_permits::{BUFFERED_BODY_BYTES, BodyPermit, SMALL_WRITE_BYTES},
 };
 
 /// How long a client may take to send a body.

@@ -10,11 +10,8 @@ use tokio::runtime::Handle;
 
 use super::response::ApiBody;
 use crate::{
-    service::{
-        budget::{BudgetPermit, attach},
-        jobs::JOBS,
-        responses::ResponseBudget,
-    },
+    memory::{BudgetPermit, ResponseBudget, attach},
+    service::jobs::JOBS,
     types::ConnectionId,
 };
 

@@ -37,7 +37,6 @@ pub(crate) mod scrape;
 pub mod server;
 pub(crate) mod services;
 mod stale;
-pub mod stall;
 pub(crate) mod startup;
 mod ui;
 pub mod v2;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 
 use super::json;
-use crate::service::responses::SHORT_BYTES;
+use crate::memory::SHORT_BYTES;
 
 /// An HTTP API response.
 pub type ApiResponse = HttpResponse<ApiBody>;

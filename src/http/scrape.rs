@@ -311,7 +311,7 @@ fn limits(page: &mut Page, api: &ApiContext) {
     let help = "Requests in flight, by class.";
     let mut family = page.family(Gauge, "callboard_requests_under_way", help);
     family.by("class", classes.map(|(class, limiter)| (class, limiter.used() as u64)));
-    family.sample(&[("class", "large")], limits.large_reads.running() as u64);
+    family.sample(&[("class", "large")], api.budgets.large_reads.running() as u64);
     let help = "Requests rejected because of the limit of their class.";
     let mut family = page.family(Counter, "callboard_requests_refused_total", help);
     family.by("class", classes.map(|(class, limiter)| (class, limiter.rejected())));
@@ -320,7 +320,7 @@ fn limits(page: &mut Page, api: &ApiContext) {
     let (help, is_set) =
         ("Whether v2-poll-first-event-only is set.", limits.is_v2_poll_first_event_only());
     page.gauge("callboard_v2_poll_first_event_only", help, is_set.into());
-    let waiting = limits.response_bytes() as u64;
+    let waiting = api.budgets.response_bytes() as u64;
     page.gauge(
         "callboard_response_bytes",
         "Bytes of large responses that clients have not read yet.",

@@ -17,7 +17,7 @@ use prometheus::IntGauge;
 use tokio::{runtime::Handle, time::sleep};
 
 use crate::{
-    metrics::memory_limit,
+    memory::memory_limit,
     published::PublishedState,
     storage::{
         backup::{BackupError, BackupTarget, FileName, Listing, scan::verify_by_streaming},

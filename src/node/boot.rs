@@ -14,7 +14,7 @@ use super::{
 use crate::{
     command::PasswordHash,
     config::Config,
-    metrics::LoadGuard,
+    memory::LoadGuard,
     published::MemberIdentity,
     startup::InitialMembership,
     storage::{

@@ -45,6 +45,7 @@ async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>)
         }
     }
     api.limits.reconfigure(config);
+    api.budgets.configure(config.max_requests_large, config.max_response_bytes);
     if has_changed(["max-connections", "max-connections-per-address"]) {
         let (max, per_address) = (config.max_connections, config.max_connections_per_address);
         _ = server.send(SetConnectionLimits { max, per_address }).await; // fails during shutdown

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     actors::{
         lease_keeper::actor::LeaseKeeper,
-        mailbox::{Mailbox, ReplySender},
+        mailbox::{Mailbox, MailboxLimiter, ReplySender},
         raft_node::{Stop, StopAccepting, TransferLeadership},
         snapshotter::SnapshotterCommand,
         wal_writer::Control,
@@ -29,7 +29,8 @@ use crate::{
     audit_log::AuditLog,
     config::{Config, MetricsDetail},
     http::grpc::methods::Method,
-    metrics::{Metrics, fatal_limit},
+    memory::{Budgets, fatal_limit},
+    metrics::Metrics,
     published::{PublishedState, SharedCatalog},
     service::{self, ApiContext, Monitoring, rpc_metrics::GrpcMetrics},
     storage::v2_tree::stats::V2Stats,
@@ -157,12 +158,16 @@ impl MemberRuntime {
         peer_dialer: Arc<Dialer>,
     ) -> ApiContext {
         let memory = drivers::memory_table(config);
-        let limits = service::limits::Limits::new(config, memory);
+        let limits = service::limits::Limits::new(config);
+        let queued_reads = MailboxLimiter::new("large-reads", config.mailbox_large_reads);
+        let budgets = Budgets::new(&self.published.memory, memory, Arc::clone(&queued_reads));
+        budgets.configure(config.max_requests_large, config.max_response_bytes);
         self.metrics.register_mailbox(Arc::clone(&limits.watch_mailbox));
-        self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
+        self.metrics.register_mailbox(queued_reads);
         ApiContext {
             raft_node: self.actors.raft_node_handle(),
             limits,
+            budgets,
             page_cache: Arc::default(),
             history_index: Arc::new(service::history_index::HistoryIndex::new(
                 memory.history_index,

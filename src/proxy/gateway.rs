@@ -23,15 +23,13 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::paced_reader::{PacedReader, connect, narrow_receive_buffer};
 use crate::{
-    http::{
-        server::{files_max, fit_connections, paced_socket::PacedSocket},
-        stall::StallTimer,
+    http::server::{files_max, fit_connections},
+    memory::{
+        MemoryStatus, PacedSocket, StallTimer, monitor_proxy,
+        paced_reader::{PacedReader, connect, narrow_receive_buffer},
     },
     net::bind,
-    published::MemoryStatus,
-    service::memory::guard_proxy,
     tls::{Destination, Dialer, FileSetting, MaybeTlsStream, TlsConfig, TlsError},
 };
 
@@ -214,7 +212,7 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
     let permits = Arc::new(Semaphore::new(connections_max));
     let accepted = Arc::new(AtomicUsize::new(0));
     let memory = Arc::<MemoryStatus>::default();
-    actix::spawn(guard_proxy(Arc::clone(&memory)));
+    actix::spawn(monitor_proxy(Arc::clone(&memory)));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {

@@ -18,7 +18,6 @@ pub mod gateway;
 mod headers;
 mod local;
 mod metrics;
-mod paced_reader;
 mod pool;
 pub mod refresh;
 pub mod server;
@@ -33,7 +32,7 @@ use tokio::sync::Semaphore;
 use crate::{
     config::Config,
     http::cors::Cors,
-    published::memory::MemoryStatus,
+    memory::MemoryStatus,
     service::shutdown::ShutdownSignal,
     tls::{Dialer, TlsError},
 };

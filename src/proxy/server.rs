@@ -38,7 +38,6 @@ use super::{
 use crate::{
     clock::unix_seconds,
     config::{Config, ProxyMode, Url},
-    http::stall::StallTimer,
     http::{
         body::{self, BodyError},
         connection::{ConnectionState, NO_EVENT, end_with_connection, needs_clean_end},
@@ -48,12 +47,12 @@ use crate::{
         server::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
             files_max, fit_connections,
-            paced_socket::PacedSocket,
             rejections::Rejections,
             stream::ClientStream,
         },
         v2,
     },
+    memory::{PacedSocket, StallTimer},
     net::{BoundSocket, bind_all},
     tls::{
         CertificateReloader, Dialer, PortCertificates, TlsError, port_certificates, warn_of_expiry,
@@ -110,7 +109,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("listening for signals"))?;
     let hangup = signal(SignalKind::hangup()).map_err(system("listening for signals"))?;
     let proxy = Proxy::new(config)?;
-    actix::spawn(crate::service::memory::guard_proxy(Arc::clone(&proxy.memory)));
+    actix::spawn(crate::memory::monitor_proxy(Arc::clone(&proxy.memory)));
     let port = certificates(config)?;
     let mut reloaders: Vec<Arc<dyn CertificateReloader>> =
         vec![Arc::<Dialer>::clone(&proxy.endpoints_tls), Arc::<Dialer>::clone(&proxy.peers_tls)];

@@ -26,14 +26,15 @@ use hyper::{
 };
 use tokio::time::Sleep;
 
-use super::{
-    Proxy,
-    director::Endpoint,
-    paced_reader::{PacedReader, connect, narrow_receive_buffer},
-    pool::UpstreamConnection,
-    waiting,
+use super::{Proxy, director::Endpoint, pool::UpstreamConnection, waiting};
+use crate::{
+    config,
+    memory::{
+        MemoryStatus,
+        paced_reader::{PacedReader, connect, narrow_receive_buffer},
+    },
+    tls::Dialer,
 };
-use crate::{config, published::memory::MemoryStatus, tls::Dialer};
 
 /// Idle time before the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     command::{AuthInfo, KeyRange, V3Op, V3Txn},
-    service::budget::BudgetClient,
+    memory::BudgetClient,
     storage::{
         mvcc::{
             State,

@@ -5,10 +5,8 @@ use std::fmt;
 use callboard_common::{capacity::capacity, sizes::format_size};
 
 use crate::{
-    published::{
-        PublishedState,
-        memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
-    },
+    memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
+    published::PublishedState,
     storage::mvcc::State,
     types::MemberId,
 };

@@ -2,6 +2,7 @@
 
 use crate::{
     actors::{mailbox::MailboxError, proposal::ProposeError, raft_node::ReadError},
+    memory::QueueFull,
     service::limits::LimitExceeded,
     types::Version,
 };
@@ -73,6 +74,12 @@ impl TimeoutCause {
 
 impl From<LimitExceeded> for RequestError {
     fn from(_: LimitExceeded) -> RequestError {
+        RequestError::LimitExceeded
+    }
+}
+
+impl From<QueueFull> for RequestError {
+    fn from(_: QueueFull) -> RequestError {
         RequestError::LimitExceeded
     }
 }

@@ -3,30 +3,35 @@
 
 use std::sync::{Arc, LazyLock};
 
-use super::budget::Budget;
-use crate::actors::mailbox::MailboxLimiter;
+use tokio::sync::oneshot;
+
+use super::{activity::trace::Stage, error::RequestError};
+use crate::{
+    actors::mailbox::MailboxLimiter,
+    memory::{Budget, BudgetPermit, Holder},
+};
 
 /// One budget for each kind of job, so that no kind waits for another, or for large reads.
 pub struct Jobs {
     /// Encoding and sorting long responses.
-    pub encodings: Arc<Budget>,
+    pub encodings: JobQueue,
     /// Passes over the whole state, such as hashes.
-    pub state_scans: Arc<Budget>,
+    pub state_scans: JobQueue,
     /// Snapshots for clients, each of which keeps an old state in memory.
-    pub snapshots: Arc<Budget>,
+    pub snapshots: JobQueue,
     /// Requests for reports, each of which holds the parts of all members.
-    pub reports: Arc<Budget>,
+    pub reports: JobQueue,
     /// The work for those reports.
-    pub report_scans: Arc<Budget>,
-    pub password_hashes: Arc<Budget>,
+    pub report_scans: JobQueue,
+    pub password_hashes: JobQueue,
 }
 
 /// Like the cores, these budgets belong to the process.
 pub static JOBS: LazyLock<Jobs> = LazyLock::new(|| {
     let budget = |running_max, waiting_max| {
-        let budget = Budget::new(MailboxLimiter::new("jobs", waiting_max), None);
+        let budget = Budget::new(None, Some(Box::new(MailboxLimiter::new("jobs", waiting_max))));
         budget.set_limits(running_max, usize::MAX);
-        budget
+        JobQueue(budget)
     };
     Jobs {
         encodings: budget(4, usize::MAX),
@@ -37,6 +42,52 @@ pub static JOBS: LazyLock<Jobs> = LazyLock::new(|| {
         password_hashes: budget(2, 128),
     }
 });
+
+/// Limits how many jobs of one kind run at once, and serves their clients round-robin.
+pub struct JobQueue(Arc<Budget>);
+
+impl JobQueue {
+    /// Runs `work` on the blocking pool, and releases its permit there. A request that is not being
+    /// polled, because its client does not read, thus holds no permit.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        holder: impl Into<Holder>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let queued = Stage::Queue.start();
+        let permit = self.enter(holder).await?;
+        drop(queued);
+        let _stage = Stage::Read.start();
+        run_blocking(move || (work(), permit).0).await
+    }
+
+    pub async fn enter(&self, holder: impl Into<Holder>) -> Result<BudgetPermit, RequestError> {
+        Ok(self.0.wait(holder, 0, 0).await?)
+    }
+
+    pub fn try_enter(&self, holder: impl Into<Holder>) -> Option<BudgetPermit> {
+        self.0.try_enter(holder, 0)
+    }
+}
+
+/// Runs `work` on the blocking pool. The permit lasts until it ends, even if the request is dropped.
+pub async fn run_with<T: Send + 'static>(
+    permit: BudgetPermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<(T, BudgetPermit), RequestError> {
+    let _stage = Stage::Read.start();
+    run_blocking(move || (work(), permit)).await
+}
+
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, RequestError> {
+    let (sender, result) = oneshot::channel();
+    // Boxed, so that the large task code is not monomorphized for each type of work.
+    let job: Box<dyn FnOnce() + Send> = Box::new(move || _ = sender.send(work()));
+    tokio::task::spawn_blocking(job);
+    result.await.map_err(|_| RequestError::Stopped)
+}
 
 #[cfg(test)]
 mod tests {

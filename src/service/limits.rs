@@ -1,6 +1,5 @@
-//! Limits concurrent requests, and holds the budgets for their memory. Requests over the limit on
-//! their number are rejected immediately and counted, which protects the remaining requests. Large
-//! reads, writes of more than 1 KiB and responses wait for memory instead.
+//! Limits concurrent requests. Requests over the limit on their number are rejected immediately and
+//! counted, which protects the remaining requests.
 //!
 //! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
 //! can delay leases. Raft and admin requests are not limited. A request acquires its permit when it
@@ -8,24 +7,18 @@
 //! rejected.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 pub(crate) mod connections;
 
 use crate::{
-    actors::{mailbox::MailboxLimiter, store::watch_channel::WatchMailbox},
+    actors::store::watch_channel::WatchMailbox,
     command::{Command, V3Op},
-    config::{Config, MemoryTable},
-    service::{
-        activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics,
-        responses::ResponseBudget,
-    },
+    config::Config,
+    service::limits::connections::ConnectionMetrics,
 };
-
-/// The least memory for the responses to writes, however low `max-response-bytes` is.
-const WRITE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// Returns the limit of each class, in the order of [`RequestClass::ALL`]. Keep-alive streams have
 /// the same limit as other streams.
@@ -188,26 +181,8 @@ impl Drop for ScopedPermit<'_> {
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
-    pub large_reads: Arc<Budget>,
-    /// A request gets a permit from one of these two before its body is received.
-    pub large_bodies: Arc<Budget>,
-    pub small_bodies: Arc<Budget>,
-    /// A write then gets one here before it is proposed.
-    pub proposals: Arc<Budget>,
-    /// The current table, and `max-response-bytes`, which overrides it.
-    sizes: Mutex<(MemoryTable, Option<usize>)>,
-    /// The bodies that arrive slowly, and have passed their permits on.
-    pub slow_bodies: Arc<MailboxLimiter>,
     /// The writes that did not get one of their permits.
     pub large_writes_rejected: AtomicU64,
-    /// The memory of compacted versions that are still in use, beyond an eighth of the store.
-    pub compacted_bytes_max: u64,
-    /// The responses to other than large reads.
-    pub read_responses: Arc<ResponseBudget>,
-    /// Separate from those of reads, so that slow readers delay no writes.
-    pub write_responses: ResponseBudget,
-    /// The responses of watches and long polls, so that slow watchers delay no reads.
-    pub events: Arc<ResponseBudget>,
     watches: AtomicUsize,
     is_v2_poll_first_event_only: AtomicBool,
     pub watch_mailbox: Arc<WatchMailbox>,
@@ -217,28 +192,16 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits::new(&Config::default(), MemoryTable::default())
+        Limits::new(&Config::default())
     }
 }
 
 impl Limits {
     /// Creates the limiters with no permits in use.
-    pub fn new(config: &Config, memory: MemoryTable) -> Limits {
-        let queued_reads = MailboxLimiter::new("large-reads", config.mailbox_large_reads);
-        let writes = || Budget::new(MailboxLimiter::new("writes", usize::MAX), None);
+    pub fn new(config: &Config) -> Limits {
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
-            large_reads: Budget::new(queued_reads, Some(Counter::QueuedReads)),
-            large_bodies: writes(),
-            small_bodies: writes(),
-            proposals: writes(),
-            sizes: Mutex::new((memory, None)),
-            slow_bodies: MailboxLimiter::of_bytes("slow-bodies", usize::MAX, memory.slow_bodies),
-            compacted_bytes_max: memory.compacted_versions as u64,
             large_writes_rejected: AtomicU64::new(0),
-            read_responses: Arc::default(),
-            write_responses: ResponseBudget::default(),
-            events: Arc::default(),
             watches: AtomicUsize::default(),
             is_v2_poll_first_event_only: AtomicBool::default(),
             watch_mailbox: WatchMailbox::new(config.mailbox_watch),
@@ -254,41 +217,8 @@ impl Limits {
         for (limiter, max) in self.classes.iter().zip(class_limits(config)) {
             limiter.max.store(max, Ordering::Relaxed);
         }
-        // More threads would only take the cores from other requests.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        self.large_reads.set_running_max(config.max_requests_large.min(cores));
-        self.change_sizes(|sizes| sizes.1 = config.max_response_bytes);
         self.is_v2_poll_first_event_only.store(config.v2_poll_first_event_only, Ordering::Relaxed);
         self.watches.store(config.max_watches_per_connection, Ordering::Relaxed);
-    }
-
-    /// Adapts the budgets to the memory that the data leaves.
-    pub fn resize(&self, memory: MemoryTable) {
-        if self.sizes.lock().unwrap_or_else(PoisonError::into_inner).0 != memory {
-            self.change_sizes(|sizes| sizes.0 = memory);
-        }
-    }
-
-    fn change_sizes(&self, change: impl FnOnce(&mut (MemoryTable, Option<usize>))) {
-        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut sizes);
-        let (memory, configured) = *sizes;
-        for (budget, bytes) in [
-            (&self.large_bodies, memory.large_requests),
-            (&self.small_bodies, memory.small_requests),
-            (&self.proposals, memory.proposals),
-        ] {
-            budget.mailbox.set_bytes_max(memory.queued_writes);
-            budget.set_limits(usize::MAX, bytes);
-        }
-        self.slow_bodies.set_bytes_max(memory.slow_bodies);
-        // Large reads get one half, so that they never delay others.
-        let response_bytes = configured.unwrap_or(memory.responses) / 2;
-        self.large_reads.set_bytes_max(response_bytes);
-        // With their reserves, these take less than a sixteenth more than the other half.
-        self.read_responses.set_limit(response_bytes / 8 * 3);
-        self.write_responses.set_limit((response_bytes / 8).max(WRITE_RESPONSE_BYTES_MIN));
-        self.events.set_limit(response_bytes / 16 * 7);
     }
 
     /// Returns the maximum number of v3 watches on a new connection.
@@ -305,15 +235,6 @@ impl Limits {
         &self.classes[class as usize]
     }
 
-    /// Returns the memory of all responses that clients have not read yet.
-    pub fn response_bytes(&self) -> usize {
-        self.large_reads.bytes() + self.responses().map(ResponseBudget::bytes).iter().sum::<usize>()
-    }
-
-    fn responses(&self) -> [&ResponseBudget; 3] {
-        [&self.read_responses, &self.write_responses, &self.events]
-    }
-
     pub fn acquire(&self, class: RequestClass) -> Result<Permit, LimitExceeded> {
         self.class(class).acquire()
     }
@@ -323,12 +244,6 @@ impl Limits {
         let limiter = &self.classes[class as usize];
         limiter.count()?;
         Ok(ScopedPermit(limiter))
-    }
-
-    /// Returns whether requests have to wait because clients have not read their responses.
-    pub fn is_short_of_response_memory(&self) -> bool {
-        self.responses().iter().any(|budget| budget.is_short())
-            || self.large_reads.is_waiting_for_memory()
     }
 }
 
@@ -343,7 +258,7 @@ mod tests {
     #[test]
     fn classes_have_separate_limits() {
         let config = Config { max_requests_writes: 2, max_requests_leases: 1, ..Config::default() };
-        let limits = Limits::new(&config, MemoryTable::default());
+        let limits = Limits::new(&config);
         let first = limits.acquire(RequestClass::Writes).unwrap();
         let _second = limits.acquire(RequestClass::Writes).unwrap();
         assert_eq!(limits.acquire(RequestClass::Writes).unwrap_err(), LimitExceeded);

@@ -21,6 +21,7 @@ use crate::{
     audit_log::AuditLog,
     command::AlarmKind,
     config::Config,
+    memory::Budgets,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog, Unavailable},
     storage::{mvcc::State, v2_tree::stats::V2Stats},
@@ -30,8 +31,8 @@ use crate::{
 
 pub(crate) mod access;
 pub mod activity;
+pub mod admission;
 pub mod auth;
-pub(crate) mod budget;
 pub mod caller;
 mod capacity;
 mod consensus;
@@ -45,14 +46,12 @@ pub(crate) mod memory;
 pub(crate) mod overload;
 mod page_cache;
 pub mod quota;
-pub mod responses;
 pub mod rpc_metrics;
 pub(crate) mod shared_future;
 pub mod shutdown;
 mod stale_reads;
 pub mod staleness;
 pub(crate) mod v2_access;
-pub mod write_permits;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {
@@ -74,6 +73,8 @@ pub struct ApiContext {
     pub quota: quota::Quota,
     /// Limits concurrent requests.
     pub limits: limits::Limits,
+    /// Makes requests wait for memory.
+    pub budgets: Budgets,
     /// The keys at the revisions that paged lists are reading.
     pub page_cache: Arc<page_cache::PageCache>,
     /// The keys that parts of the history have changed, for watches that catch up.

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},
-    service::budget::BudgetClient,
+    memory::BudgetClient,
     storage::{
         mvcc::{State, auth::EffectivePermissions},
         v2_tree::permissions::{self, RequestPath},

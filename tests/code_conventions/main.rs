@@ -22,7 +22,7 @@ const LINES_MAX: usize = 600;
 /// module needs a row. A submodule with a row counts as a separate module, also for its parent.
 /// `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 25] = [
+const IMPORTS: [(&str, &str); 26] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
@@ -36,15 +36,16 @@ const IMPORTS: [(&str, &str); 25] = [
     ("telemetry", "config"),
     ("storage", "types command identity"),
     ("backup_target", "types storage"),
-    ("published", "types freshness command storage wire clock identity"),
+    ("memory", "types storage tls"),
+    ("published", "memory types freshness command storage wire clock identity"),
     ("wire", "types command storage"),
     ("startup", "types command storage wire identity"),
     ("startup::network", "types storage wire startup clock identity net tls config"),
-    ("actors", "types freshness command storage published wire clock identity metrics telemetry tls"),
-    ("service", "types freshness command storage published actors clock identity metrics audit_log telemetry tls config"),
-    ("http", "types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
-    ("proxy", "types published http service clock metrics net systemd tls config"),
-    ("node", "backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
+    ("actors", "memory types freshness command storage published wire clock identity metrics telemetry tls"),
+    ("service", "memory types freshness command storage published actors clock identity metrics audit_log telemetry tls config"),
+    ("http", "memory types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
+    ("proxy", "memory types published http service clock metrics net systemd tls config"),
+    ("node", "memory backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),
@@ -55,8 +56,9 @@ fn top_module(path: &str) -> Option<&str> {
     path.strip_prefix("src/")?.split(['/', '.']).next()
 }
 
-/// The files of actors that must be pure although they are not engines.
-const BESIDE_ENGINES: [&str; 13] = [
+/// The files that must be pure although they are not engines.
+const BESIDE_ENGINES: [&str; 14] = [
+    "src/memory/pool/ledger.rs",
     "src/actors/raft_node/conf_change.rs",
     "src/actors/raft_node/contract.rs",
     "src/actors/raft_node/driver.rs",
@@ -79,7 +81,7 @@ fn is_pure(path: &str) -> bool {
         Some("types" | "command" | "wire" | "freshness") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
-        Some("actors" | "service") => {
+        Some("actors" | "memory" | "service") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
             is_engine || BESIDE_ENGINES.contains(&path)
         }

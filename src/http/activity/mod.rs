@@ -97,7 +97,7 @@ async fn respond(
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _permit = JOBS.reports.wait(api.connection(), 0, 0).await.map_err(RpcError::from)?;
+    let _permit = JOBS.reports.enter(api.connection()).await.map_err(RpcError::from)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
         Report::Usage => prefixes(api, query).await?,
@@ -111,7 +111,7 @@ async fn respond(
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since
 /// it shows which client has exhausted that.
 fn track_response(api: &ConnectionContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
-    let responses = &api.limits.read_responses;
+    let responses = &api.budgets.read_responses;
     if body.len() > 64 << 10 && !responses.has_room(api.connection(), body.len()) {
         return Err(LimitExceeded);
     }

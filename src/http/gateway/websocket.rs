@@ -95,7 +95,8 @@ pub(super) fn handle(
         Some((frames, session))
     });
     let api = api.clone();
-    let frames = frames.map(move |frames| api.limits.events.track_shared(api.connection(), frames));
+    let frames =
+        frames.map(move |frames| api.budgets.events.track_shared(api.connection(), frames));
     match upgrade_response.message_body(ApiBody::stream(frames)) {
         Ok(response) => response.into(),
         Err(_) => response::empty(StatusCode::INTERNAL_SERVER_ERROR), // impossible: fixed headers

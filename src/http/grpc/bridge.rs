@@ -32,8 +32,8 @@ use super::{
 };
 use crate::{
     clock::wall_clock,
-    http::stall::StallTimer,
     http::{cors::HasCertificate, path::escape, response},
+    memory::StallTimer,
     service::{activity::connection::TrackedConnection, auth::certificate::ClientInfo},
 };
 

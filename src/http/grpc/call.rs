@@ -34,10 +34,10 @@ use crate::{
             methods::Unary,
         },
     },
+    memory::SHORT_BYTES,
     service::{
         activity::{connection::TrackedConnection, trace::RequestTrace},
         auth::certificate::ClientInfo,
-        responses::SHORT_BYTES,
     },
 };
 

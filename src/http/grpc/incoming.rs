@@ -32,17 +32,13 @@ use crate::{
             error::{Code, RpcError},
         },
     },
-    service::{
-        activity::trace,
-        error::RequestError,
-        write_permits::{BUFFERED_BODY_BYTES, BodyPermit},
-    },
+    memory::{BUFFERED_BODY_BYTES, BodyPermit},
+    service::{activity::trace, error::RequestError},
 };
 
 /// The decoded and decompressed request messages of one call.
 pub struct GrpcRequestStream {
     api: ConnectionContext,
-    message_bytes_max: usize,
     method: Method,
     body: RecvStream,
     decoder: GrpcFrameDecoder,
@@ -75,7 +71,6 @@ impl GrpcRequestStream {
         let decoder = GrpcFrameDecoder::new(message_bytes_max);
         GrpcRequestStream {
             api,
-            message_bytes_max,
             method,
             body,
             decoder,

@@ -24,7 +24,7 @@ use actix_web::dev::ServiceResponse;
 
 use crate::{
     audit_log::AuditLog,
-    http::stall::StallTimer,
+    memory::StallTimer,
     service::{ApiContext, activity::clients::ClientTable},
 };
 

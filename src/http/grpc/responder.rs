@@ -21,13 +21,10 @@ use super::{
     zero_copy::TrackedBytes,
 };
 use crate::{
-    http::{
-        stall::StallTimer,
-        v3::error::{Code, RpcError},
-    },
+    http::v3::error::{Code, RpcError},
+    memory::{SHORT_BYTES, StallTimer},
     service::{
         activity::{clients::Counter, trace},
-        responses::SHORT_BYTES,
         rpc_metrics::{CallMetricsGuard, GrpcMetrics},
     },
 };
@@ -231,7 +228,7 @@ pub async fn send_all<E: From<ClientGone>>(
         return Ok(());
     }
     if bytes.len() > SHORT_SEND_BYTES
-        && let Some(mut turn) = stall_timer.memory.start_response(bytes.len())
+        && let Some(mut turn) = stall_timer.memory.sends.start_response(bytes.len())
     {
         let waited = poll_fn(|cx| match interrupted(cx) {
             Poll::Ready(end) => Poll::Ready(Err(end)),
@@ -316,7 +313,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::published::memory::{MemoryPolicy, MemoryStatus};
+    use crate::memory::{MemoryPolicy, MemoryStatus};
 
     #[actix::test]
     async fn a_long_response_waits_until_its_turn_or_its_end() {
@@ -334,7 +331,7 @@ mod tests {
             let memory = Arc::<MemoryStatus>::default();
             let full = MemoryPolicy { free_bytes: Some(0), ..<_>::default() };
             memory.publish(full, Duration::ZERO);
-            while memory.start_send(SHORT_SEND_BYTES).is_none() {}
+            while memory.sends.start(SHORT_SEND_BYTES).is_none() {}
             let mut timer = StallTimer::new(&memory, Duration::from_mins(1), None);
             let (deadline, mut passed) = tokio::sync::oneshot::channel::<()>();
             let bytes = vec![0; SHORT_SEND_BYTES + 1].into();

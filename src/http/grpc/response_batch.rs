@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::codec;
 use crate::{
     http::v3::{ResponseStream, error::RpcError, methods::EncodedMessages},
-    service::responses::SHORT_BYTES,
+    memory::SHORT_BYTES,
 };
 
 /// A batch is closed once it reaches this size, which fills an HTTP/2 frame.

@@ -25,10 +25,7 @@ use crate::{
         peer::{InboundMessage, LinkEvent},
         raft_node::PeerMessageReceived,
     },
-    published::{
-        PeerStatus,
-        memory::{COPIES_PER_ENTRY, COPIES_PER_WRITE},
-    },
+    published::PeerStatus,
     storage::roster::Roster,
     tls::MaybeTlsStream,
     types::MemberId,
@@ -196,7 +193,7 @@ impl PeerStreamReader<'_> {
                         self.api.rejections.peer(self.address, &reason);
                     }
                     let message = InboundMessage::Forward(checked);
-                    if self.api.published.memory.admits(message.bytes(), COPIES_PER_WRITE) {
+                    if self.api.published.memory.admits_proposals(message.bytes()) {
                         self.send_when_possible(message).await;
                     }
                 }
@@ -249,7 +246,7 @@ impl PeerStreamReader<'_> {
         let memory = &self.api.published.memory;
         self.raft.retain(|it| {
             let bytes = it.entries.iter().map(|entry| entry.data.len()).sum();
-            memory.admits(bytes, COPIES_PER_ENTRY)
+            memory.admits_entries(bytes)
         });
         if self.raft.is_empty() {
             return;

@@ -34,13 +34,13 @@ impl ChangeEncoder<'_> {
             let written = record.changes.iter().filter_map(|change| change.after.as_ref());
             let len =
                 if record.is_large() { usize::MAX } else { written.map(KeyRecord::len).sum() };
-            self.api.limits.events.wait_for_room(self.api.connection(), len).await;
+            self.api.budgets.events.wait_for_room(self.api.connection(), len).await;
         }
         let encode = || {
             let mut body = opening(record.revision);
             self.push_events(&mut body, record, false);
             body.extend_from_slice(b"]}\n");
-            self.api.limits.events.track(self.api.connection(), body.into())
+            self.api.budgets.events.track(self.api.connection(), body.into())
         };
         body.get_or_init(encode).clone()
     }
@@ -64,7 +64,7 @@ impl ChangeEncoder<'_> {
         first.batches.borrow_mut().remove(&variant); // its successor may need the memory
         let max = BatchSize { events: limit, bytes: PAGE_BYTES_MAX };
         let read = || Batch::read(self.api, self.keys, &first.shared.record, max);
-        let (mut batch, budget) = (read().await, &self.api.limits.events);
+        let (mut batch, budget) = (read().await, &self.api.budgets.events);
         let len = batch.size.bytes + batch.size.events * FIELDS_BYTES;
         if !budget.has_room(self.api.connection(), len) {
             drop(batch); // a waiting poll must not keep compacted revisions in memory
@@ -103,7 +103,7 @@ impl ChangeEncoder<'_> {
         }
         body.extend_from_slice(format!("],\"more\":{}}}\n", complete_until.is_none()).as_bytes());
         EncodedBatch {
-            body: self.api.limits.events.track(self.api.connection(), body.into()),
+            body: self.api.budgets.events.track(self.api.connection(), body.into()),
             revision,
             complete_until,
         }

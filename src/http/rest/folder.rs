@@ -13,9 +13,9 @@ use super::{
 use crate::{
     command::KeyRange,
     http::{context::ConnectionContext, stale, v3::pb::KeyValue},
+    memory::SHORT_BYTES,
     service::{
         feed::RECORDS_MAX,
-        responses::SHORT_BYTES,
         shared_future::{Entry, SharedValues},
     },
     storage::mvcc::{
@@ -134,13 +134,13 @@ impl SharedFolder {
                     return Ok(list);
                 }
                 let len = self.estimate_len(&state)?;
-                if has_waited || api.limits.events.has_room(api.connection(), len) {
+                if has_waited || api.budgets.events.has_room(api.connection(), len) {
                     return self.encode(api, &state);
                 }
                 len
             };
             has_waited = tokio::select! {
-                () = api.limits.events.wait_for_room(api.connection(), len) => true,
+                () = api.budgets.events.wait_for_room(api.connection(), len) => true,
                 () = self.listed.notified() => false,
             };
         }
@@ -212,7 +212,7 @@ impl SharedFolder {
         if json.len() > SHORT_BYTES {
             self.discard_later(tag);
         }
-        let json = Some(api.limits.events.track(api.connection(), json.into()));
+        let json = Some(api.budgets.events.track(api.connection(), json.into()));
         let list = FolderList { revision: state.revision, tag, json };
         self.latest.replace(Some(list.clone()));
         self.listed.notify_waiters();

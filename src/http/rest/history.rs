@@ -43,7 +43,7 @@ impl RestRequest {
         self.rpcs.reject_learner()?;
         let page = self.rpcs.changes(&self.caller, request).await?.message;
         self.api
-            .limits
+            .budgets
             .read_responses
             .wait_for_room(self.api.connection(), prost::Message::encoded_len(&page))
             .await;

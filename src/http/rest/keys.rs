@@ -64,13 +64,13 @@ impl RestRequest {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
             self.api
-                .limits
+                .budgets
                 .read_responses
                 .wait_for_room(self.api.connection(), current.value.len())
                 .await;
             let value = self
                 .api
-                .limits
+                .budgets
                 .read_responses
                 .track_shared(self.api.connection(), current.value.to_vec().into());
             response::whole(StatusCode::OK, "application/octet-stream", value)

@@ -58,7 +58,7 @@ impl RestRequest {
         let ttls = self.remaining_ttls(range.kvs.iter().map(|key| key.fields().lease)).await?;
 
         let len = range.kvs.iter().map(prost::Message::encoded_len).sum();
-        self.api.limits.read_responses.wait_for_room(self.api.connection(), len).await;
+        self.api.budgets.read_responses.wait_for_room(self.api.connection(), len).await;
         let mut body = br#"{"revision":"#.to_vec();
         json::push_i64(&mut body, revision);
         body.extend_from_slice(br#","keys":["#);

@@ -297,7 +297,7 @@ impl RestRequest {
 
     /// Counts a body towards `--max-response-bytes` until it is sent.
     fn track_response(&self, body: Vec<u8>) -> Bytes {
-        self.api.limits.read_responses.track(self.api.connection(), body.into())
+        self.api.budgets.read_responses.track(self.api.connection(), body.into())
     }
 
     /// Returns the start and end of the range selected by the key and the `prefix` parameter.

@@ -75,7 +75,7 @@ pub fn write(page: &mut Page, api: &ApiContext) {
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
         "Large reads in flight.",
-        api.limits.large_reads.running() as u64,
+        api.budgets.large_reads.running() as u64,
     );
     page.gauge(
         "etcd_debugging_auth_revision",

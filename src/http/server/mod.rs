@@ -40,13 +40,13 @@ use crate::{
         gateway,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
-            paced_socket::PacedSocket,
             protocol::{PeekedStream, Protocol},
             rejections::Rejections,
             stream::ClientStream,
             unix::Connection,
         },
     },
+    memory::PacedSocket,
     service::{
         ApiContext,
         auth::certificate::{ClientInfo, CommonName},
@@ -59,7 +59,6 @@ pub mod accept;
 mod connection_limits;
 pub mod framing;
 mod head;
-pub(crate) mod paced_socket;
 pub mod protocol;
 pub(crate) mod rejections;
 pub mod stream;

@@ -103,12 +103,12 @@ impl SharedView {
             if let Some(outdated) = &mut *latest {
                 outdated.body = None; // it could hold the memory that its successor waits for
             }
-            api.limits.events.wait_for_room(connection, usize::MAX).await;
+            api.budgets.events.wait_for_room(connection, usize::MAX).await;
             JOBS.encodings.run(connection, encode).await?
         } else {
             encode()
         };
-        let body = Some(api.limits.events.track(connection, rendered.body.into()));
+        let body = Some(api.budgets.events.track(connection, rendered.body.into()));
         let same = latest.take().filter(|view| *view.etag == *rendered.etag);
         let unchanged = same.map(|view| view.unchanged).unwrap_or_default();
         unchanged.advance(revision);

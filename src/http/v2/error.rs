@@ -14,8 +14,8 @@ use crate::{
         response::{self, ApiResponse},
     },
     service::{
-        error::RequestError, limits::LimitExceeded, v2_access::V2AccessError,
-        write_permits::AdmissionError,
+        admission::AdmissionError, error::RequestError, limits::LimitExceeded,
+        v2_access::V2AccessError,
     },
     storage::v2_tree::{V2Code, V2StoreError},
 };
@@ -177,8 +177,10 @@ impl V2Error {
         body.extend_from_slice(br#","index":"#);
         json::push_u64(&mut body, index);
         body.extend_from_slice(b"}\n");
-        let mut response =
-            response::json(status, api.limits.write_responses.track(api.connection(), body.into()));
+        let mut response = response::json(
+            status,
+            api.budgets.write_responses.track(api.connection(), body.into()),
+        );
         set_cluster_id(&mut response, api);
         response::set_number(&mut response, &X_ETCD_INDEX, index);
         match self {

@@ -30,12 +30,13 @@ use crate::{
         response::{self, ApiResponse},
         routing::path_tail,
     },
+    memory::BudgetPermit,
     metrics::V2RequestKind,
     service::{
         ApiContext,
         access::Confirm,
-        budget::BudgetPermit,
         error::RequestError,
+        jobs::run_with,
         quota,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
@@ -294,7 +295,7 @@ fn read_now(
     };
     let body = node.map(|node| event::node_json(node, wall_clock()));
     let len = if let Ok(EncodedResponse::Whole(bytes)) = &body { bytes.len() } else { 0 };
-    api.limits
+    api.budgets
         .read_responses
         .has_room(api.connection(), len)
         .then(|| read_response(api, state.revision, body, None))
@@ -324,7 +325,7 @@ async fn read_on_blocking_pool(
         Ok((state.revision, body))
     };
     let result =
-        async { api.limits.large_reads.enter(client, nodes * NODE_BYTES).await?.run(read).await };
+        async { run_with(api.large_read_permit(client, nodes * NODE_BYTES).await?, read).await };
     match result.await {
         Ok((Ok((revision, body)), permit)) => read_response(&api, revision, body, Some(permit)),
         Ok((Err(error), _)) => error_response(&api, &error),
@@ -339,7 +340,7 @@ fn read_response(
     permit: Option<BudgetPermit>,
 ) -> ApiResponse {
     api.monitoring.v2_stats.gets.count(body.is_ok());
-    match body.map(|body| body.track(&api.limits.read_responses, api.connection(), permit)) {
+    match body.map(|body| body.track(&api.budgets.read_responses, api.connection(), permit)) {
         Ok(body) => {
             let mut response = response::with_body(
                 StatusCode::OK,
@@ -434,13 +435,13 @@ async fn write(
         };
         if let Err(error) = &result {
             // It can hold a copy of the value, which the permit covers until it is a response.
-            api.limits.write_responses.wait_for_room(api.connection(), error.cause.len()).await;
+            api.budgets.write_responses.wait_for_room(api.connection(), error.cause.len()).await;
         }
         drop(permit);
         let record = result?;
         let versions =
             record.changes.iter().take(1).flat_map(|it| it.before.iter().chain(&it.after));
-        api.limits
+        api.budgets
             .write_responses
             .wait_for_room(api.connection(), versions.map(KeyRecord::len).sum())
             .await;
@@ -506,7 +507,7 @@ fn write_response(
         event::event_json(&event)
     };
     let mut response =
-        response::json(status, api.limits.write_responses.track(api.connection(), body.into()));
+        response::json(status, api.budgets.write_responses.track(api.connection(), body.into()));
     set_indexes(&mut response, api, record.revision.0);
     count(api, V2RequestKind::Write, response)
 }

@@ -9,12 +9,12 @@ use crate::{
     published::CatalogError,
     service::{
         access::AccessError,
+        admission::AdmissionError,
         auth::{HashError, PasswordError},
         error::{RequestError, TimeoutCause},
         feed::FeedError,
         limits::LimitExceeded,
         membership::MemberChangeError,
-        write_permits::AdmissionError,
     },
     storage::{
         mvcc::{MemberError, auth::AuthError, reconfig::ReconfigError},

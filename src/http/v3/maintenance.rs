@@ -175,7 +175,7 @@ impl RpcHandlers {
         let authorization =
             self.api.stream_authorization(self.api.stream_user(caller)?, Access::Root);
         let permit =
-            JOBS.snapshots.try_enter(self.api.connection(), 0).ok_or(RpcError::TooManyRequests)?;
+            JOBS.snapshots.try_enter(self.api.connection()).ok_or(RpcError::TooManyRequests)?;
         let state = self.api.published.state.load_full();
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);

@@ -451,7 +451,7 @@ where
     Box::pin(stream::unfold((responses, api), move |(mut responses, api)| async move {
         let encoded = match responses.next().await? {
             Ok(response) => {
-                let budget = &api.limits.read_responses;
+                let budget = &api.budgets.read_responses;
                 budget.wait_for_room(api.connection(), response.protobuf_len()).await;
                 Ok(budget.track(api.connection(), codec.encode(&response)).into())
             }

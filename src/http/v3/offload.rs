@@ -17,11 +17,11 @@ use crate::{
         chunked::{EncodedResponse, WHOLE_BYTES_MAX},
         context::ConnectionContext,
     },
+    memory::BudgetPermit,
     service::{
         access::Confirm,
-        budget::{BudgetPermit, Holder},
         caller::RequestContext,
-        jobs::JOBS,
+        jobs::{JOBS, run_with},
     },
     storage::{mvcc::State, v3::V3Error},
 };
@@ -85,8 +85,7 @@ impl RpcHandlers {
     ) -> Result<BudgetPermit, RpcError> {
         // The encoding may take twice as much, but that would never fit in the budget's reserve.
         let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX / 2);
-        let mut permit =
-            self.api.limits.large_reads.enter(holder(&self.api, caller), bytes).await?;
+        let mut permit = large_read_permit(&self.api, caller, bytes).await?;
         permit.finish(bytes);
         Ok(permit)
     }
@@ -115,19 +114,23 @@ impl RpcHandlers {
         // Boxed so that it does not enlarge the future of an inline read.
         Box::pin(async move {
             let bytes = work.saturating_mul(size_of::<KeyValue>());
-            let permit =
-                self.api.limits.large_reads.enter(holder(&self.api, caller), bytes).await?;
+            let permit = large_read_permit(&self.api, caller, bytes).await?;
             // A waiting read holds no state, which would keep compacted versions in memory.
             let (granted, state) = (authorize(&query)?, self.state()?);
-            let (message, permit) = permit.run(move || read(&state, &query, &granted)).await?;
+            let (message, permit) =
+                run_with(permit, move || read(&state, &query, &granted)).await?;
             Ok(WithPermit { message: message?, permit: Some(permit) })
         })
         .await
     }
 }
 
-fn holder(api: &ConnectionContext, caller: &RequestContext) -> Holder {
-    api.budget_client(caller).on(api.connection())
+async fn large_read_permit(
+    api: &ConnectionContext,
+    caller: &RequestContext,
+    bytes: usize,
+) -> Result<BudgetPermit, RpcError> {
+    Ok(api.large_read_permit(api.budget_client(caller).on(api.connection()), bytes).await?)
 }
 
 /// Waits for memory and encodes a response. That of a write is never rejected, because the client
@@ -139,8 +142,8 @@ pub async fn encode(
     WithPermit { message, permit }: WithPermit<Box<dyn Encode>>,
     only_read: bool,
 ) -> Result<EncodedResponse, RpcError> {
-    let (limits, connection) = (&api.limits, api.connection());
-    let budget = if only_read { &*limits.read_responses } else { &limits.write_responses };
+    let (budgets, connection) = (&api.budgets, api.connection());
+    let budget = if only_read { &budgets.read_responses } else { &budgets.write_responses };
     if keys_in(&*message) <= INLINE_WORK_MAX
         && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
     {
@@ -153,7 +156,7 @@ pub async fn encode(
     Box::pin(async move {
         let permit = match permit {
             Some(permit) => permit,
-            None if only_read => limits.large_reads.enter(holder(api, caller), 0).await?,
+            None if only_read => large_read_permit(api, caller, 0).await?,
             None => {
                 budget.wait_for_room(connection, WHOLE_BYTES_MAX).await;
                 let _encoding = budget.hold(connection, WHOLE_BYTES_MAX);
@@ -164,7 +167,7 @@ pub async fn encode(
                     .track(budget, connection, None));
             }
         };
-        let (encoded, permit) = permit.run(encode).await?;
+        let (encoded, permit) = run_with(permit, encode).await?;
         Ok(encoded.track(budget, connection, Some(permit)))
     })
     .await

@@ -64,7 +64,7 @@ impl RpcHandlers {
         codec: Option<&'static dyn Codec>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         let permit = self.api.limits.acquire(RequestClass::Held)?;
-        let budget = Arc::clone(&self.api.limits.events);
+        let budget = Arc::clone(&self.api.budgets.events);
         let buffer = ResponseBuffer::new(Box::new(encode), codec, budget, self.api.connection());
         let (rpcs, caller) = (self.clone(), caller.clone());
         Ok(Box::pin(queue::response_stream(buffer, async move |sender| {

@@ -16,7 +16,7 @@ use crate::{
     clock::wall_clock,
     command::PasswordHash,
     config::Config,
-    metrics::{InsufficientMemory, fatal_limit},
+    memory::{InsufficientMemory, fatal_limit},
     startup::adoption::JoinError,
     storage::{
         adoption::EtcdFilesError,

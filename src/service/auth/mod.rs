@@ -15,19 +15,24 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use crate::service::auth::{
-    password_cache::{Check, PasswordCache},
-    throttle::{AttemptKey, Throttle},
-};
 use crate::{
     clock::wall_clock,
     command::{PasswordHash, TokenHash},
     published::PublishedState,
     service::{
-        activity::trace::Stage, budget::BudgetClient, error::RequestError, jobs::JOBS,
+        activity::trace::Stage,
+        error::RequestError,
+        jobs::{JOBS, run_blocking},
         limits::connections::limit_key,
     },
     types::{Index, UnixNanos},
+};
+use crate::{
+    memory::BudgetClient,
+    service::auth::{
+        password_cache::{Check, PasswordCache},
+        throttle::{AttemptKey, Throttle},
+    },
 };
 
 pub mod certificate;
@@ -280,7 +285,8 @@ async fn run_bcrypt<R: Send + 'static>(
     address: Option<IpAddr>,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, RequestError> {
-    JOBS.password_hashes.wait(BudgetClient::Address(address), 0, 0).await?.spend(work).await
+    let permit = JOBS.password_hashes.enter(BudgetClient::Address(address)).await?;
+    run_blocking(move || (work(), permit).0).await
 }
 
 /// A simple token: a secret, and a log index at or after the entry that issued it.

@@ -9,7 +9,7 @@ use super::has_too_many_versions;
 use crate::{
     actors::store::RelocateKeys,
     command::Command,
-    metrics::LoadGuard,
+    memory::LoadGuard,
     service::{ApiContext, error::RequestError},
     storage::mvcc::record::KeyRecord,
     types::Revision,

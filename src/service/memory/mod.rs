@@ -1,15 +1,11 @@
-//! Keeps the process within its memory limit; see docs/internals/memory.md.
-//!
-//! `actor` measures the process, `engine` decides, and `actor` publishes the resulting policy. It has
-//! no mailbox: requests read the policy, and wait for the next one.
+//! Connects [`crate::memory`] to the store of a running member.
 
-mod actor;
 mod defragment;
-mod engine;
+mod measurement;
 
 pub use self::{
-    actor::{count_catalog, guard, guard_proxy},
     defragment::defragment,
+    measurement::{count_catalog, guard},
 };
 use super::ApiContext;
 use crate::storage::mvcc::record::KeyRecord;
@@ -18,7 +14,7 @@ use crate::storage::mvcc::record::KeyRecord;
 pub(super) fn has_too_many_versions(api: &ApiContext) -> bool {
     let allocated = KeyRecord::allocated_bytes();
     let exceeds = |size: u64| {
-        allocated > (size / 8).saturating_mul(9).saturating_add(api.limits.compacted_bytes_max)
+        allocated > (size / 8).saturating_mul(9).saturating_add(api.budgets.compacted_bytes_max)
     };
     api.settings
         .quota_backend_bytes

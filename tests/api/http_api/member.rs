@@ -31,7 +31,7 @@ use callboard::{
         },
     },
     command::{Command, Proposal, ProposalId},
-    config::{Config, MemoryTable},
+    config::Config,
     freshness::{Freshness, FreshnessState},
     http::{
         context::WorkerContext,
@@ -39,6 +39,7 @@ use callboard::{
         server::{BoundListener, HttpServer, Shutdown, Start},
         v3::RpcHandlers,
     },
+    memory::{Budgets, MemoryTable},
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
     service::{
@@ -303,7 +304,12 @@ impl Member {
                 start_time: NOW,
                 cluster_state: tokio::sync::Mutex::default(),
             },
-            limits: callboard::service::limits::Limits::new(&settings, MemoryTable::default()),
+            limits: callboard::service::limits::Limits::new(&settings),
+            budgets: Budgets::new(
+                &published.memory,
+                MemoryTable::default(),
+                MailboxLimiter::new("large-reads", 100),
+            ),
             authenticator: Authenticator::new(Tokens::Simple { ttl: Duration::from_secs(300) }, 4),
             settings,
             shutdown: ShutdownSignal::default(),

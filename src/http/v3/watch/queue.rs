@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::{
         http::v3::{codec::FrameHead, error::RpcError},
-        service::responses::SHORT_BYTES,
+        memory::SHORT_BYTES,
         types::ConnectionId,
     };
 

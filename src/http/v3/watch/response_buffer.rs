@@ -16,10 +16,8 @@ use crate::{
         methods::EncodedMessages,
         pb::etcdserverpb::WatchResponse,
     },
-    service::{
-        activity::progress::Receipt,
-        responses::{ResponseBudget, SHORT_BYTES},
-    },
+    memory::{ResponseBudget, SHORT_BYTES},
+    service::activity::progress::Receipt,
     types::ConnectionId,
 };
 

@@ -20,7 +20,8 @@ use super::{
 use crate::{
     actors::store::watch_channel::WatchTags,
     http::v3::{error::RpcError, pb::Event},
-    service::{activity::progress::Progress, responses::SHORT_BYTES},
+    memory::SHORT_BYTES,
+    service::activity::progress::Progress,
     storage::mvcc::watch::SharedRecord,
     types::Revision,
 };
@@ -75,7 +76,7 @@ impl WatchStream {
     /// thousands of them, so each batch takes from the allowance.
     async fn wait_to_encode(&self, len: usize) {
         if self.sender.is_empty() {
-            self.api().published.memory.wait_to_send(len.min(SHORT_BYTES)).await;
+            self.api().published.memory.sends.wait(len.min(SHORT_BYTES)).await;
         }
         self.sender.wait_for_memory(len).await;
     }

@@ -1,5 +1,4 @@
-//! The memory limits of all members, this member's [`MemoryPolicy`], and what remains of the amounts
-//! that the policy allows until the next measurement.
+//! The memory limits of all members, this member's [`MemoryPolicy`], and its pool.
 
 use std::{
     collections::BTreeMap,
@@ -12,54 +11,14 @@ use std::{
 
 use arc_swap::ArcSwap;
 use callboard_common::capacity::capacity;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
-use super::send_allowance::{PAGE_BYTES, SendAllowance};
+use super::{
+    engine::MemoryPolicy,
+    pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, UNCHARGED_BYTES},
+    sends::Sends,
+};
 use crate::{storage::mvcc::State, types::MemberId};
-
-/// The memory that a write takes on its way to the log, the peers and the store, as a multiple of its
-/// size.
-pub const COPIES_PER_WRITE: u64 = 8;
-/// The same for an entry on a follower.
-pub const COPIES_PER_ENTRY: u64 = 3;
-/// The reserve has room for the copies of a write of this size, which exceeds the default maximum.
-pub const COVERED_WRITE_BYTES: u64 = 2 << 20;
-/// Work that takes no more than this always fits, so that deletions and alarms do not wait for memory.
-const UNRESERVED_BYTES: u64 = 512 << 10;
-/// About how long it takes until reserved memory is in use, and therefore measured.
-const RESERVATION_TIME: Duration = Duration::from_millis(160);
-
-/// The treatment of writes that need space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WritePolicy {
-    #[default]
-    Accept,
-    /// They are delayed in proportion to their size.
-    Delay,
-    /// They wait for memory to be released, without an alarm.
-    Hold,
-    /// Waiting has not helped, so a voter raises the NOSPACE alarm.
-    Reject,
-}
-
-/// The decisions that follow from a measurement. `None` means that no limit applies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryPolicy {
-    pub writes: WritePolicy,
-    pub is_near_limit: bool,
-    /// The memory for reservations and for responses.
-    pub free_bytes: Option<u64>,
-    /// The entries that peers may send until the next measurement.
-    pub peer_bytes: Option<u64>,
-    /// The limit on the connections of a client listener, on streams, and on watches.
-    pub clients_max: Option<usize>,
-    /// The number of HTTP/2 connections that have enough memory to send at the same time.
-    pub http2_connections_max: Option<usize>,
-    /// How long a client may stop reading.
-    pub stall_max: Option<Duration>,
-    /// The memory of versions outside the state at which a defragmentation waits.
-    pub relocated_bytes_max: Option<u64>,
-}
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -68,15 +27,12 @@ pub struct MemoryStatus {
     limits: ArcSwap<BTreeMap<MemberId, u64>>,
     derived_bytes: AtomicU64,
     policy: watch::Sender<MemoryPolicy>,
-    /// Notified by work that waits for the next measurement.
-    pub demand: Notify,
-    pub sends: SendAllowance,
+    pub sends: Arc<Sends>,
     /// The memory that the data leaves for the Raft log, or 0 until that is known.
     pub raft_log_bytes: AtomicUsize,
     /// The capacity that the largest waiting write needs. The default history gives way to it. Store
     /// resets this at each tick.
     pub wanted_bytes: AtomicU64,
-    reserved_bytes: AtomicU64,
     /// The smallest reservation that has failed since the last measurement, or 0.
     refused_bytes: AtomicU64,
     peer_allowance: AtomicI64,
@@ -131,11 +87,11 @@ impl MemoryStatus {
 
     /// Replaces the policy that was published `elapsed` ago, and wakes the work that waits for memory.
     pub fn publish(&self, policy: MemoryPolicy, elapsed: Duration) {
-        let kept = 1.0 - elapsed.div_duration_f64(RESERVATION_TIME).min(1.0);
-        self.reserved_bytes.update(Relaxed, Relaxed, |bytes| (bytes as f64 * kept) as u64);
         let debt = self.peer_allowance.load(Relaxed).min(0);
         self.peer_allowance.store(policy.peer_bytes.map_or(0, |it| debt + it as i64), Relaxed);
-        self.sends.renew(policy.free_bytes.unwrap_or(u64::MAX));
+        let free = policy.free_bytes.unwrap_or(u64::MAX);
+        self.sends.free_bytes.store(free, Relaxed);
+        self.pool().resize(free, elapsed);
         self.policy.send_replace(policy);
     }
 
@@ -143,39 +99,13 @@ impl MemoryStatus {
     pub async fn wait_until(&self, mut is_ready: impl FnMut() -> bool) {
         let mut policies = self.policy.subscribe();
         while !is_ready() {
-            self.demand.notify_one();
+            self.sends.demand.notify_one();
             _ = policies.changed().await; // `self` has the sender
         }
     }
 
-    /// Takes `bytes` from the allowance for responses. If they are not available, returns a task that
-    /// ends when it has taken them. A future would keep its share if its stream stopped polling it.
-    pub fn start_send(self: &Arc<Self>, bytes: usize) -> Option<tokio::task::JoinHandle<()>> {
-        self.take_or_spawn(bytes, async move |sends| sends.take(bytes).await)
-    }
-
-    /// Like [`Self::start_send`], but waits for the task.
-    pub async fn wait_to_send(self: &Arc<Self>, bytes: usize) {
-        if let Some(task) = self.start_send(bytes) {
-            _ = task.await; // fails only if the worker stops
-        }
-    }
-
-    /// Like [`Self::start_send`], for the turn of a long response of `len` bytes.
-    pub fn start_response(self: &Arc<Self>, len: usize) -> Option<tokio::task::JoinHandle<()>> {
-        self.take_or_spawn(PAGE_BYTES, async move |sends| sends.begin(len).await)
-    }
-
-    fn take_or_spawn(
-        self: &Arc<Self>,
-        bytes: usize,
-        wait: impl AsyncFnOnce(&SendAllowance) + 'static,
-    ) -> Option<tokio::task::JoinHandle<()>> {
-        (!self.sends.try_take(bytes)).then(|| {
-            self.demand.notify_one();
-            let status = Arc::clone(self);
-            tokio::task::spawn_local(async move { wait(&status.sends).await })
-        })
+    pub(super) fn pool(&self) -> &Arc<Pool> {
+        &self.sends.pool
     }
 
     /// See [`MemoryPolicy::clients_max`].
@@ -187,19 +117,19 @@ impl MemoryStatus {
         self.sends.connections.load(Relaxed) > self.clients_max()
     }
 
-    pub fn has_too_many_http2_connections(&self) -> bool {
+    pub(super) fn has_too_many_http2_connections(&self) -> bool {
         let open = self.sends.http2_connections.load(Relaxed);
         self.policy().http2_connections_max.is_some_and(|max| open > max)
     }
 
-    /// Reserves `bytes` for work that is about to allocate them, or returns false if they do not fit.
+    /// Reserves `bytes` for copies that are about to be made, or returns false if they do not fit.
     pub fn try_reserve(&self, bytes: u64) -> bool {
-        if bytes <= UNRESERVED_BYTES {
-            return true;
-        }
-        let free = self.policy().free_bytes.unwrap_or(u64::MAX);
-        let add = |reserved: u64| reserved.checked_add(bytes).filter(|&sum| sum <= free);
-        let fits = self.reserved_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
+        self.try_charge(Account::Copies, bytes)
+    }
+
+    fn try_charge(&self, account: Account, bytes: u64) -> bool {
+        let fits =
+            bytes as usize <= UNCHARGED_BYTES || self.pool().try_charge(account, bytes as usize);
         if !fits {
             let smallest = |refused| if refused == 0 { bytes } else { bytes.min(refused) };
             self.refused_bytes.update(Relaxed, Relaxed, smallest);
@@ -208,19 +138,26 @@ impl MemoryStatus {
     }
 
     /// Returns the smallest reservation that has failed since the last call.
-    pub fn take_refused(&self) -> Option<u64> {
+    pub(super) fn take_refused(&self) -> Option<u64> {
         Some(self.refused_bytes.swap(0, Relaxed)).filter(|&bytes| bytes > 0)
     }
 
-    /// Returns whether to accept `bytes` of entries or proposals from a peer, which resends them
-    /// otherwise. A message of any size can pass if there is headroom for `copies` of it, and counts
-    /// against later allowances.
-    pub fn admits(&self, bytes: usize, copies: u64) -> bool {
+    /// Returns whether to accept `bytes` of entries from the leader, which resends them otherwise.
+    pub fn admits_entries(&self, bytes: usize) -> bool {
+        self.keeps_pace(bytes) && self.try_charge(Account::Raft, bytes as u64 * COPIES_PER_ENTRY)
+    }
+
+    /// The same for proposals that a follower has forwarded.
+    pub fn admits_proposals(&self, bytes: usize) -> bool {
+        self.keeps_pace(bytes) && self.try_reserve(bytes as u64 * COPIES_PER_WRITE)
+    }
+
+    /// A message of any size can pass, and counts against later allowances.
+    fn keeps_pace(&self, bytes: usize) -> bool {
         let take = |left: i64| (left > 0).then(|| left - bytes as i64);
-        let is_allowed = bytes == 0
+        bytes == 0
             || self.policy().peer_bytes.is_none()
-            || self.peer_allowance.fetch_update(Relaxed, Relaxed, take).is_ok();
-        is_allowed && self.try_reserve(bytes as u64 * copies)
+            || self.peer_allowance.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 
@@ -240,16 +177,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_counts_until_measurements_can_include_it() {
+    fn writes_leave_room_for_entries() {
         let status = MemoryStatus::default();
-        let policy = MemoryPolicy { free_bytes: Some(100 << 20), ..<_>::default() };
         let reserve = |mib: u64| status.try_reserve(mib << 20);
-        status.publish(policy, RESERVATION_TIME);
-        assert_eq!([101, 80, 30].map(reserve), [false, true, false]);
-        assert_eq!([status.take_refused(), status.take_refused()], [Some(30 << 20), None]);
-        status.publish(policy, RESERVATION_TIME / 2);
-        assert_eq!([61, 60, 1].map(reserve), [false, true, false]);
-        assert!(status.try_reserve(UNRESERVED_BYTES));
+        status.publish(
+            MemoryPolicy { free_bytes: Some(100 << 20), ..<_>::default() },
+            Duration::ZERO,
+        );
+        assert_eq!([95, 80, 30, 14, 1].map(reserve), [false, true, false, true, false]);
+        assert_eq!([status.take_refused(), status.take_refused()], [Some(1 << 20), None]);
+        assert!(status.try_reserve(UNCHARGED_BYTES as u64));
+        assert!(status.admits_entries(2 << 20) && !status.admits_entries(1 << 20));
     }
 
     #[test]
@@ -258,8 +196,8 @@ mod tests {
         let admitted = [true, true, true, true, false].map(|is_short| {
             let peer_bytes = is_short.then_some(100);
             status.publish(MemoryPolicy { peer_bytes, ..<_>::default() }, Duration::ZERO);
-            assert!(status.admits(0, 1));
-            status.admits(300, 1)
+            assert!(status.admits_entries(0));
+            status.admits_entries(300)
         });
         assert_eq!(admitted, [true, false, false, true, true]);
     }

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::published::memory::MemoryStatus;
+use super::status::MemoryStatus;
 
 /// How often a stalled response checks whether memory has become short.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Measures how long a client has not accepted any part of a response.
 #[derive(Debug)]
 pub struct StallTimer {
-    pub(super) memory: Arc<MemoryStatus>,
+    pub memory: Arc<MemoryStatus>,
     /// `--stalled-client-timeout`. Zero disables it.
     timeout: Duration,
     client: Option<SocketAddr>,
@@ -44,7 +44,7 @@ impl StallTimer {
     /// Like [`Self::poll`], for an HTTP/2 stream. The time for which its connection may be waiting for
     /// memory does not count, because the client is not at fault.
     pub fn poll_stream(&mut self, is_large: bool, cx: &mut Context<'_>) -> Poll<()> {
-        if self.memory.sends.is_exhausted() {
+        if self.memory.pool().has_waiting() {
             self.reset();
         }
         self.poll(is_large, cx)

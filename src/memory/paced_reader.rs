@@ -13,7 +13,7 @@ use tokio::{
     net::{TcpSocket, TcpStream, ToSocketAddrs, lookup_host},
 };
 
-use crate::published::memory::MemoryStatus;
+use super::status::MemoryStatus;
 
 /// The number of connections for which one to an endpoint counts: hyper holds up to three buffers
 /// besides those of the socket.

@@ -5,7 +5,7 @@
 
 use callboard_common::capacity::{memory_for, usable};
 
-use super::memory::{fatal_limit, return_freed_memory};
+use super::limit::{fatal_limit, return_freed_memory};
 
 /// The data does not fit in the memory of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

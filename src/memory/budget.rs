@@ -1,4 +1,4 @@
-//! Makes requests wait for CPU and memory, and serves their clients round-robin.
+//! Makes requests wait for threads and memory, and serves their clients round-robin.
 //!
 //! etcd's clients do not retry a rejected request, so one is rejected only when the queue is full.
 //! A request gets its permit when a thread is free and its client holds less memory than remains
@@ -9,6 +9,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt::Debug,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -16,17 +17,8 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{
-    activity::{
-        clients::Counter,
-        trace::{self, Stage},
-    },
-    error::RequestError,
-};
-use crate::{
-    actors::mailbox::{MailboxLimiter, MailboxPermit},
-    types::ConnectionId,
-};
+use super::pool::{Account, Pool};
+use crate::types::ConnectionId;
 
 /// The reserve is this fraction of a budget, in addition to it.
 const RESERVE_DIVISOR: usize = 8;
@@ -69,13 +61,31 @@ impl From<ConnectionId> for Holder {
     }
 }
 
+/// A place in a queue, which is released when this is dropped.
+pub type QueueSlot = Box<dyn Debug + Send>;
+
+/// Bounds the requests that wait for a budget.
+pub trait QueueLimit: Debug + Send + Sync {
+    /// Returns a slot for a request that holds `bytes` while it waits, or `None` if the queue is full.
+    fn try_enter(&self, bytes: usize) -> Option<QueueSlot>;
+}
+
+impl QueueLimit for (Arc<Pool>, Account) {
+    fn try_enter(&self, bytes: usize) -> Option<QueueSlot> {
+        Some(Box::new(self.0.try_take(self.1, bytes)?))
+    }
+}
+
+/// The request was rejected instead of queued, or has lost its slot to another client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueFull;
+
 /// A capacity and its queue; see the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Budget {
-    /// Bounds and measures the waiting requests.
-    pub mailbox: Arc<MailboxLimiter>,
-    /// Counts the requests of each client, if set.
-    counter: Option<Counter>,
+    /// The source of the memory. Without one, only [`Self::set_limits`] bounds it.
+    account: Option<(Arc<Pool>, Account)>,
+    queue_limit: Option<Box<dyn QueueLimit>>,
     schedule: Mutex<Schedule>,
 }
 
@@ -85,7 +95,11 @@ struct Schedule {
     running_max: usize,
     /// The memory of running requests and of responses that are not sent yet.
     bytes: usize,
+    /// The configured limit on `bytes`, and what the pool currently allows of it.
+    limit: usize,
     bytes_max: usize,
+    /// The memory of permits that have yielded, which `bytes` does not include.
+    yielded_bytes: usize,
     /// The part of `bytes` that was granted from the reserve.
     reserve_bytes: usize,
     /// The part of `bytes` that each client and each connection holds.
@@ -104,7 +118,7 @@ struct Waiter {
     holder: Holder,
     bytes: usize,
     grant: oneshot::Sender<BudgetPermit>,
-    _queue_slot: MailboxPermit,
+    _queue_slot: Option<QueueSlot>,
 }
 
 /// The right to run a request, and the memory that it holds. Both are released when dropped.
@@ -122,8 +136,8 @@ pub struct BudgetPermit {
 enum Source {
     Budget,
     Reserve,
-    /// Outside the budget, so that it counts only toward its client's share.
-    Elsewhere,
+    /// Outside the limit, so that it counts only toward the account and its client's share.
+    Yielded,
 }
 
 /// Removes a request from the queue when its request is dropped.
@@ -134,76 +148,45 @@ struct Queued<'a> {
 }
 
 impl Budget {
-    /// Creates a budget whose queue is bounded by `mailbox`. Nothing runs until
-    /// [`Self::set_limits`].
-    pub fn new(mailbox: Arc<MailboxLimiter>, counter: Option<Counter>) -> Arc<Budget> {
-        Arc::new(Budget { mailbox, counter, schedule: Mutex::default() })
+    /// Creates a budget. Nothing runs until [`Self::set_limits`].
+    pub fn new(
+        account: Option<(Arc<Pool>, Account)>,
+        queue_limit: Option<Box<dyn QueueLimit>>,
+    ) -> Arc<Budget> {
+        Arc::new(Budget { account, queue_limit, schedule: Mutex::default() })
     }
 
     /// Limits the number of concurrent requests, and the memory that they and their responses hold.
     pub fn set_limits(self: &Arc<Self>, running_max: usize, bytes_max: usize) {
         self.update(|schedule| {
-            (schedule.running_max, schedule.bytes_max) = (running_max, bytes_max);
+            (schedule.running_max, schedule.limit) = (running_max, bytes_max);
         });
     }
 
-    pub fn set_running_max(self: &Arc<Self>, count: usize) {
-        self.update(|schedule| schedule.running_max = count);
-    }
-
-    pub fn set_bytes_max(self: &Arc<Self>, bytes: usize) {
-        self.update(|schedule| schedule.bytes_max = bytes);
-    }
-
-    /// Waits for the permit of a request that needs about `bytes` of memory, unless its client
-    /// leaves.
-    pub async fn enter(
-        self: &Arc<Self>,
-        holder: impl Into<Holder>,
-        bytes: usize,
-    ) -> Result<BudgetPermit, RequestError> {
-        self.enter_holding(holder, bytes, 0).await
-    }
-
-    /// Like [`Self::enter`], for a request that takes `queued_bytes` of memory while it waits.
-    pub async fn enter_holding(
-        self: &Arc<Self>,
-        holder: impl Into<Holder>,
-        bytes: usize,
-        queued_bytes: usize,
-    ) -> Result<BudgetPermit, RequestError> {
-        if let Some(counter) = self.counter {
-            trace::mark(counter);
-        }
-        let _stage = Stage::Queue.start();
-        tokio::select! {
-            biased;
-            permit = self.wait(holder, bytes, queued_bytes) => permit,
-            () = trace::abandoned() => Err(RequestError::LimitExceeded),
-        }
-    }
-
-    /// Waits for a permit. Fails only if the queue is full.
+    /// Waits for the permit of a request that needs about `bytes` of memory, and holds `queued_bytes`
+    /// until then.
     pub async fn wait(
         self: &Arc<Self>,
         holder: impl Into<Holder>,
         bytes: usize,
         queued_bytes: usize,
-    ) -> Result<BudgetPermit, RequestError> {
+    ) -> Result<BudgetPermit, QueueFull> {
         let (holder, (grant, granted)) = (holder.into(), oneshot::channel());
         let client = holder.client.clone();
         let number = self.update(|schedule| {
-            let slot = loop {
-                match self.mailbox.try_acquire_bytes(queued_bytes) {
-                    Ok(slot) => break slot,
-                    Err(_) => schedule.displace_for(&client)?,
+            let mut slot = None;
+            while let Some(limit) = &self.queue_limit
+                && slot.is_none()
+            {
+                slot = limit.try_enter(queued_bytes);
+                if slot.is_none() {
+                    schedule.displace_for(&client)?;
                 }
-            };
+            }
             Some(schedule.add(&client, Waiter { holder, bytes, grant, _queue_slot: slot }))
         });
-        let number = number.ok_or(RequestError::LimitExceeded)?;
-        let _queued = Queued { queue: self, client: &client, number };
-        granted.await.map_err(|_| RequestError::LimitExceeded)
+        let _queued = Queued { queue: self, client: &client, number: number.ok_or(QueueFull)? };
+        granted.await.map_err(|_| QueueFull)
     }
 
     /// Returns a permit if one is free and no request is waiting.
@@ -219,20 +202,8 @@ impl Budget {
         let source = schedule.source_for(&holder, bytes)?;
         schedule.running += 1;
         schedule.replace_bytes(&holder, source, 0, bytes);
+        self.follow_pool(&mut schedule);
         Some(BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: true })
-    }
-
-    /// Runs `work` on the blocking pool, with a permit of `connection`.
-    pub async fn run<T: Send + 'static>(
-        self: &Arc<Self>,
-        connection: ConnectionId,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, RequestError> {
-        let queued = Stage::Queue.start();
-        let permit = self.wait(connection, 0, 0).await?;
-        drop(queued);
-        let _stage = Stage::Read.start();
-        permit.spend(work).await
     }
 
     /// Returns whether the memory allows `holder` to take `bytes` without waiting.
@@ -245,6 +216,7 @@ impl Budget {
         let (holder, mut schedule) = (holder.into(), self.lock());
         let source = schedule.source_for(&holder, bytes).unwrap_or(Source::Budget);
         schedule.replace_bytes(&holder, source, 0, bytes);
+        self.follow_pool(&mut schedule);
         BudgetPermit { queue: Arc::clone(self), holder, bytes, source, is_running: false }
     }
 
@@ -256,15 +228,6 @@ impl Budget {
     /// Returns the memory of running requests and of their responses, in bytes.
     pub fn bytes(&self) -> usize {
         self.lock().bytes
-    }
-
-    /// Returns the number of waiting requests of each client that has any.
-    pub fn waiting(&self) -> Vec<(BudgetClient, usize)> {
-        self.lock()
-            .waiting
-            .iter()
-            .map(|(client, requests)| (client.clone(), requests.len()))
-            .collect()
     }
 
     pub fn has_waiting(&self) -> bool {
@@ -281,11 +244,23 @@ impl Budget {
         self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reports the memory in use to the pool, and adopts what the pool allows.
+    fn follow_pool(&self, schedule: &mut Schedule) {
+        let ceiling = self.account.as_ref().map_or(usize::MAX, |(pool, account)| {
+            pool.update(*account, schedule.bytes + schedule.yielded_bytes)
+        });
+        schedule.bytes_max = ceiling.saturating_sub(schedule.yielded_bytes).min(schedule.limit);
+    }
+
     /// Changes the schedule, and starts the requests that can run afterward.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Schedule) -> T) -> T {
         let mut schedule = self.lock();
         let result = change(&mut schedule);
-        let started: Vec<_> = std::iter::from_fn(|| schedule.start_next()).collect();
+        let start_next = || {
+            self.follow_pool(&mut schedule);
+            schedule.start_next()
+        };
+        let started: Vec<_> = std::iter::from_fn(start_next).collect();
         drop(schedule); // a permit that cannot be delivered is dropped, which takes the lock
         for (Waiter { holder, bytes, grant, .. }, source) in started {
             let queue = Arc::clone(self);
@@ -388,9 +363,8 @@ impl Schedule {
         if source == Source::Reserve {
             self.reserve_bytes = self.reserve_bytes - before + after;
         }
-        if source != Source::Elsewhere {
-            self.bytes = self.bytes - before + after;
-        }
+        let sum = if source == Source::Yielded { &mut self.yielded_bytes } else { &mut self.bytes };
+        *sum = *sum - before + after;
         for client in holder.connection.iter().chain([&holder.client]) {
             let held = self.held.remove(client).unwrap_or(0) - before + after;
             if held > 0 {
@@ -411,43 +385,14 @@ impl BudgetPermit {
         });
     }
 
-    /// Makes the memory available to other clients. The caller must count it elsewhere.
+    /// Lets other clients in, as far as the pool has memory for them.
     pub fn yield_to_others(&mut self) {
-        let before = std::mem::replace(&mut self.source, Source::Elsewhere);
+        let before = std::mem::replace(&mut self.source, Source::Yielded);
         self.queue.update(|schedule| {
             schedule.replace_bytes(&self.holder, before, self.bytes, 0);
-            schedule.replace_bytes(&self.holder, Source::Elsewhere, 0, self.bytes);
+            schedule.replace_bytes(&self.holder, Source::Yielded, 0, self.bytes);
         });
     }
-
-    /// Runs `work` on the blocking pool. The permit lasts until it ends, even if the request is
-    /// dropped.
-    pub async fn run<T: Send + 'static>(
-        self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<(T, BudgetPermit), RequestError> {
-        let _stage = Stage::Read.start();
-        run_blocking(move || (work(), self)).await
-    }
-
-    /// Runs `work` on the blocking pool, and releases the permit there. A request that is not being
-    /// polled, because its client does not read, thus holds no permit.
-    pub async fn spend<T: Send + 'static>(
-        self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, RequestError> {
-        run_blocking(move || (work(), self).0).await
-    }
-}
-
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, RequestError> {
-    let (sender, result) = oneshot::channel();
-    // Boxed, so that the large task code is not monomorphized for each type of work.
-    let job: Box<dyn FnOnce() + Send> = Box::new(move || _ = sender.send(work()));
-    tokio::task::spawn_blocking(job);
-    result.await.map_err(|_| RequestError::Stopped)
 }
 
 impl Drop for BudgetPermit {

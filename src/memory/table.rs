@@ -1,16 +1,18 @@
-//! Divides the memory that a member's data leaves among its queues.
+//! Bounds the caches and the background queues, and the most that requests take from the pool.
+
+use std::ops::RangeInclusive;
 
 use callboard_common::capacity::capacity;
 
-use super::build::QUOTA_DEFAULT_BYTES;
-
 const MIB: u64 = 1 << 20;
-/// The parts into which the memory is divided. With the default quota, a part is 4 MiB.
+/// The parts into which the memory besides the data is divided.
 const PARTS: u64 = 160;
-/// The most that a limit gets from memory that nothing else needs.
-const SPARE_SHARE_MAX: u64 = 256 << 20;
+/// The parts for everything but responses, including the program, its threads and its file buffers.
+const PARTS_BESIDES_RESPONSES: u64 = 128;
+/// Smaller queues would slow a member down, and larger ones would gain nothing.
+const DIVIDED_BYTES: RangeInclusive<u64> = 64 * MIB..=640 * MIB;
 
-/// The limits on a member's memory, in bytes.
+/// Limits in bytes, which follow from the quota and the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryTable {
     /// The size of the store beyond which the default history shrinks, to leave the queues room.
@@ -19,17 +21,8 @@ pub struct MemoryTable {
     pub compacted_versions: usize,
     /// Unread responses: the default of `max-response-bytes`.
     pub responses: usize,
-    /// The bodies of large requests.
-    pub large_requests: usize,
     /// The writes that this member has proposed. Those of five members fit in `raft_log`.
     pub proposals: usize,
-    /// The bodies of smaller requests. Like connections, they come on top of the parts.
-    pub small_requests: usize,
-    /// The large bodies that arrive slowly, which come on top as well.
-    pub slow_bodies: usize,
-    /// Each queue of writes that wait for a permit. They too come on top, so they get little unless
-    /// the member has memory to spare.
-    pub queued_writes: usize,
     /// The entries of the Raft log that are in memory, and so the uncommitted ones.
     pub raft_log: usize,
     /// The queued messages to peers, and likewise those from peers.
@@ -47,35 +40,36 @@ pub struct MemoryTable {
 impl MemoryTable {
     /// Returns the table of a member that may use `memory`, of which its data takes `data_bytes`.
     pub fn new(quota: Option<u64>, memory: u64, data_bytes: u64) -> MemoryTable {
+        // A third of the capacity stays free for the versions that a snapshot holds.
         let store = (capacity(memory).saturating_sub(32 * MIB) / 3 * 2).max(16 * MIB);
-        // Larger queues than those of the default quota would gain nothing.
-        let wanted = 256 * MIB + quota.unwrap_or(u64::MAX).min(QUOTA_DEFAULT_BYTES) / 16 * 3;
+        // The manual promises 1.5 times the quota plus 256 MiB. A full store takes 21/16 of it.
+        let promised = |sixteenths: u64| {
+            let share = quota.map_or(u64::MAX, |quota| (quota / 16).saturating_mul(sixteenths));
+            share.saturating_add(256 * MIB)
+        };
         let free = memory - data_bytes.min(capacity(memory));
-        let divided = wanted.min(memory / 16 * 9).min(free).max(64 * MIB);
-        let part = (divided / PARTS) as usize;
-        let spare_share = (free.saturating_sub(divided) / 8).min(SPARE_SHARE_MAX) as usize;
-        // The remaining parts are for the program, its threads and its file buffers.
+        // The queues of an empty member leave 7/16 of its memory to the first data.
+        let divided = promised(24 - 21).min(memory / 16 * 9).min(free);
+        let part = divided.clamp(*DIVIDED_BYTES.start(), *DIVIDED_BYTES.end()) / PARTS;
+        let unused = promised(24).saturating_sub(data_bytes).min(free).max(PARTS * part);
+        let parts = |count: u64| (count * part) as usize;
         MemoryTable {
             store,
-            compacted_versions: 8 * part,
-            responses: 32 * part,
-            large_requests: 6 * part,
-            proposals: 3 * part,
-            small_requests: 4 * part,
-            slow_bodies: 32 * part,
-            queued_writes: (48 * part).max(spare_share),
-            raft_log: 16 * part,
-            peer_messages: 16 * part,
-            backup_log: 16 * part,
-            history_index: 4 * part,
-            absent_watchers: 8 * part,
-            audit_log: 4 * part,
+            compacted_versions: parts(8),
+            responses: (unused - PARTS_BESIDES_RESPONSES * part) as usize,
+            proposals: parts(3),
+            raft_log: parts(16),
+            peer_messages: parts(16),
+            backup_log: parts(16),
+            history_index: parts(4),
+            absent_watchers: parts(8),
+            audit_log: parts(4),
         }
     }
 }
 
 impl Default for MemoryTable {
-    /// Returns the table for the default quota and ample memory.
+    /// Returns the table without a quota and with ample memory.
     fn default() -> MemoryTable {
         MemoryTable::new(None, u64::MAX, 0)
     }
@@ -92,11 +86,7 @@ mod tests {
             store: _,
             compacted_versions,
             responses,
-            large_requests,
             proposals,
-            small_requests: _,
-            slow_bodies: _,
-            queued_writes: _,
             raft_log,
             peer_messages,
             backup_log,
@@ -104,21 +94,20 @@ mod tests {
             absent_watchers,
             audit_log,
         } = table;
-        // A `Budget` has a reserve of one eighth. Half of the responses are in one, and those of the
-        // other half exceed it by a sixteenth.
-        let reserves = (responses / 2 + large_requests + proposals) / 8 + responses / 32;
-        let limits = [compacted_versions, responses, large_requests, proposals, raft_log];
+        let limits = [compacted_versions, responses, 5 * proposals, raft_log]; // with their bodies
         let queues = [2 * peer_messages, backup_log, history_index, absent_watchers, audit_log];
         let program = 8 * MIB;
-        (limits.iter().chain(&queues).sum::<usize>() + reserves) as u64 + program
+        limits.iter().chain(&queues).sum::<usize>() as u64 + program
     }
 
     #[test]
     fn the_table_fits_in_the_documented_bound() {
         for quota in [0, 16, 128, 1000, 2048, 8192].map(|quota| quota * MIB) {
             let bound = quota / 2 * 3 + 256 * MIB;
-            let (table, data) = (MemoryTable::new(Some(quota), u64::MAX, 0), quota / 16 * 21);
-            assert!(total(table) + data <= bound && data <= capacity(bound), "{quota}");
+            for data in [0, quota / 2, quota / 16 * 21] {
+                let table = MemoryTable::new(Some(quota), u64::MAX, data);
+                assert!(total(table) + data <= bound && data <= capacity(bound), "{quota}");
+            }
         }
     }
 
@@ -126,10 +115,16 @@ mod tests {
     fn the_queues_give_way_to_the_data() {
         for memory in [256, 384, 512, 1024, 3000].map(|memory| memory * MIB) {
             for data in [0, memory / 2, capacity(memory)] {
-                let table = MemoryTable::new(Some(QUOTA_DEFAULT_BYTES), memory, data);
+                let table = MemoryTable::new(Some(2048 * MIB), memory, data);
                 assert!(total(table) + data <= memory, "{data} in {memory}");
                 assert!(table.proposals > 1 << 20 && 5 * table.proposals < table.raft_log);
             }
         }
+    }
+
+    #[test]
+    fn responses_get_the_quota_that_the_data_leaves() {
+        let mib = |data| MemoryTable::new(Some(2048 * MIB), u64::MAX, data * MIB).responses >> 20;
+        assert_eq!([0, 1000, 2688].map(mib), [2816, 1816, 128]);
     }
 }

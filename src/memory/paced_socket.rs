@@ -22,7 +22,8 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::{http::stall::StallTimer, tls::MaybeTlsStream};
+use super::stall::StallTimer;
+use crate::tls::MaybeTlsStream;
 
 /// The memory that a connection takes once it has a request.
 const CONNECTION_BYTES: usize = 32 << 10;
@@ -38,7 +39,7 @@ pub struct PacedSocket {
     is_http1: bool,
     /// The bytes of the current portion so far.
     written_bytes: usize,
-    /// The bytes that the next write has taken from the allowance, once `taking` has ended.
+    /// The bytes that the next write has been charged, once `taking` has ended.
     taken_bytes: usize,
     taking: Option<JoinHandle<()>>,
 }
@@ -60,7 +61,7 @@ impl PacedSocket {
                 || (!self.is_http1 && memory.has_too_many_http2_connections())
         };
         if !is_full() {
-            memory.wait_to_send(CONNECTION_BYTES).await;
+            memory.sends.wait(CONNECTION_BYTES).await;
         }
         !is_full()
     }
@@ -82,7 +83,7 @@ impl PacedSocket {
     /// Ready when less than half of `portion` is unsent.
     fn poll_sent(&mut self, cx: &mut Context<'_>, portion: usize) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.io).poll_flush(cx))?;
-        // Some sandboxes lack these options. The allowance still applies there.
+        // Some sandboxes lack these options. The pool still applies there.
         let (_, Some(tcp)) = self.socket() else {
             _ = self.socket().0.set_send_buffer_size(UNIX_BUFFER_BYTES.min(portion / 2));
             return Poll::Ready(Ok(()));
@@ -128,7 +129,7 @@ impl PacedSocket {
             self.written_bytes = 0;
         }
         if self.taken_bytes == 0 {
-            (self.taken_bytes, self.taking) = (len, self.stall_timer.memory.start_send(len));
+            (self.taken_bytes, self.taking) = (len, self.stall_timer.memory.sends.start(len));
         }
         if let Some(task) = &mut self.taking {
             _ = ready!(Pin::new(task).poll(cx)); // fails only if the worker stops
@@ -213,7 +214,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::published::memory::{MemoryPolicy, MemoryStatus};
+    use crate::memory::{engine::MemoryPolicy, status::MemoryStatus};
 
     #[actix::test]
     async fn the_kernel_holds_about_one_portion_for_a_stalled_client() {

@@ -10,9 +10,7 @@ use std::{mem, time::Duration};
 
 use callboard_common::capacity::{capacity, usable};
 
-use crate::published::memory::{
-    COPIES_PER_ENTRY, COPIES_PER_WRITE, COVERED_WRITE_BYTES, MemoryPolicy, WritePolicy,
-};
+use super::pool::{COPIES_PER_ENTRY, COPIES_PER_WRITE, COVERED_WRITE_BYTES};
 
 /// How fast peers may send entries, and the process may grow, while memory is short.
 const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
@@ -25,10 +23,59 @@ const CLIENTS_MIN: usize = 256;
 /// The memory that an HTTP/2 connection needs in addition while it sends. One write can wake them all.
 const HTTP2_SEND_BYTES: u64 = 6 << 10;
 
+/// A part of the reserve, as its numerator and denominator.
+type Fraction = (u64, u64);
+/// Growth is slowed while less is left. The program and the queues normally take the rest.
+const LEFT_WHEN_NEAR: Fraction = (2, 5);
+/// Writes stop while less is left, which is just before the pool is empty.
+const LEFT_WHEN_EXHAUSTED: Fraction = (1, 5);
+/// They resume only with this much, so that the policy does not change at each measurement.
+const LEFT_WHEN_RECOVERED: Fraction = (1, 4);
+/// With less, even the entries that delete keys are dropped.
+const LEFT_FOR_ENTRIES: Fraction = (1, 8);
+/// For compacted versions beyond the free capacity, so that a full member can write a snapshot.
+const FOR_PINNED: Fraction = (1, 8);
+/// For the program and the queues. What the process has beyond that is fragmentation.
+const FOR_PROGRAM: Fraction = (1, 2);
+/// The amount of compacted versions or of growth that is harmless in any case.
+const TOLERATED: Fraction = (1, 16);
+
+/// The treatment of writes that need space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WritePolicy {
+    #[default]
+    Accept,
+    /// They are delayed in proportion to their size.
+    Delay,
+    /// They wait for memory to be released, without an alarm.
+    Hold,
+    /// Waiting has not helped, so a voter raises the NOSPACE alarm.
+    Reject,
+}
+
+/// The decisions that follow from a measurement. `None` means that no limit applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryPolicy {
+    pub writes: WritePolicy,
+    pub is_near_limit: bool,
+    /// The size of the pool.
+    pub free_bytes: Option<u64>,
+    /// The entries that peers may send until the next measurement.
+    pub peer_bytes: Option<u64>,
+    /// The limit on the connections of a client listener, on streams, and on watches.
+    pub clients_max: Option<usize>,
+    /// The number of HTTP/2 connections that have enough memory to send at the same time.
+    pub http2_connections_max: Option<usize>,
+    /// How long a client may stop reading.
+    pub stall_max: Option<Duration>,
+    /// The memory of versions outside the state at which a defragmentation waits.
+    pub relocated_bytes_max: Option<u64>,
+}
+
 /// The input of the engine. Amounts are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
-pub(super) struct Measurement {
+pub struct Measurement {
     /// The time since the last measurement.
     pub elapsed: Duration,
     /// The memory at which the kernel kills the process.
@@ -48,6 +95,8 @@ pub(super) struct Measurement {
     pub pinned: u64,
     /// The smallest reservation that has failed since the last measurement.
     pub refused: Option<u64>,
+    /// The largest reservation that the pool could grant.
+    pub reservable: u64,
     pub has_too_many_versions: bool,
     pub has_waiting_responses: bool,
     pub has_revisions_to_free: bool,
@@ -60,21 +109,24 @@ impl Measurement {
         self.limit - capacity(self.limit)
     }
 
-    /// Returns the amount of compacted versions or of growth that is harmless in any case.
+    fn part_of_reserve(&self, (numerator, denominator): Fraction) -> u64 {
+        self.reserve() / denominator * numerator
+    }
+
     fn tolerance(&self) -> u64 {
-        self.reserve() / 16
+        self.part_of_reserve(TOLERATED)
     }
 
     /// Returns whether compacted versions exceed the free capacity and their part of the reserve.
     fn has_too_much_pinned(&self) -> bool {
         let capacity = capacity(self.limit);
         self.used > capacity
-            && self.pinned > capacity.saturating_sub(self.data) + self.reserve() / 8
+            && self.pinned > capacity.saturating_sub(self.data) + self.part_of_reserve(FOR_PINNED)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MemoryEffect {
+pub enum MemoryEffect {
     /// Divides the memory that `used` bytes leave among the queues.
     ResizeQueues {
         used: u64,
@@ -131,7 +183,7 @@ impl MemoryEngine {
             .then(|| self.pinned_since.unwrap_or(self.now));
 
         let free = usable(input.limit).saturating_sub(input.used);
-        let (is_held, is_starved) = (self.awaits_release(input), self.is_starved(input, free));
+        let (is_held, is_starved) = (self.awaits_release(input), self.is_starved(input));
         let writes = match () {
             () if is_starved || (is_exhausted && !is_held) => WritePolicy::Reject,
             () if is_held => WritePolicy::Hold,
@@ -140,7 +192,10 @@ impl MemoryEngine {
         };
         let left = input.limit.saturating_sub(input.used);
         let peer_bytes = match () {
-            () if is_held && (input.pinned > input.tolerance() || left <= input.reserve() / 8) => {
+            () if is_held
+                && (input.pinned > input.tolerance()
+                    || left <= input.part_of_reserve(LEFT_FOR_ENTRIES)) =>
+            {
                 Some(0)
             }
             () if is_exhausted => Some(growth / 4),
@@ -167,11 +222,15 @@ impl MemoryEngine {
     }
 
     fn update_pressure(&mut self, input: &Measurement, growth: u64) {
-        let near = input.limit - input.reserve() / 5 * 2;
-        let divisor = if self.pressure == Pressure::Exhausted { 4 } else { 5 }; // hysteresis
+        let near = input.limit - input.part_of_reserve(LEFT_WHEN_NEAR);
+        let left = if self.pressure == Pressure::Exhausted {
+            LEFT_WHEN_RECOVERED
+        } else {
+            LEFT_WHEN_EXHAUSTED
+        };
         self.accepted = input.used.min(self.accepted + growth).max(near);
         self.pressure = match input.used {
-            used if used > input.limit - input.reserve() / divisor => Pressure::Exhausted,
+            used if used > input.limit - input.part_of_reserve(left) => Pressure::Exhausted,
             used if used > self.accepted => Pressure::Growing,
             used if used > near => Pressure::Steady,
             _ => Pressure::Low,
@@ -195,7 +254,7 @@ impl MemoryEngine {
 
     /// Returns whether writes of an ordinary size have long found no room. They would otherwise be
     /// rejected forever without an alarm.
-    fn is_starved(&mut self, input: &Measurement, free: u64) -> bool {
+    fn is_starved(&mut self, input: &Measurement) -> bool {
         if let Some(bytes) =
             input.refused.filter(|&it| it <= COVERED_WRITE_BYTES * COPIES_PER_WRITE)
         {
@@ -203,7 +262,7 @@ impl MemoryEngine {
             let first = if input.pinned > input.tolerance() { self.now } else { first };
             self.shortage = Some((bytes.max(largest), first, self.now));
         }
-        self.shortage.take_if(|(bytes, ..)| *bytes <= free);
+        self.shortage.take_if(|(bytes, ..)| *bytes <= input.reservable);
         self.shortage.is_some_and(|(_, first, last)| last > first + RECOVERY_WAIT_MAX)
     }
 
@@ -241,7 +300,8 @@ impl MemoryEngine {
     /// Returns whether the process has entered the reserve with more than its versions, queues and
     /// sockets explain, or has stayed large after a deletion.
     fn is_defragmentation_due(&mut self, input: &Measurement, writes: WritePolicy) -> bool {
-        let explained = input.data + input.pinned + input.sockets + input.reserve() / 2;
+        let explained =
+            input.data + input.pinned + input.sockets + input.part_of_reserve(FOR_PROGRAM);
         let is_urgent = self.pressure == Pressure::Exhausted && writes == WritePolicy::Hold;
         let interval = Duration::from_secs(if is_urgent { 5 } else { 120 });
         let mut is_due = input.used > explained.max(capacity(input.limit))

@@ -10,8 +10,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::budget::{Budget, BudgetPermit, attach};
-use crate::{actors::mailbox::MailboxLimiter, types::ConnectionId};
+use super::{
+    budget::{Budget, BudgetPermit, attach},
+    pool::{Account, Pool},
+};
+use crate::types::ConnectionId;
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
@@ -19,7 +22,7 @@ pub const SHORT_BYTES: usize = 4096;
 const PART_BYTES: usize = 1 << 20;
 
 /// The budget for one kind of response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ResponseBudget {
     budget: Arc<Budget>,
     /// The shared buffers, by their length and the checksum of their start.
@@ -28,18 +31,13 @@ pub struct ResponseBudget {
 
 type SharedBuffer = (Bytes, BudgetPermit);
 
-impl Default for ResponseBudget {
-    fn default() -> ResponseBudget {
-        // The queue is never full, because the response to a write cannot be rejected.
-        ResponseBudget {
-            budget: Budget::new(MailboxLimiter::new("responses", usize::MAX), None),
-            shared: <_>::default(),
-        }
-    }
-}
-
 impl ResponseBudget {
-    pub fn set_limit(&self, bytes: usize) {
+    /// Creates a budget whose queue is never full, because the response to a write cannot be rejected.
+    pub(super) fn new(account: (Arc<Pool>, Account)) -> ResponseBudget {
+        ResponseBudget { budget: Budget::new(Some(account), None), shared: <_>::default() }
+    }
+
+    pub(super) fn set_limit(&self, bytes: usize) {
         self.budget.set_limits(usize::MAX, bytes.max(1));
     }
 
@@ -49,7 +47,7 @@ impl ResponseBudget {
     }
 
     /// Returns whether responses are waiting.
-    pub fn is_short(&self) -> bool {
+    pub(super) fn is_short(&self) -> bool {
         self.budget.has_waiting()
     }
 

@@ -1,77 +1,38 @@
-//! Limits the memory of writes. Each waits for a permit before its body is received, and for
-//! another before it is proposed. The queues are bounded by the memory that the writes in them
-//! take.
+//! Makes requests wait for their budgets. A write waits before its body is received, and again before
+//! it is proposed. See docs/internals/admission.md.
 
 use std::{
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use bytes::Bytes;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 use super::{
     ApiContext,
-    activity::connection::{TrackedConnection, WaitingBody},
-    budget::{Budget, BudgetClient, BudgetPermit, Holder, attach},
+    activity::{
+        clients::Counter,
+        connection::{TrackedConnection, WaitingBody},
+        trace::{self, Stage},
+    },
     error::RequestError,
     memory::has_too_many_versions,
     quota,
 };
 use crate::{
-    actors::mailbox::MailboxPermit,
     freshness::RequestKind,
-    published::memory::{COPIES_PER_WRITE, COVERED_WRITE_BYTES, WritePolicy},
+    memory::{
+        BodyPermit, Budget, BudgetClient, BudgetPermit, COPIES_PER_WRITE, COVERED_WRITE_BYTES,
+        Holder, SMALL_WRITE_BYTES, WritePolicy,
+    },
     types::ConnectionId,
 };
 
 /// The limit on the number of writes is enough for those up to this size.
 const UNCOUNTED_BYTES: usize = 1 << 10;
-/// A body up to this size needs no permit, because it fits in its connection's buffer.
-pub const BUFFERED_BODY_BYTES: usize = 8 << 10;
-/// Writes up to this size do not wait for larger ones.
-pub const SMALL_WRITE_BYTES: usize = 32 << 10;
 /// The memory of a waiting request besides its body: its stream, task and headers.
 const REQUEST_BYTES: usize = 4 << 10;
-/// The longest time for which a body that is still arriving is counted.
-const RECEIVE_TIME_MAX: Duration = Duration::from_secs(30);
-/// The longest time for which a complete body is counted. That of a watch or a lock stays in use.
-const HOLD_TIME_MAX: Duration = Duration::from_secs(5);
-/// A body is slow if less than `PROGRESS_BYTES` arrive in `PROGRESS_INTERVAL`.
-const PROGRESS_BYTES: usize = 128 << 10;
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// The value of [`BodyPermit::received`] for a complete body.
-const COMPLETE: usize = usize::MAX;
-
-/// The right to receive and hold a request body. It ends when it is dropped, or if the sender is slow
-/// and has sent little.
-#[derive(Debug)]
-pub struct BodyPermit {
-    /// The bytes so far.
-    received: Arc<AtomicUsize>,
-    guard: oneshot::Sender<()>,
-}
-
-impl BodyPermit {
-    /// Records that the body has grown to `len` bytes. Returns `false` if that needs a new permit.
-    pub fn grow_to(&self, len: usize) -> bool {
-        self.received.store(len, Relaxed);
-        len <= SMALL_WRITE_BYTES || !self.guard.is_closed()
-    }
-
-    /// Makes the permit last as long as the complete body.
-    pub fn attach_to(self, body: Bytes) -> Bytes {
-        self.received.store(COMPLETE, Relaxed);
-        attach(body, self)
-    }
-}
 
 /// Why a write was not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +46,16 @@ pub(crate) enum AdmissionError {
 }
 
 impl ApiContext {
+    /// Waits for a thread and about `bytes` of memory.
+    pub async fn large_read_permit(
+        &self,
+        holder: Holder,
+        bytes: usize,
+    ) -> Result<BudgetPermit, RequestError> {
+        trace::mark(Counter::QueuedReads);
+        wait(&self.budgets.large_reads, holder, bytes, 0).await
+    }
+
     /// Waits until `connection` may receive a body of `bytes`. Its user is not known yet, and
     /// many clients can share an address, so connections are served round-robin.
     pub(crate) async fn body_permit(
@@ -93,7 +64,7 @@ impl ApiContext {
         bytes: usize,
     ) -> Result<BodyPermit, RequestError> {
         let is_small = bytes <= SMALL_WRITE_BYTES;
-        let budget = if is_small { &self.limits.small_bodies } else { &self.limits.large_bodies };
+        let budget = if is_small { &self.budgets.small_bodies } else { &self.budgets.large_bodies };
         let permit = if let Some(permit) = budget.try_enter(connection.id, bytes) {
             permit
         } else {
@@ -102,11 +73,7 @@ impl ApiContext {
             let queued_bytes = waiting.unread_bytes().map_or(0, |unread| unread + REQUEST_BYTES);
             self.enter(budget, connection.id.into(), bytes, queued_bytes).await?
         };
-        let (received, (guard, dropped)) = (Arc::default(), oneshot::channel());
-        let slow_bodies = Arc::clone(&self.limits.slow_bodies);
-        let count_as_slow = move || slow_bodies.try_acquire_bytes(bytes).ok();
-        actix::spawn(hold_body(permit, count_as_slow, Arc::clone(&received), dropped));
-        Ok(BodyPermit { received, guard })
+        Ok(BodyPermit::new(permit))
     }
 
     /// Waits until a write fits in the quota and in memory. `cost` is its size if it needs space, and it
@@ -138,7 +105,7 @@ impl ApiContext {
     ) -> Result<Option<BudgetPermit>, RequestError> {
         let (bytes, mut permit) = (own_bytes as usize + copied_bytes, None);
         if bytes > UNCOUNTED_BYTES {
-            let budget = &self.limits.proposals;
+            let budget = &self.budgets.proposals;
             // A small write does not queue behind its client's large ones.
             let holder: Holder = if bytes <= SMALL_WRITE_BYTES {
                 connection.into()
@@ -213,7 +180,7 @@ impl ApiContext {
     ) -> Result<BudgetPermit, RequestError> {
         tokio::select! {
             biased;
-            permit = budget.enter_holding(holder, bytes, queued_bytes) => {
+            permit = wait(budget, holder, bytes, queued_bytes) => {
                 permit.map_err(|_| self.reject_write())
             }
             () = self.gives_up(RequestKind::FailFast) => Err(RequestError::NoLeader),
@@ -226,53 +193,17 @@ impl ApiContext {
     }
 }
 
-/// Accounts for a body until it is dropped. A slow one passes its permit on if it is still small,
-/// or if there is room for it among the slow bodies.
-async fn hold_body(
-    mut permit: BudgetPermit,
-    count_as_slow: impl Fn() -> Option<MailboxPermit>,
-    received: Arc<AtomicUsize>,
-    mut dropped: oneshot::Receiver<()>,
-) {
-    let (end, mut before, mut slow) = (Instant::now() + RECEIVE_TIME_MAX, 0, None);
-    while Instant::now() < end && timeout(PROGRESS_INTERVAL, &mut dropped).await.is_err() {
-        match received.load(Relaxed) {
-            COMPLETE => {
-                _ = timeout(HOLD_TIME_MAX, dropped).await;
-                return;
-            }
-            ..=SMALL_WRITE_BYTES => return,
-            len if len < before + PROGRESS_BYTES && slow.is_none() => {
-                // More bodies from the same connection would only make all of them slower.
-                slow = count_as_slow().inspect(|_| permit.yield_to_others());
-                before = len;
-            }
-            len => before = len,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::actors::mailbox::MailboxLimiter;
-
-    #[actix::test]
-    async fn a_slow_body_keeps_its_permit_unless_it_is_small_or_counted_elsewhere() {
-        let budget = Budget::new(MailboxLimiter::new("test", 1), None);
-        budget.set_limits(usize::MAX, usize::MAX);
-        for (len, has_room, permits, slow) in
-            [(100, true, 0, 0), (50_000, true, 0, 1), (50_000, false, 1, 0), (COMPLETE, true, 1, 0)]
-        {
-            let pool = MailboxLimiter::new("test", 1);
-            let permit = budget.try_enter(ConnectionId::MEMBER, 1).unwrap();
-            let (received, (guard, dropped)) = (Arc::new(len.into()), oneshot::channel());
-            let count_as_slow = || has_room.then(|| pool.force_acquire());
-            let mut held =
-                Box::pin(hold_body(permit, count_as_slow, Arc::clone(&received), dropped));
-            _ = timeout(3 * PROGRESS_INTERVAL, &mut held).await;
-            assert_eq!((budget.bytes(), pool.depth()), (permits, slow), "{len} {has_room}");
-            assert_eq!(BodyPermit { received, guard }.grow_to(60_000), permits + slow == 1);
-        }
+/// Waits for a permit, unless the client leaves.
+async fn wait(
+    budget: &Arc<Budget>,
+    holder: Holder,
+    bytes: usize,
+    queued_bytes: usize,
+) -> Result<BudgetPermit, RequestError> {
+    let _stage = Stage::Queue.start();
+    tokio::select! {
+        biased;
+        permit = budget.wait(holder, bytes, queued_bytes) => Ok(permit?),
+        () = trace::abandoned() => Err(RequestError::LimitExceeded),
     }
 }

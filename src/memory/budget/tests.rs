@@ -1,23 +1,44 @@
 //! Tests of the order and the limits of permits.
 
+use std::time::Duration;
+
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use tokio::sync::Semaphore;
 
 use super::*;
 
-type Read<'a> = LocalBoxFuture<'a, Result<BudgetPermit, RequestError>>;
+type Read<'a> = LocalBoxFuture<'a, Result<BudgetPermit, QueueFull>>;
+
+/// Allows a number of requests to wait.
+impl QueueLimit for Arc<Semaphore> {
+    fn try_enter(&self, _: usize) -> Option<QueueSlot> {
+        Some(Box::new(Arc::clone(self).try_acquire_owned().ok()?))
+    }
+}
 
 fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
-    let queue = Budget::new(MailboxLimiter::of_bytes("test", capacity, 100), None);
+    let queue = Budget::new(None, Some(Box::new(Arc::new(Semaphore::new(capacity)))));
     queue.set_limits(running_max, bytes_max);
     queue
 }
 
+fn depth(queue: &Budget) -> usize {
+    queue.lock().waiting.values().map(BTreeMap::len).sum()
+}
+
+/// Returns a pool in which no memory is free.
+fn full_pool() -> Arc<Pool> {
+    let pool = Arc::<Pool>::default();
+    pool.resize(0, Duration::ZERO);
+    pool
+}
+
 fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> BudgetPermit {
-    queue.enter(BudgetClient::User(user.into()), bytes).now_or_never().unwrap().unwrap()
+    queue.wait(BudgetClient::User(user.into()), bytes, 0).now_or_never().unwrap().unwrap()
 }
 
 fn wait<'a>(queue: &'a Arc<Budget>, user: &str) -> Read<'a> {
-    let mut read = queue.enter(BudgetClient::User(user.into()), 0).boxed_local();
+    let mut read = queue.wait(BudgetClient::User(user.into()), 0, 0).boxed_local();
     assert!(read.as_mut().now_or_never().is_none(), "the read has to wait");
     read
 }
@@ -31,7 +52,7 @@ fn a_flood_delays_another_client_by_one_request() {
     drop(first);
     drop(flood.remove(0).now_or_never().unwrap());
     let _permit = other.now_or_never().unwrap().unwrap();
-    assert_eq!(queue.waiting(), [(BudgetClient::User("flood".into()), 49)]);
+    assert_eq!(depth(&queue), 49);
 }
 
 #[test]
@@ -53,7 +74,7 @@ fn small_requests_pass_large_responses_within_a_reserve() {
     let queue = queue(100, 1, 64_000);
     let mut download = start(&queue, "slow", 0);
     download.finish(100_000);
-    let enter = |user: &str, bytes| queue.enter(BudgetClient::User(user.into()), bytes);
+    let enter = |user: &str, bytes| queue.wait(BudgetClient::User(user.into()), bytes, 0);
     assert!(enter("large", 1000).now_or_never().is_none());
     let pages = (0..20).map_while(|user| {
         let mut page = enter(&user.to_string(), 999).now_or_never()?.unwrap();
@@ -69,30 +90,34 @@ fn a_full_queue_rejects_the_client_with_the_most_reads() {
     let queue = queue(3, 1, 100);
     let _running = start(&queue, "flood", 0);
     let mut flood: Vec<_> = (0..3).map(|_| wait(&queue, "flood")).collect();
-    let rejected = queue.enter(BudgetClient::User("flood".into()), 0).now_or_never().unwrap();
-    assert_eq!(rejected.unwrap_err(), RequestError::LimitExceeded);
+    let rejected = queue.wait(BudgetClient::User("flood".into()), 0, 0).now_or_never().unwrap();
+    assert_eq!(rejected.unwrap_err(), QueueFull);
     let other = wait(&queue, "other");
     assert!(flood.pop().unwrap().now_or_never().unwrap().is_err());
-    assert_eq!(queue.mailbox.depth(), 3);
+    assert_eq!(depth(&queue), 3);
     drop((flood, other));
-    assert!(queue.mailbox.depth() == 0 && queue.lock().order.is_empty());
+    assert!(depth(&queue) == 0 && queue.lock().order.is_empty());
     assert!(queue.lock().sizes.is_empty());
 }
 
 #[test]
 fn the_queue_is_bounded_by_the_memory_of_its_requests() {
-    let queue = queue(usize::MAX, 1, 100);
+    let (pool, account) = (full_pool(), Account::WaitingProposals);
+    let percent = pool.ceiling(account).div_ceil(100);
+    let queue = Budget::new(None, Some(Box::new((pool, account))));
+    queue.set_limits(1, 100);
     let _running = start(&queue, "flood", 0);
     let mut waiting = Vec::new();
-    for (user, bytes, count, depth) in
-        [("flood", 10, 12, 10), ("other", 30, 1, 8), ("unread", 0, 500, 508)]
+    for (user, bytes, count, expected) in
+        [("flood", 10, 12, 10), ("other", 30, 1, 10), ("unread", 0, 500, 510)]
     {
         for _ in 0..count {
-            let mut write = Box::pin(queue.wait(BudgetClient::User(user.into()), 0, bytes));
+            let mut write =
+                Box::pin(queue.wait(BudgetClient::User(user.into()), 0, bytes * percent));
             write.as_mut().now_or_never();
             waiting.push(write);
         }
-        assert_eq!(queue.mailbox.depth(), depth, "{user}");
+        assert_eq!(depth(&queue), expected, "{user}");
     }
 }
 
@@ -105,4 +130,17 @@ fn yielded_memory_goes_only_to_other_clients() {
     assert!(other.now_or_never().is_some() && own.as_mut().now_or_never().is_none());
     drop(slow);
     assert!(own.now_or_never().is_some() && queue.bytes() == 0);
+}
+
+#[test]
+fn yielded_memory_still_counts_in_the_pool() {
+    let (pool, account) = (full_pool(), Account::LargeBodies);
+    let queue = Budget::new(Some((Arc::clone(&pool), account)), None);
+    queue.set_limits(usize::MAX, usize::MAX);
+    let mut slow = start(&queue, "slow", pool.ceiling(account));
+    slow.yield_to_others();
+    let mut other = wait(&queue, "other");
+    pool.resize(100 << 20, Duration::ZERO);
+    queue.set_limits(usize::MAX, usize::MAX);
+    assert!(other.as_mut().now_or_never().is_some());
 }
