@@ -11,6 +11,7 @@ use std::{
     panic::catch_unwind,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -38,13 +39,14 @@ const WRITERS: usize = 4;
 const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
 const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
-const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
+const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
+    rows.push(("pinned".into(), Box::new(defragment_pinned_versions)));
     rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
@@ -396,6 +398,43 @@ fn fragmented() {
     assert!(mib >= 185, "only {mib} MiB of data fit, so the gaps have not been closed");
     restart(&mut members);
     members[0].kill();
+}
+
+/// A member that is short of CPU defragments while a reader holds the originals, and others list keys.
+/// Unbounded copies would leave no memory for those lists.
+fn defragment_pinned_versions() {
+    const LEN: u64 = 24_000;
+    let mut members = Container::cluster(&[256]);
+    members[0].flags.push("--stalled-client-timeout=10m".into());
+    restart(&mut members);
+    assert!(write(&members, 0..140 * MIB / LEN, LEN, key));
+    let reader = Grpc::connect(members[0].client);
+    let mut unread = reader.stream("/etcdserverpb.KV/RangeStream");
+    let all = pb::RangeRequest { key: "/k/".into(), range_end: "/k0".into(), ..Default::default() };
+    unread.send_bytes(framed(&all), true);
+    assert!(unread.recv_bytes().unwrap().is_some());
+    members[0].set_cpu_percent(40);
+    let (member, has_ended) = (&members[0], &AtomicBool::new(false));
+    let mut peak = 0;
+    thread::scope(|scope| {
+        scope.spawn(|| member.ctl(&["defrag"]));
+        for _ in 0..8 {
+            scope.spawn(|| {
+                let mut client = Client::new(member.client).timeout(WAIT);
+                while !has_ended.load(Relaxed) && client.get("/kv/k/?prefix").is_ok() {}
+            });
+        }
+        poll(Duration::from_secs(8), || {
+            peak = peak.max(member.used_mib());
+            None::<()>
+        });
+        has_ended.store(true, Relaxed);
+        drop((unread, reader));
+    });
+    note(format!("  the process took up to {peak} MiB"));
+    let log = members[0].process().log();
+    members[0].kill();
+    assert!(log.contains("defragmented") && !log.contains("did not finish"), "{log}");
 }
 
 fn restart(members: &mut [Container]) {

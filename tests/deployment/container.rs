@@ -79,6 +79,23 @@ impl Container {
         _ = fs::write(self.cgroup.join("memory.swap.max"), "0");
     }
 
+    /// Limits the running member to a share of one core.
+    pub fn set_cpu_percent(&mut self, percent: u64) {
+        let quota = (percent * 1000).to_string(); // of the default period of 100 ms
+        if memory_controller().1 == "memory.max" {
+            return fs::write(self.cgroup.join("cpu.max"), quota).expect("the CPU controller");
+        }
+        let group = self.cpu_cgroup();
+        fs::create_dir_all(&group).expect("the CPU controller");
+        fs::write(group.join("cpu.cfs_quota_us"), quota).unwrap();
+        fs::write(group.join("cgroup.procs"), self.process().pid().to_string()).unwrap();
+    }
+
+    /// Returns the separate group that version 1 of cgroups needs for that.
+    fn cpu_cgroup(&self) -> PathBuf {
+        Path::new("/sys/fs/cgroup/cpu").join(self.cgroup.file_name().unwrap())
+    }
+
     /// Returns a command that runs `binary` in the cgroup.
     pub fn command(&self, binary: &Path) -> Command {
         let mut command = Command::new("/bin/sh");
@@ -165,5 +182,6 @@ impl Drop for Container {
         }
         self.process = None;
         poll(Duration::from_secs(30), || fs::remove_dir(&self.cgroup).ok());
+        _ = fs::remove_dir(self.cpu_cgroup()); // most members have none
     }
 }

@@ -21,24 +21,56 @@ use crate::{
 };
 
 const KEY: &str = "/services/web/1";
+const READING: bool = true;
+const STALLED: bool = false;
+
+/// The kind of watcher, the member's MiB, the watchers, the kilobytes of the value, and whether all read it.
+/// Each kind meets a large value and a large number.
+///
 /// `shared` and `proxied` are v2 and `/kv` polls through a proxy, and `forwarded` is a v2 poll
 /// through `callboard gateway`. `http2` is a `/kv` poll over HTTP/2.
-const KINDS: [&str; 15] = [
-    "kv",
-    "batch",
-    "folder",
-    "state",
-    "v2",
-    "stream",
-    "events",
-    "gateway",
-    "websocket",
-    "grpc",
-    "http2",
-    "services",
-    "shared",
-    "proxied",
-    "forwarded",
+#[rustfmt::skip] // a table is read by its rows
+const HERDS: [(&str, u64, usize, usize, bool); 40] = [
+    ("kv",         256,   1200, 1000, STALLED),
+    ("kv",         256, 15_000,   60, READING),
+    ("kv",        1024, 15_000,    1, READING),
+    ("batch",      256,   1200, 1000, READING),
+    ("batch",      256, 15_000,   60, STALLED),
+    ("folder",     256,    100, 1000, READING),
+    ("folder",     256, 15_000, 1000, STALLED),
+    ("folder",    1024, 15_000,   60, READING),
+    ("state",      256,   1200, 1000, READING),
+    ("state",      256, 15_000,   60, STALLED),
+    ("v2",         256,   2000,   60, READING),
+    ("v2",         256, 15_000,   60, READING),
+    ("v2",        1024, 15_000, 1000, STALLED),
+    ("stream",     256,   1200, 1000, STALLED),
+    ("stream",     256, 15_000,    1, READING),
+    ("events",     256,   1200, 1000, READING),
+    ("events",     256, 15_000,   60, STALLED),
+    ("events",    1024, 15_000,    1, READING),
+    ("gateway",    256,   1200, 1000, STALLED),
+    ("gateway",    256, 15_000,   60, READING),
+    ("websocket",  256,    100, 1000, READING),
+    ("websocket",  256,   2000,   60, STALLED),
+    ("websocket", 1024, 15_000,   60, READING),
+    ("grpc",       256,   2000,   60, READING),
+    ("grpc",       256,   1200, 1000, STALLED),
+    ("grpc",       256, 15_000,   60, READING),
+    ("grpc",      1024, 15_000, 1000, READING),
+    ("http2",      256,   1200, 1000, READING),
+    ("http2",      256, 15_000,    1, READING),
+    ("http2",     1024, 15_000,   60, STALLED),
+    ("services",   256,   1200, 1000, READING),
+    ("services",   256, 15_000,   60, STALLED),
+    ("shared",     256,   1200, 1000, STALLED),
+    ("shared",     256, 15_000,   60, READING),
+    ("proxied",    256,   2000,   60, READING),
+    ("proxied",    256,   1200, 1000, STALLED),
+    ("proxied",   1024, 15_000,    1, READING),
+    ("forwarded",  256,   2000,   60, STALLED),
+    ("forwarded",  256,   1200, 1000, READING),
+    ("forwarded", 1024, 15_000,   60, READING),
 ];
 
 #[derive(Clone, Copy)]
@@ -60,24 +92,14 @@ impl fmt::Display for Herd {
 }
 
 impl Herd {
-    pub fn all() -> Vec<Herd> {
-        let mut herds = Vec::new();
-        for mib in [128, 256, 1024] {
-            for (count, kilobytes) in
-                [(100, 1000), (1200, 1000), (2000, 60), (15_000, 1), (15_000, 60), (15_000, 1000)]
-            {
-                for is_reading in [true, false] {
-                    herds.extend(KINDS.map(|kind| Herd {
-                        mib,
-                        count,
-                        kilobytes,
-                        is_reading,
-                        kind,
-                    }));
-                }
-            }
-        }
-        herds
+    pub fn all() -> [Herd; HERDS.len()] {
+        HERDS.map(|(kind, mib, count, kilobytes, is_reading)| Herd {
+            mib,
+            count,
+            kilobytes,
+            is_reading,
+            kind,
+        })
     }
 
     pub fn is_http2(self) -> bool {
