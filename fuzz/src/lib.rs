@@ -1,5 +1,5 @@
 //! The fuzz targets: one function and a set of seed inputs for each parser of untrusted bytes.
-//! `fuzz_targets/` connects them to libFuzzer, and `tests/components/fuzz_smoke.rs` runs them
+//! `fuzz_targets/` connects them to libFuzzer, and `tests/suites/components/fuzz_smoke.rs` runs them
 //! briefly in every test run so that they keep working.
 //!
 //! A target fails by panicking. Where possible it also asserts a property: for example, that the
@@ -14,13 +14,13 @@ mod etcd_member;
 mod etcd_v2;
 mod http;
 mod peer;
-mod raft_messages;
+pub mod raft_messages;
 mod storage;
 mod tokens;
 mod v2;
 mod v3;
 mod x509;
-mod x509_chains;
+pub mod x509_chains;
 
 /// A fuzz target.
 pub struct Target {

@@ -2,55 +2,27 @@
 //! crate panic. The input determines the forged messages and the events between them, so that the
 //! fuzzer can steer toward a failure.
 
-#[path = "../../tests/components/wire_check/forge.rs"]
-mod forge;
-#[allow(dead_code, reason = "the `wire_check` test uses the rest")]
-#[path = "../../tests/components/wire_check/member.rs"]
-mod member;
+mod choices;
+pub mod forge;
+pub mod member;
 
-use self::{member::Member, random::Random};
+pub use self::choices::Choices;
+use self::member::Member;
+use super::Input;
 
-/// Random decisions, read from the input. Once it is exhausted, every decision takes the first
-/// choice.
-mod random {
-    #[derive(Clone)]
-    pub struct Random(pub Vec<u8>, pub usize);
-
-    impl Random {
-        pub fn is_exhausted(&self) -> bool {
-            self.1 >= self.0.len()
-        }
-
-        fn byte(&mut self) -> u64 {
-            let byte = self.0.get(self.1).copied().unwrap_or(0);
-            self.1 += 1;
-            u64::from(byte)
-        }
-
-        pub fn below(&mut self, end: u64) -> u64 {
-            let first = self.byte();
-            let number = if end > 256 { first << 8 | self.byte() } else { first };
-            number % end
-        }
-
-        pub fn percent(&mut self, percent: u64) -> bool {
-            self.below(100) < percent
-        }
-
-        pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
-            items[self.below(items.len() as u64) as usize]
-        }
-
-        pub fn near(&mut self, number: u64) -> u64 {
-            number.saturating_add(self.below(5)).saturating_sub(2)
-        }
+/// Reads decisions from the input. Once it is exhausted, every decision takes the first choice.
+impl Choices for Input<'_> {
+    fn below(&mut self, end: u64) -> u64 {
+        let first = u64::from(self.byte());
+        let number = if end > 256 { first << 8 | u64::from(self.byte()) } else { first };
+        number % end
     }
 }
 
 const ROUNDS_MAX: u64 = 400;
 
 pub fn run(data: &[u8]) {
-    let mut random = Random(data.to_vec(), 0);
+    let mut random = Input(data);
     let (voters, learners) = match random.below(6) {
         0..3 => (vec![1, 2, 3], vec![]),
         3 => (vec![1, 2], vec![3]),
@@ -63,7 +35,7 @@ pub fn run(data: &[u8]) {
     let mut member = Member::new(1, voters, learners, &log, commit);
     let calm = random.percent(50);
     for round in 0..ROUNDS_MAX {
-        if random.is_exhausted() {
+        if random.0.is_empty() {
             break;
         }
         if random.percent(50) {

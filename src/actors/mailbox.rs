@@ -65,7 +65,7 @@ pub struct MailboxLimiter {
     /// The rejections since the mailbox was last empty.
     burst_rejected: AtomicUsize,
     demand: AtomicUsize,
-    bytes_max: AtomicUsize,
+    bytes_max: usize,
     bytes: AtomicUsize,
     rejected: AtomicU64,
     delayed: AtomicU64,
@@ -89,11 +89,6 @@ impl MailboxLimiter {
         MailboxLimiter::of_bytes(name, capacity, usize::MAX)
     }
 
-    /// Changes the limit on bytes. Permits that exceed it remain valid.
-    pub fn set_bytes_max(&self, bytes: usize) {
-        self.bytes_max.store(bytes, Ordering::Relaxed);
-    }
-
     /// Creates a limiter that also limits the bytes acquired through [`Self::try_acquire_bytes`].
     pub fn of_bytes(name: &'static str, capacity: usize, bytes_max: usize) -> Arc<MailboxLimiter> {
         assert!(capacity >= 1, "mailbox {name} needs a permit");
@@ -105,7 +100,7 @@ impl MailboxLimiter {
             peak: PeakDepth::default(),
             burst_rejected: AtomicUsize::new(0),
             demand: AtomicUsize::new(0),
-            bytes_max: AtomicUsize::new(bytes_max),
+            bytes_max,
             bytes: AtomicUsize::new(0),
             rejected: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
@@ -170,7 +165,7 @@ impl MailboxLimiter {
     fn acquire(self: &Arc<Self>, capacity: usize, bytes: usize) -> Option<MailboxPermit> {
         let reserve = |held: usize| {
             let sum = held.saturating_add(bytes);
-            (held == 0 || sum <= self.bytes_max.load(Ordering::Relaxed)).then_some(sum)
+            (held == 0 || sum <= self.bytes_max).then_some(sum)
         };
         // Most mailboxes do not count bytes.
         if bytes > 0
@@ -225,8 +220,7 @@ impl MailboxMetrics for MailboxLimiter {
     }
 
     fn bytes(&self) -> Option<usize> {
-        (self.bytes_max.load(Ordering::Relaxed) < usize::MAX)
-            .then(|| self.bytes.load(Ordering::Relaxed))
+        (self.bytes_max < usize::MAX).then(|| self.bytes.load(Ordering::Relaxed))
     }
 
     fn rejected(&self) -> u64 {

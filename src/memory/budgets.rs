@@ -70,8 +70,9 @@ impl Budgets {
     pub fn configure(&self, large_reads_max: usize, response_bytes: Option<usize>) {
         // More threads would only take the cores from other requests.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        self.change(|it| {
-            (it.large_reads_max, it.response_bytes) = (large_reads_max.min(cores), response_bytes)
+        self.change(|settings| {
+            settings.large_reads_max = large_reads_max.min(cores);
+            settings.response_bytes = response_bytes;
         });
     }
 

@@ -1,4 +1,4 @@
-//! Tests of `check_message`, with one row for each rule. `tests/components/wire_check` tests
+//! Tests of `check_message`, with one row for each rule. `tests/suites/components/wire_check` tests
 //! `check_state`.
 
 use raft::eraftpb::{ConfState, Entry};

@@ -1,0 +1,35 @@
+//! Compares Callboard with etcd. Both run in turn on the same disk under the same load, and an
+//! incorrect response ends the run. The output is the Markdown tables of docs/performance.md.
+//!
+//! `cargo bench --bench vs_etcd`, with these environment variables:
+//! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
+//!   one, only Callboard is measured.
+//! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
+//! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,consul,floor`)
+//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
+//!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
+//!   `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
+//!   `herd-http2` and `mailboxes-NAME` select one part. So do
+//!   `follow-burst`, `follow-steady` and `follow-change`, to which `-plain`, `-limit`,
+//!   `-folder`, `-consul` or `-etcd` can be appended.
+//! - `BENCH_SECONDS`: how long each workload runs in each round (2, doubled for `follow-steady`)
+//! - `BENCH_HERD_SECONDS`: the same for `herd`, which samples 100 puts per second and member (15)
+//! - `BENCH_POLLERS`: the number of polls for `herd-http1` and `polls-parked` (18000 and 50000, or
+//!   as many as the open file limit allows)
+//! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
+//! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
+//! - `BENCH_REPLICAS`: the largest number of replicas for `replicas` (20)
+//! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
+//! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)
+//! - `BENCH_CHART`: an SVG file to write the chart to
+//! - `BENCH_PROGRAM`: the binary to measure, by default the release build
+//! - `BENCH_FLAGS`: additional flags for Callboard, separated by spaces
+//! - `BENCH_DIR`: the directory for the data, by default the target directory
+#![allow(clippy::print_stdout, reason = "a bench prints its results")]
+
+mod comparison;
+mod support;
+
+fn main() {
+    comparison::main();
+}

@@ -1,0 +1,31 @@
+//! Several real members: start, elections, failures, membership, and the connections between them.
+
+mod bad_disk;
+mod bootstrap;
+mod catch_up;
+mod cluster_failover;
+mod cluster_state;
+mod corruption;
+#[cfg(debug_assertions)]
+mod crashing_entry;
+mod detached_directory;
+mod disaster;
+mod fast_failover;
+mod first_start;
+mod fixed_leader;
+mod histories;
+mod large_values;
+mod lost_data;
+mod members_v3;
+mod no_quorum;
+mod one_way_links;
+mod operator_access;
+mod packaging;
+mod peer_stream;
+mod rejoin;
+mod replicas;
+mod rolling_options;
+mod snapshot_state;
+mod snapshot_transfer;
+mod stale_reads;
+mod tls_peers;
