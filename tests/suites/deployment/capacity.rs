@@ -37,7 +37,7 @@ const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
 const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,pinned-values,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
 const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
 
@@ -46,7 +46,8 @@ type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = vec![("smallest".into(), Box::new(smallest_member))];
     rows.push(("fragmented".into(), Box::new(fragmented)));
-    rows.push(("pinned".into(), Box::new(defragment_pinned_versions)));
+    rows.push(("pinned-values".into(), Box::new(|| defragment_pinned_values(None))));
+    rows.push(("pinned-short-of-cpu".into(), Box::new(|| defragment_pinned_values(Some(40)))));
     rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
@@ -400,20 +401,23 @@ fn fragmented() {
     members[0].kill();
 }
 
-/// A member that is short of CPU defragments while a reader holds the originals, and others list keys.
+/// A member defragments while a reader holds the originals, and others list keys.
 /// Unbounded copies would leave no memory for those lists.
-fn defragment_pinned_versions() {
+fn defragment_pinned_values(cpu_percent: Option<u64>) {
     const LEN: u64 = 24_000;
     let mut members = Container::cluster(&[256]);
     members[0].flags.push("--stalled-client-timeout=10m".into());
     restart(&mut members);
     assert!(write(&members, 0..140 * MIB / LEN, LEN, key));
+    delete(&members[0], key(0)..key(1)); // only versions before a compaction are copied
     let reader = Grpc::connect(members[0].client);
     let mut unread = reader.stream("/etcdserverpb.KV/RangeStream");
     let all = pb::RangeRequest { key: "/k/".into(), range_end: "/k0".into(), ..Default::default() };
     unread.send_bytes(framed(&all), true);
     assert!(unread.recv_bytes().unwrap().is_some());
-    members[0].set_cpu_percent(40);
+    if let Some(percent) = cpu_percent {
+        members[0].set_cpu_percent(percent);
+    }
     let (member, has_ended) = (&members[0], &AtomicBool::new(false));
     let mut peak = 0;
     thread::scope(|scope| {
