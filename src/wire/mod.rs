@@ -10,6 +10,7 @@ pub mod decoder;
 pub mod error;
 pub mod forwarded;
 pub mod frame;
+pub mod heartbeat;
 pub mod hello;
 pub mod introduction;
 pub mod lease;

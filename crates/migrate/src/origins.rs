@@ -28,6 +28,34 @@ const KEY_PREFIX: &str = "callboard/migration/user/";
 /// The name that is recorded last, to show that the record is complete. No user has it.
 const COMPLETE: &str = "";
 
+/// The record at the target.
+#[derive(Default)]
+struct Origins {
+    users: BTreeSet<String>,
+    is_complete: bool,
+}
+
+impl Origins {
+    fn decode(permissions: &[Permission]) -> Origins {
+        let names = permissions.iter().filter_map(|it| it.key.strip_prefix(KEY_PREFIX.as_bytes()));
+        let mut users: BTreeSet<_> =
+            names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+        Origins { is_complete: users.remove(COMPLETE), users }
+    }
+
+    /// Returns the permissions that add `names`, and then complete the record.
+    fn encode_missing(&self, names: &BTreeSet<String>) -> Vec<Permission> {
+        let names = names.difference(&self.users).map(String::as_str);
+        let names = names.chain((!self.is_complete).then_some(COMPLETE));
+        names
+            .map(|name| Permission {
+                key: format!("{KEY_PREFIX}{name}").into(),
+                ..Permission::default()
+            })
+            .collect()
+    }
+}
+
 /// Returns those of the target's users that may have come from the source. `set_at` has the auth
 /// revision at which each was created or last got a password.
 pub async fn possible_copies(
@@ -36,8 +64,8 @@ pub async fn possible_copies(
     set_at: &BTreeMap<String, u64>,
 ) -> Result<BTreeSet<String>, RpcError> {
     let recorded = read(target).await?;
-    if recorded.contains(COMPLETE) {
-        return Ok(recorded);
+    if recorded.is_complete {
+        return Ok(recorded.users);
     }
     let position = target.call(RangeRequest { key: POSITION_KEY, ..Default::default() }).await?;
     // An earlier release records nothing, and a snapshot of Callboard keeps all auth revisions.
@@ -62,25 +90,21 @@ async fn has_record(target: &V3Cluster<'_>) -> Result<bool, RpcError> {
     Ok(target.call(AuthRoleListRequest {}).await?.roles.iter().any(|role| role == ORIGINS_ROLE))
 }
 
-async fn read(target: &V3Cluster<'_>) -> Result<BTreeSet<String>, RpcError> {
+async fn read(target: &V3Cluster<'_>) -> Result<Origins, RpcError> {
     if !has_record(target).await? {
-        return Ok(BTreeSet::new());
+        return Ok(Origins::default());
     }
     let role = target.call(AuthRoleGetRequest { role: ORIGINS_ROLE.to_owned() }).await?;
-    let names = role.perm.iter().filter_map(|it| it.key.strip_prefix(KEY_PREFIX.as_bytes()));
-    Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+    Ok(Origins::decode(&role.perm))
 }
 
 /// Adds `names` to the record. They must be recorded before they are copied.
 pub async fn record(target: &V3Cluster<'_>, names: &BTreeSet<String>) -> Result<(), RpcError> {
     let recorded = read(target).await?;
-    if recorded.is_empty() {
+    if recorded.users.is_empty() && !recorded.is_complete {
         repeatable(target.call(AuthRoleAddRequest { name: ORIGINS_ROLE.to_owned() }).await)?;
     }
-    let names = names.iter().map(String::as_str).chain([COMPLETE]);
-    for name in names.filter(|name| !recorded.contains(*name)) {
-        let key = format!("{KEY_PREFIX}{name}").into();
-        let perm = Some(Permission { key, ..Permission::default() });
+    for perm in recorded.encode_missing(names).into_iter().map(Some) {
         target.call(AuthRoleGrantPermissionRequest { name: ORIGINS_ROLE.to_owned(), perm }).await?;
     }
     Ok(())

@@ -25,10 +25,20 @@ const PASSWORD_BYTES: usize = 18;
 /// Passwords by user name.
 pub type Passwords = BTreeMap<String, String>;
 
-/// Whether etcd has generated a hash. Callboard's start with `$2b$`, which distinguishes a password
-/// that was set there from a copy.
-pub fn is_from_etcd(hash: &str) -> bool {
-    hash.starts_with("$2a$")
+/// The program that has generated a password hash, which its bcrypt prefix shows. This distinguishes a
+/// password that was set in Callboard from a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashOrigin {
+    /// `$2a$`
+    Etcd,
+    /// Any other prefix. Callboard generates `$2b$`.
+    Local,
+}
+
+impl HashOrigin {
+    pub fn of(hash: &str) -> HashOrigin {
+        if hash.starts_with("$2a$") { HashOrigin::Etcd } else { HashOrigin::Local }
+    }
 }
 
 /// Reads a file of `NAME:PASSWORD` lines.

@@ -29,7 +29,7 @@ use crate::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
     cluster::V3Cluster,
     origins,
-    passwords::{self, Passwords, is_from_etcd},
+    passwords::{self, HashOrigin, Passwords},
     v2_cluster,
 };
 
@@ -150,7 +150,7 @@ impl UserPlan {
             // etcd 3.4 has salted it differently.
             if action == PasswordAction::Unavailable
                 && source.is_callboard
-                && source_hash.is_some_and(is_from_etcd)
+                && source_hash.map(HashOrigin::of) == Some(HashOrigin::Etcd)
                 && matches!(target_user, TargetUser::WithHash(_))
             {
                 action = PasswordAction::Keep;
@@ -190,7 +190,7 @@ impl UserPlan {
         let has_accounts = self.accounts != Some(Accounts::default());
         for (name, may_delete) in extra {
             let hash = at_target.by_user.get(&name).and_then(Option::as_deref);
-            let is_copy = hash.is_some_and(is_from_etcd);
+            let is_copy = hash.map(HashOrigin::of) == Some(HashOrigin::Etcd);
             let may_be_copy = has_accounts
                 && (hash.is_none() || known.contains_key(&name))
                 && self.copies.as_ref().is_none_or(|copies| copies.contains(&name));
@@ -419,7 +419,7 @@ impl<'a> TargetUser<'a> {
 impl PasswordAction {
     /// Chooses the action for a user whose password no option sets.
     fn choose(source_hash: Option<&str>, target: TargetUser<'_>, can_import: bool) -> Self {
-        let is_local = |hash: &str| can_import && !is_from_etcd(hash);
+        let is_local = |hash: &str| can_import && HashOrigin::of(hash) == HashOrigin::Local;
         match (source_hash, target) {
             (None, TargetUser::WithoutPassword) => PasswordAction::Keep,
             (Some(wanted), TargetUser::WithHash(hash)) if wanted == hash => PasswordAction::Keep,

@@ -26,7 +26,7 @@ use crate::{
         pairs::Pair,
     },
     host::SystemHost,
-    passwords::{hashes, is_from_etcd},
+    passwords::{HashOrigin, hashes},
     remote::Remote,
     v2_cluster,
     v2_store::{Scope, V2Store},
@@ -110,12 +110,14 @@ impl Verification<'_> {
                 Err(error) if endpoint.is_none() => return Err(error.into()),
                 Err(_) => {}
             }
-            if different.values().all(|hash| hash.as_deref().is_some_and(|it| !is_from_etcd(it))) {
+            if different.values().all(|hash| {
+                hash.as_deref().is_some_and(|it| HashOrigin::of(it) == HashOrigin::Local)
+            }) {
                 break;
             }
         }
         for (name, hash) in different {
-            if hash.is_some_and(|hash| !is_from_etcd(&hash)) {
+            if hash.is_some_and(|hash| HashOrigin::of(&hash) == HashOrigin::Local) {
                 let what = format!("the password of {name}, which was set in the new cluster");
                 comparison.not_compared.push(what);
             } else {

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, mem};
 use raft::eraftpb::{Message, MessageType};
 
 use super::{DiskFault, Notice, RaftEffect, RaftEngine};
-use crate::types::MemberId;
+use crate::{types::MemberId, wire::heartbeat::DiskLatency};
 
 /// The minimum number of election timeouts between two attempts to step aside.
 const STEP_ASIDE_TIMEOUTS: u64 = 10;
@@ -89,11 +89,12 @@ impl RaftEngine {
 
     /// Records the latency in a heartbeat or its response.
     pub(super) fn note_latency(&mut self, message: &Message) {
-        let (from, latency) = (MemberId(message.from), message.reject_hint);
-        match message.get_msg_type() {
-            MessageType::MsgHeartbeat => self.disk.quorum_latency = latency,
-            MessageType::MsgHeartbeatResponse => _ = self.disk.peer_latencies.insert(from, latency),
-            _ => {}
+        match DiskLatency::decode(message) {
+            Some(DiskLatency::Quorum(ticks)) => self.disk.quorum_latency = ticks,
+            Some(DiskLatency::Sender(ticks)) => {
+                self.disk.peer_latencies.insert(MemberId(message.from), ticks);
+            }
+            None => {}
         }
     }
 
@@ -180,11 +181,8 @@ impl RaftEngine {
             MsgTimeoutNow,
         };
         for message in self.node.queued_from(0) {
-            match message.get_msg_type() {
-                MsgHeartbeat => message.reject_hint = self.disk.quorum_latency,
-                MsgHeartbeatResponse => message.reject_hint = self.disk.latency(),
-                _ => {}
-            }
+            DiskLatency::Quorum(self.disk.quorum_latency).encode(message);
+            DiskLatency::Sender(self.disk.latency()).encode(message);
         }
         // As in `take_ready`, the vote and the commit of a membership change must be durable first.
         let (stored, term) = (self.node.store().hard_state(), self.node.term());

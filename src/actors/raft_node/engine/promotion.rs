@@ -7,16 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use raft::{
-    ProgressState,
-    eraftpb::{Message, MessageType},
-};
+use raft::{ProgressState, eraftpb::Message};
 
 use super::{RaftEffect, RaftEngine};
 use crate::{
     identity::replaces_voter,
     storage::mvcc::Member,
     types::{Index, MemberId},
+    wire::heartbeat::LearnerProgress,
 };
 
 /// The maximum number of entries by which a learner may lag.
@@ -67,29 +65,21 @@ impl RaftEngine {
         let applied = if self.node.is_installing() { Index(0) } else { self.applied };
         let is_replica = self.membership.is_replica(self.config.id);
         for message in self.node.queued_from(queued) {
-            if message.get_msg_type() != MessageType::MsgHeartbeatResponse {
-                continue;
-            }
-            if is_replica {
-                (message.index, message.commit) = (1, message.commit.min(applied.0));
-            } else {
-                message.index = applied.next().0;
-            }
+            LearnerProgress { applied, is_replica }.encode(message);
         }
     }
 
     /// Records the progress in a learner's heartbeat response, unless its disk cannot keep up.
     pub(super) fn note_learner_response(&mut self, message: &Message) {
         let from = MemberId(message.from);
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
+        if let Some(progress) = LearnerProgress::decode(message, false)
             && self.is_leader()
             && message.term == self.node.term()
             && self.membership.member(from).is_some_and(Member::is_ordinary_learner)
             && !self.has_slow_disk(from)
         {
             let learner = self.replication.promotions.learners.entry(from).or_default();
-            // Release 0.1.0 reports only its commit index.
-            learner.applied = message.index.checked_sub(1).unwrap_or(message.commit);
+            learner.applied = progress.applied.0;
             learner.responded_at = self.now;
         }
     }

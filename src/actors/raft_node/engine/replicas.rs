@@ -14,6 +14,7 @@ use super::{super::conf_change::membership_change, RaftEngine};
 use crate::{
     command::MemberChange,
     types::{Index, MemberId, Version},
+    wire::heartbeat::LearnerProgress,
 };
 
 /// The number of replicas that receive a snapshot concurrently. With two, a slow one delays no other.
@@ -100,14 +101,12 @@ impl RaftEngine {
     /// Records the progress in a replica's heartbeat response.
     pub(super) fn note_replica_response(&mut self, message: &Message) {
         let from = MemberId(message.from);
-        if message.get_msg_type() != MessageType::MsgHeartbeatResponse
-            || message.term != self.node.term()
-            || !self.membership.is_replica(from)
-        {
+        let Some(progress) = LearnerProgress::decode(message, true) else { return };
+        if message.term != self.node.term() || !self.membership.is_replica(from) {
             return;
         }
         let Replicas { commits, current_at, .. } = &mut self.replication.replicas;
-        let applied = commits.partition_point(|commit| commit.0 <= message.commit);
+        let applied = commits.partition_point(|commit| commit.0 <= progress.applied.0);
         if applied > 0 {
             current_at.insert(from, self.now - (commits.len() - applied) as u64);
         }

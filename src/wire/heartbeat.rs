@@ -1,0 +1,85 @@
+//! What heartbeats and their responses carry in fields that Raft leaves unused.
+
+use raft::eraftpb::{Message, MessageType};
+
+use crate::types::Index;
+
+/// A disk latency in heartbeat intervals, in the field `reject_hint`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskLatency {
+    /// That of the fastest quorum, in a heartbeat.
+    Quorum(u64),
+    /// That of the sender, in a response.
+    Sender(u64),
+}
+
+impl DiskLatency {
+    pub fn decode(message: &Message) -> Option<DiskLatency> {
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeat => Some(DiskLatency::Quorum(message.reject_hint)),
+            MessageType::MsgHeartbeatResponse => Some(DiskLatency::Sender(message.reject_hint)),
+            _ => None,
+        }
+    }
+
+    /// Adds the latency to a message of its kind, and leaves others unchanged.
+    pub fn encode(self, message: &mut Message) {
+        if let (DiskLatency::Quorum(ticks), MessageType::MsgHeartbeat)
+        | (DiskLatency::Sender(ticks), MessageType::MsgHeartbeatResponse) =
+            (self, message.get_msg_type())
+        {
+            message.reject_hint = ticks;
+        }
+    }
+}
+
+/// The applied index in the heartbeat response of a learner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LearnerProgress {
+    pub applied: Index,
+    pub is_replica: bool,
+}
+
+impl LearnerProgress {
+    /// Returns the progress in a heartbeat response. The membership says whether its sender `is_replica`.
+    pub fn decode(message: &Message, is_replica: bool) -> Option<LearnerProgress> {
+        // Release 0.1.0 reports only its commit index.
+        let applied =
+            message.index.checked_sub(1).filter(|_| !is_replica).unwrap_or(message.commit);
+        (message.get_msg_type() == MessageType::MsgHeartbeatResponse)
+            .then_some(LearnerProgress { applied: Index(applied), is_replica })
+    }
+
+    /// Adds the progress to a heartbeat response, and leaves other messages unchanged.
+    pub fn encode(self, message: &mut Message) {
+        if message.get_msg_type() != MessageType::MsgHeartbeatResponse {
+            return;
+        }
+        if self.is_replica {
+            // To a release without replicas, it has applied nothing, and so is never promoted.
+            (message.index, message.commit) = (1, message.commit.min(self.applied.0));
+        } else {
+            message.index = self.applied.next().0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_are_those_of_the_released_protocol() {
+        for (is_replica, fields) in [(false, (8, 9, 3)), (true, (1, 7, 3))] {
+            let mut message = Message { commit: 9, ..Message::default() };
+            message.set_msg_type(MessageType::MsgHeartbeatResponse);
+            let progress = LearnerProgress { applied: Index(7), is_replica };
+            progress.encode(&mut message);
+            DiskLatency::Sender(3).encode(&mut message);
+            DiskLatency::Quorum(4).encode(&mut message);
+            assert_eq!((message.index, message.commit, message.reject_hint), fields);
+            assert_eq!(LearnerProgress::decode(&message, is_replica), Some(progress));
+            assert_eq!(DiskLatency::decode(&message), Some(DiskLatency::Sender(3)));
+        }
+    }
+}
