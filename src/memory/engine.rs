@@ -37,7 +37,7 @@ const LEFT_FOR_ENTRIES: Fraction = (1, 8);
 const FOR_PINNED: Fraction = (1, 8);
 /// For the program and the queues. What the process has beyond that is fragmentation.
 const FOR_PROGRAM: Fraction = (1, 2);
-/// The amount of compacted versions or of growth that is harmless in any case.
+/// The amount of compacted versions that is harmless in any case.
 const TOLERATED: Fraction = (1, 16);
 
 /// The treatment of writes that need space.
@@ -127,10 +127,6 @@ impl Measurement {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryEffect {
-    /// Divides the memory that `used` bytes leave among the queues.
-    ResizeQueues {
-        used: u64,
-    },
     ReturnFreedMemory {
         is_urgent: bool,
     },
@@ -167,8 +163,7 @@ pub(super) struct MemoryEngine {
     /// The last size of the store, and the sum of its decreases.
     size: u64,
     freed: u64,
-    /// When the last defragmentation started, and the used memory then.
-    defragmented: Option<(Duration, u64)>,
+    defragmented_at: Option<Duration>,
 }
 
 impl MemoryEngine {
@@ -198,7 +193,6 @@ impl MemoryEngine {
             {
                 Some(0)
             }
-            () if is_exhausted => Some(growth / 4),
             () if is_short => Some(growth),
             // A leader sends megabytes at a time, and a follower copies each entry several times.
             () => (left < input.reserve()).then_some(left / 32),
@@ -276,19 +270,16 @@ impl MemoryEngine {
     }
 
     fn effects(&mut self, input: &Measurement, policy: &MemoryPolicy) -> Vec<MemoryEffect> {
-        let is_near = policy.is_near_limit;
-        let used = if is_near { input.used } else { input.data + input.pinned };
-        let mut effects = vec![MemoryEffect::ResizeQueues { used }];
-        let is_urgent = is_near || input.refused.is_some();
-        if self.now >= self.returned_at + Duration::from_millis(if is_urgent { 100 } else { 500 }) {
+        let (is_near, mut effects) = (policy.is_near_limit, Vec::new());
+        if self.now >= self.returned_at + Duration::from_millis(if is_near { 100 } else { 500 }) {
             self.returned_at = self.now;
-            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent });
+            effects.push(MemoryEffect::ReturnFreedMemory { is_urgent: is_near });
         }
         if self.pinned_since == Some(self.now) {
             effects.push(MemoryEffect::WarnOfPinnedVersions);
         }
         if self.is_defragmentation_due(input, policy.writes) {
-            self.defragmented = Some((self.now, input.used));
+            self.defragmented_at = Some(self.now);
             effects.push(MemoryEffect::Defragment);
         }
         if input.is_learner && is_near && input.data > capacity(input.limit) {
@@ -305,9 +296,7 @@ impl MemoryEngine {
         let is_urgent = self.pressure == Pressure::Exhausted && writes == WritePolicy::Hold;
         let interval = Duration::from_secs(if is_urgent { 5 } else { 120 });
         let mut is_due = input.used > explained.max(capacity(input.limit))
-            && self.defragmented.is_none_or(|(at, used)| {
-                self.now > at + interval || input.used > used + input.tolerance()
-            });
+            && self.defragmented_at.is_none_or(|at| self.now > at + interval);
         self.freed += mem::replace(&mut self.size, input.size).saturating_sub(input.size);
         if self.freed > (input.size / 4).max(64 << 20) && !input.has_revisions_to_free {
             self.freed = 0;

@@ -26,11 +26,12 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 const SOCKET_BYTES: u64 = 4 << 10;
 
 /// Runs the engine. `complete` adds the store to a measurement, and returns the number of sockets.
+/// `apply` is called after each policy has been published.
 pub async fn monitor(
     status: &MemoryStatus,
     limit: u64,
     mut complete: impl FnMut(&mut Measurement) -> usize,
-    perform: impl Fn(MemoryEffect, &Measurement),
+    apply: impl Fn(&Measurement, Vec<MemoryEffect>),
 ) {
     if platform::resident_and_swapped_bytes().is_none() {
         warn!(
@@ -58,9 +59,7 @@ pub async fn monitor(
             if input.used > input.limit / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         // Whatever has delayed this thread has also delayed the work that holds reservations.
         status.publish(policy, input.elapsed.min(interval));
-        for effect in effects {
-            perform(effect, &input);
-        }
+        apply(&input, effects);
         sleep(FAST_CHECK_INTERVAL).await;
         if interval == CHECK_INTERVAL && !status.pool().has_waiting() {
             let rest = CHECK_INTERVAL.saturating_sub(FAST_CHECK_INTERVAL);
@@ -71,10 +70,12 @@ pub async fn monitor(
 
 /// Watches the memory of a proxy, which has only connections.
 pub async fn monitor_proxy(status: Arc<MemoryStatus>) {
-    let perform = |effect, _: &Measurement| {
-        if let MemoryEffect::ReturnFreedMemory { is_urgent } = effect {
-            return_freed_memory(is_urgent);
+    let apply = |_: &Measurement, effects: Vec<MemoryEffect>| {
+        for effect in effects {
+            if let MemoryEffect::ReturnFreedMemory { is_urgent } = effect {
+                return_freed_memory(is_urgent);
+            }
         }
     };
-    monitor(&status, u64::MAX, |_| status.sends.connections.load(Relaxed), perform).await;
+    monitor(&status, u64::MAX, |_| status.sends.connections.load(Relaxed), apply).await;
 }

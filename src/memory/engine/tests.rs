@@ -84,7 +84,7 @@ fn effects_follow_their_causes() {
         (Measurement { sockets: 150 << 20, ..after(1, 460, 300, 0) }, None),
         (after(1, 460, 300, 0), Some(Defragment)),
         (after(60, 460, 300, 0), None),
-        (after(1, 470, 300, 0), Some(Defragment)),
+        (after(61, 460, 300, 0), Some(Defragment)),
         (after(1, 470, 420, 40), Some(WarnOfPinnedVersions)),
         (after(1, 470, 420, 40), None),
         (after(1, 485, 460, 0), None),
@@ -93,8 +93,8 @@ fn effects_follow_their_causes() {
         (after(1, 400, 10, 0), Some(Defragment)),
     ] {
         let (policy, effects) = engine.handle(&input);
-        assert_eq!(effects[1], ReturnFreedMemory { is_urgent: policy.is_near_limit });
-        assert_eq!(effects[2..], *expected.as_slice(), "{input:?}");
+        assert_eq!(effects[0], ReturnFreedMemory { is_urgent: policy.is_near_limit });
+        assert_eq!(effects[1..], *expected.as_slice(), "{input:?}");
     }
 }
 

@@ -52,17 +52,21 @@ pub async fn guard(api: Arc<ApiContext>) {
         };
         api.limits.connections.open.load(Relaxed)
     };
-    memory::monitor(status, limit(), complete, |effect, input| perform(&api, effect, input)).await;
+    let apply = |input: &Measurement, effects: Vec<MemoryEffect>| {
+        let used = input.data + input.pinned;
+        let table = MemoryTable::new(api.settings.quota_backend_bytes, input.soft_limit, used);
+        api.budgets.resize(table);
+        status.raft_log_bytes.store(table.raft_log, Relaxed);
+        api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
+        for effect in effects {
+            perform(&api, effect, input);
+        }
+    };
+    memory::monitor(status, limit(), complete, apply).await;
 }
 
 fn perform(api: &Arc<ApiContext>, effect: MemoryEffect, input: &Measurement) {
     match effect {
-        MemoryEffect::ResizeQueues { used } => {
-            let table = MemoryTable::new(api.settings.quota_backend_bytes, input.soft_limit, used);
-            api.budgets.resize(table);
-            api.limits.class(RequestClass::Held).set_ceiling(api.published.memory.clients_max());
-            api.published.memory.raft_log_bytes.store(table.raft_log, Relaxed);
-        }
         MemoryEffect::ReturnFreedMemory { is_urgent } => memory::return_freed_memory(is_urgent),
         MemoryEffect::Defragment => {
             let api = Arc::clone(api);
