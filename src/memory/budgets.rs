@@ -156,7 +156,7 @@ mod tests {
             let held = all.response_bytes() + all.large_bodies.bytes() + all.small_bodies.bytes();
             prop_assert!(held <= free + 16 * MIB, "{held}");
             prop_assert!(take(spared, 0, MIB).is_some());
-            prop_assert!(memory.admits_entries((free / 12).min(2 * MIB)));
+            prop_assert!(memory.admits_entries((free / 24).min(2 * MIB)));
             prop_assert!(memory.admits_proposals((free / 32).min(2 * MIB)));
             for account in [Account::ShortSends, Account::LongSends] {
                 prop_assert!(memory.pool().charge(account, 4096).now_or_never().is_some());

@@ -10,7 +10,7 @@ use std::{mem, time::Duration};
 
 use callboard_common::capacity::{capacity, usable};
 
-use super::pool::{COPIES_PER_ENTRY, COPIES_PER_WRITE, COVERED_WRITE_BYTES};
+use super::pool::{COPIES_PER_ENTRY, COPIES_PER_WRITE, COVERED_WRITE_BYTES, reservable};
 
 /// How fast peers may send entries, and the process may grow, while memory is short.
 const SHORT_BYTES_PER_MILLI: u64 = 2 << 10;
@@ -95,8 +95,6 @@ pub struct Measurement {
     pub pinned: u64,
     /// The smallest reservation that has failed since the last measurement.
     pub refused: Option<u64>,
-    /// The largest reservation that the pool could grant.
-    pub reservable: u64,
     pub has_too_many_versions: bool,
     pub has_waiting_responses: bool,
     pub has_revisions_to_free: bool,
@@ -178,7 +176,7 @@ impl MemoryEngine {
             .then(|| self.pinned_since.unwrap_or(self.now));
 
         let free = usable(input.limit).saturating_sub(input.used);
-        let (is_held, is_starved) = (self.awaits_release(input), self.is_starved(input));
+        let (is_held, is_starved) = (self.awaits_release(input), self.is_starved(input, free));
         let writes = match () {
             () if is_starved || (is_exhausted && !is_held) => WritePolicy::Reject,
             () if is_held => WritePolicy::Hold,
@@ -248,7 +246,7 @@ impl MemoryEngine {
 
     /// Returns whether writes of an ordinary size have long found no room. They would otherwise be
     /// rejected forever without an alarm.
-    fn is_starved(&mut self, input: &Measurement) -> bool {
+    fn is_starved(&mut self, input: &Measurement, free: u64) -> bool {
         if let Some(bytes) =
             input.refused.filter(|&it| it <= COVERED_WRITE_BYTES * COPIES_PER_WRITE)
         {
@@ -256,7 +254,7 @@ impl MemoryEngine {
             let first = if input.pinned > input.tolerance() { self.now } else { first };
             self.shortage = Some((bytes.max(largest), first, self.now));
         }
-        self.shortage.take_if(|(bytes, ..)| *bytes <= input.reservable);
+        self.shortage.take_if(|(bytes, ..)| *bytes <= reservable(free));
         self.shortage.is_some_and(|(_, first, last)| last > first + RECOVERY_WAIT_MAX)
     }
 

@@ -51,7 +51,6 @@ pub async fn monitor(
             input.soft_limit = memory_limit().unwrap_or(input.limit);
         }
         (input.sockets, input.refused) = (platform::socket_buffer_bytes(), status.take_refused());
-        input.reservable = status.pool().ceiling(Account::Copies) as u64;
         let kernel = complete(&mut input) as u64 * SOCKET_BYTES + input.sockets;
         input.used = platform::resident_and_swapped_bytes().unwrap_or(0) + kernel;
         let (policy, effects) = engine.handle(&input);
@@ -61,7 +60,10 @@ pub async fn monitor(
         status.publish(policy, input.elapsed.min(interval));
         apply(&input, effects);
         sleep(FAST_CHECK_INTERVAL).await;
-        if interval == CHECK_INTERVAL && !status.pool().has_waiting() {
+        if interval == CHECK_INTERVAL
+            && !status.sends.is_exhausted()
+            && !status.pool().has_waiting(Account::Receives)
+        {
             let rest = CHECK_INTERVAL.saturating_sub(FAST_CHECK_INTERVAL);
             _ = timeout(rest, status.sends.demand.notified()).await;
         }

@@ -1,4 +1,4 @@
-//! Bounds the responses that wait in the buffers of the kernel and of TLS.
+//! Bounds the responses that wait in the buffers of the kernel and of TLS, and paces the reads of HTTP/2.
 //!
 //! A connection writes one portion, and continues once the kernel has sent most of it. Bytes that
 //! await their acknowledgment do not count, so that a distant link stays full.
@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
     task::JoinHandle,
 };
@@ -42,13 +42,23 @@ pub struct PacedSocket {
     /// The bytes that the next write has been charged, once `taking` has ended.
     taken_bytes: usize,
     taking: Option<JoinHandle<()>>,
+    /// Ends when the last read has been charged.
+    receiving: Option<JoinHandle<()>>,
 }
 
 impl PacedSocket {
     pub fn new(io: MaybeTlsStream, stall_timer: StallTimer, is_http1: bool) -> PacedSocket {
         stall_timer.memory.sends.connections.fetch_add(1, Relaxed);
         stall_timer.memory.sends.http2_connections.fetch_add((!is_http1).into(), Relaxed);
-        PacedSocket { io, stall_timer, is_http1, written_bytes: 0, taken_bytes: 0, taking: None }
+        PacedSocket {
+            io,
+            stall_timer,
+            is_http1,
+            written_bytes: 0,
+            taken_bytes: 0,
+            taking: None,
+            receiving: None,
+        }
     }
 
     /// Waits until the first request may be read. Returns false if no memory is left for it, which
@@ -143,7 +153,7 @@ impl Drop for PacedSocket {
     fn drop(&mut self) {
         self.stall_timer.memory.sends.connections.fetch_sub(1, Relaxed);
         self.stall_timer.memory.sends.http2_connections.fetch_sub((!self.is_http1).into(), Relaxed);
-        self.taking.iter().for_each(JoinHandle::abort);
+        self.taking.iter().chain(&self.receiving).for_each(JoinHandle::abort);
     }
 }
 
@@ -153,7 +163,18 @@ impl AsyncRead for PacedSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        if self.is_http1 {
+            return Pin::new(&mut self.io).poll_read(cx, buf); // a body waits in the socket
+        }
+        // h2 buffers whole flow control windows, before any request has asked for a permit.
+        if let Some(task) = &mut self.receiving {
+            _ = ready!(Pin::new(task).poll(cx)); // fails only if the worker stops
+            self.receiving = None;
+        }
+        let (portion, before) = (self.stall_timer.memory.sends.portion_bytes(), buf.filled().len());
+        ready!(Pin::new(&mut (&mut self.io).take(portion as u64)).poll_read(cx, buf))?;
+        self.receiving = self.stall_timer.memory.sends.count_received(buf.filled().len() - before);
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -211,10 +232,31 @@ mod tests {
     use tokio::{
         io::AsyncWriteExt as _,
         net::{TcpListener, TcpSocket},
+        time::timeout,
     };
 
     use super::*;
     use crate::memory::{engine::MemoryPolicy, status::MemoryStatus};
+
+    #[actix::test]
+    async fn an_http2_connection_of_a_full_member_reads_again_after_a_measurement() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        actix::spawn(async move { client.write_all(&vec![0; 200_000]).await });
+        let io = MaybeTlsStream::Plain(listener.accept().await.unwrap().0);
+        let memory = Arc::<MemoryStatus>::default();
+        let full = MemoryPolicy { free_bytes: Some(0), ..<_>::default() };
+        memory.publish(full, Duration::ZERO);
+        let mut socket =
+            PacedSocket::new(io, StallTimer::new(&memory, Duration::ZERO, None), false);
+        let mut buffer = vec![0; 1 << 20];
+        while socket.receiving.is_none() {
+            assert!((1..=4096).contains(&socket.read(&mut buffer).await.unwrap()));
+        }
+        assert!(timeout(Duration::from_millis(50), socket.read(&mut buffer)).await.is_err());
+        memory.publish(full, Duration::ZERO);
+        assert!(socket.read(&mut buffer).await.unwrap() > 0);
+    }
 
     #[actix::test]
     async fn the_kernel_holds_about_one_portion_for_a_stalled_client() {

@@ -1,4 +1,4 @@
-//! Paces what client connections send between two measurements, and what they leave unsent.
+//! Paces what client connections send and receive between two measurements, and what they leave unsent.
 
 use std::sync::{
     Arc,
@@ -66,7 +66,20 @@ impl Sends {
     pub fn start(&self, bytes: usize) -> Option<JoinHandle<()>> {
         let account =
             if bytes > SHORT_SEND_BYTES { Account::LongSends } else { Account::ShortSends };
-        let bytes = bytes.max(PAGE_BYTES);
+        self.charge(account, bytes.max(PAGE_BYTES))
+    }
+
+    /// Like [`Self::start`], for `bytes` that a connection has read. Less than a page is not charged.
+    pub(super) fn count_received(&self, bytes: usize) -> Option<JoinHandle<()>> {
+        if bytes < PAGE_BYTES { None } else { self.charge(Account::Receives, bytes) }
+    }
+
+    /// Returns whether connections wait for the next measurement rather than for their clients.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.pool.has_waiting(Account::ShortSends) || self.pool.has_waiting(Account::LongSends)
+    }
+
+    fn charge(&self, account: Account, bytes: usize) -> Option<JoinHandle<()>> {
         (!self.pool.try_charge(account, bytes)).then(|| {
             let pool = Arc::clone(&self.pool);
             self.spawn(async move { pool.charge(account, bytes).await })

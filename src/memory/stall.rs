@@ -44,7 +44,7 @@ impl StallTimer {
     /// Like [`Self::poll`], for an HTTP/2 stream. The time for which its connection may be waiting for
     /// memory does not count, because the client is not at fault.
     pub fn poll_stream(&mut self, is_large: bool, cx: &mut Context<'_>) -> Poll<()> {
-        if self.memory.pool().has_waiting() {
+        if self.memory.sends.is_exhausted() {
             self.reset();
         }
         self.poll(is_large, cx)

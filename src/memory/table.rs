@@ -12,6 +12,10 @@ const PARTS_BESIDES_RESPONSES: u64 = 128;
 /// Smaller queues would slow a member down, and larger ones would gain nothing.
 const DIVIDED_BYTES: RangeInclusive<u64> = 64 * MIB..=640 * MIB;
 
+/// Slow clients keep their responses while the data grows, so responses get more only beyond this much
+/// free memory.
+const GROWTH_BYTES: u64 = 1024 * MIB;
+
 /// Limits in bytes, which follow from the quota and the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryTable {
@@ -51,7 +55,8 @@ impl MemoryTable {
         // The queues of an empty member leave 7/16 of its memory to the first data.
         let divided = promised(24 - 21).min(memory / 16 * 9).min(free);
         let part = divided.clamp(*DIVIDED_BYTES.start(), *DIVIDED_BYTES.end()) / PARTS;
-        let unused = promised(24).saturating_sub(data_bytes).min(free).max(PARTS * part);
+        let spare = free.saturating_sub(GROWTH_BYTES) / 2;
+        let unused = promised(24).saturating_sub(data_bytes).min(spare).max(PARTS * part);
         let parts = |count: u64| (count * part) as usize;
         MemoryTable {
             store,
@@ -126,5 +131,6 @@ mod tests {
     fn responses_get_the_quota_that_the_data_leaves() {
         let mib = |data| MemoryTable::new(Some(2048 * MIB), u64::MAX, data * MIB).responses >> 20;
         assert_eq!([0, 1000, 2688].map(mib), [2816, 1816, 128]);
+        assert_eq!(MemoryTable::new(None, 256 * MIB, 0).responses >> 20, 28);
     }
 }

@@ -229,7 +229,7 @@ options! {
         pub max_requests_held: usize = setting("max-requests-held", CAPACITY, "100000",
             "Maximum open long polls and streams; additional ones are rejected. Keep-alive streams have a separate limit of the same size.").not_in_etcd().reloadable();
         pub max_response_bytes: Option<usize> = setting("max-response-bytes", Kind::Count(0, u64::MAX), "0",
-            "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait. 0 selects what the data leaves of the quota and of the memory.").unit(Bytes).not_in_etcd().reloadable();
+            "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait. 0 selects up to 128 MiB, plus the unused quota if memory is ample.").unit(Bytes).not_in_etcd().reloadable();
         pub max_watches_per_connection: usize = setting("max-watches-per-connection", CAPACITY, "100000",
             "Maximum v3 watches per client connection.").not_in_etcd().reloadable();
         pub cors: Vec<String> = setting("cors", Kind::Origins, "*",

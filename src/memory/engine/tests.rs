@@ -49,22 +49,18 @@ fn a_write_that_never_finds_room_counts_as_exhaustion() {
     for (seconds, free, refused, pinned, expected) in [
         (0, 5, Some(8), 0, false),
         (40, 5, None, 0, false), // the client has given up
-        (1, 8, None, 0, false),
+        (1, 9, None, 0, false),
         (9, 5, Some(8), 0, false),
         (20, 5, Some(8), 45, false),
         (20, 5, Some(8), 0, false),
         (11, 5, Some(8), 0, true),
         (99, 7, None, 0, true),
-        (1, 8, None, 0, false),
+        (1, 9, None, 0, false),
         (9, 50, Some(80), 0, false), // left to the check of the capacity
         (40, 50, Some(80), 0, false),
     ] {
         let refused = refused.map(|mib| mib << 20);
-        let input = Measurement {
-            refused,
-            reservable: free << 20,
-            ..after(seconds, 499 - free, 0, pinned)
-        };
+        let input = Measurement { refused, ..after(seconds, 499 - free, 0, pinned) };
         assert_eq!(engine.handle(&input).0.writes == Reject, expected, "{engine:?}");
     }
 }
@@ -105,12 +101,11 @@ proptest! {
         steps in prop::collection::vec((0..40_u64, 70..105_u64, 0..70_u64, any::<bool>()), 1..50),
     ) {
         let mut engine = MemoryEngine::default();
-        let idle = Measurement { limit, soft_limit: limit, reservable: limit, ..after(1, 10, 1, 0) };
+        let idle = Measurement { limit, soft_limit: limit, ..after(1, 10, 1, 0) };
         for (seconds, used, pinned, is_refused) in steps {
             let [used, pinned] = [used, pinned].map(|percent| limit / 100 * percent);
             let (elapsed, refused) = (Duration::from_secs(seconds), is_refused.then_some(8 << 20));
-            let reservable = usable(limit).saturating_sub(used);
-            let input = Measurement { elapsed, used, pinned, refused, reservable, data: used - pinned, ..idle };
+            let input = Measurement { elapsed, used, pinned, refused, data: used - pinned, ..idle };
             let (policy, _) = engine.handle(&input);
             prop_assert!(policy.free_bytes.unwrap() <= limit.saturating_sub(used));
             prop_assert!(used <= capacity(limit) || policy.peer_bytes.is_some());

@@ -32,6 +32,8 @@ pub enum Account {
     /// The sends of up to 1 KiB, such as lease renewals.
     ShortSends,
     LongSends,
+    /// What HTTP/2 connections read before their requests can ask for a permit.
+    Receives,
     SmallBodies,
     LargeBodies,
     /// The requests that wait for a permit of `SmallBodies`.
@@ -48,19 +50,18 @@ pub enum Account {
 struct Terms {
     /// The minimum in a full member. These together fit in the last sixth of the reserve.
     floor: usize,
-    /// The most that a quarter of the free memory adds to the minimum.
-    guaranteed: u64,
     /// It may borrow this fraction of the shared memory.
     divisor: usize,
     max: usize,
 }
 
 impl Account {
-    pub(super) const ALL: [Account; 13] = [
+    pub(super) const ALL: [Account; 14] = [
         Account::Raft,
         Account::Copies,
         Account::ShortSends,
         Account::LongSends,
+        Account::Receives,
         Account::SmallBodies,
         Account::LargeBodies,
         Account::WaitingSmallBodies,
@@ -74,20 +75,15 @@ impl Account {
 
     #[rustfmt::skip] // a table is read by its rows
     fn terms(self) -> Terms {
-        let terms = |floor, divisor, max| Terms { floor, guaranteed: 0, divisor, max };
-        // Copies exist only briefly, so they may borrow everything.
-        let copies = |count| Terms {
-            guaranteed: count * COVERED_WRITE_BYTES,
-            ..terms(UNCHARGED_BYTES, 1, usize::MAX)
-        };
+        let terms = |floor, divisor, max| Terms { floor, divisor, max };
         match self {
-            Account::Raft => copies(COPIES_PER_ENTRY),
-            Account::Copies => copies(COPIES_PER_WRITE),
-            // Sending frees the memory of responses.
-            Account::ShortSends | Account::LongSends => terms(64 * KIB, 2, usize::MAX),
+            // Copies exist only briefly, so they may borrow everything.
+            Account::Raft | Account::Copies => terms(UNCHARGED_BYTES, 1, usize::MAX),
+            // Requests and responses free their memory only once they are transferred.
+            Account::ShortSends | Account::LongSends | Account::Receives => terms(64 * KIB, 2, usize::MAX),
             Account::SmallBodies => terms(512 * KIB, 3, WRITE_BYTES_MAX),
             Account::LargeBodies => terms(MIB, 3, WRITE_BYTES_MAX),
-            Account::WaitingSmallBodies | Account::WaitingLargeBodies => terms(256 * KIB, 3, WRITE_BYTES_MAX),
+            Account::WaitingSmallBodies | Account::WaitingLargeBodies => terms(256 * KIB, 2, WRITE_BYTES_MAX),
             // It has room for all bodies that have been let in.
             Account::WaitingProposals => terms(512 * KIB, 2, WRITE_BYTES_MAX),
             // A slow client can hold a response while the data grows, so these get the least.
@@ -99,6 +95,16 @@ impl Account {
         }
     }
 
+    /// Returns what `free` memory adds to the minimum, up to the copies of the largest ordinary write.
+    fn guaranteed(self, free: u64) -> u64 {
+        match self {
+            // A larger part would get the writes of a nearly full member rejected.
+            Account::Raft => (free / 8).min(COPIES_PER_ENTRY * COVERED_WRITE_BYTES),
+            Account::Copies => (free / 4).min(COPIES_PER_WRITE * COVERED_WRITE_BYTES),
+            _ => 0,
+        }
+    }
+
     /// Whether a request is rejected if it finds no room. etcd's clients do not retry it.
     fn rejects(self) -> bool {
         use Account::{WaitingLargeBodies, WaitingProposals, WaitingSmallBodies};
@@ -107,9 +113,14 @@ impl Account {
 
     /// Whether the memory is allocated before it is counted, so that a measurement includes it.
     fn is_measured(self) -> bool {
-        use Account::{Copies, LargeBodies, LongSends, Raft, ShortSends, SmallBodies};
-        !matches!(self, Raft | Copies | ShortSends | LongSends | SmallBodies | LargeBodies)
+        use Account::{Events, LargeReads, ReadResponses, WriteResponses};
+        self.rejects() || matches!(self, LargeReads | ReadResponses | WriteResponses | Events)
     }
+}
+
+/// Returns the copies of writes that fit in an otherwise unused pool of `free` bytes.
+pub fn reservable(free: u64) -> u64 {
+    free - Account::Raft.guaranteed(free) + UNCHARGED_BYTES as u64
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -151,9 +162,8 @@ impl Ledger {
         let kept = 1.0 - elapsed.div_duration_f64(COPY_TIME).min(1.0);
         self.shared = free as usize;
         for (account, balance) in Account::ALL.into_iter().zip(&mut self.balances) {
-            let terms = account.terms();
-            let guaranteed = terms.guaranteed.min(free / 4) as usize;
-            balance.minimum = terms.floor + guaranteed;
+            let guaranteed = account.guaranteed(free) as usize;
+            balance.minimum = account.terms().floor + guaranteed;
             self.shared -= guaranteed;
             if account.is_measured() {
                 self.shared += balance.held.saturating_sub(balance.minimum);
@@ -227,13 +237,14 @@ mod tests {
         ) {
             let mut ledger = Ledger::default();
             ledger.resize(free as u64, Duration::ZERO);
+            prop_assert_eq!(ledger.ceiling(Account::Copies) as u64, reservable(free as u64));
             for (at, quarters) in steps {
                 let held = ledger.balances[at].held + ledger.room(Account::ALL[at]) / 4 * quarters;
                 ledger.balances[at].held = if quarters == 0 { 0 } else { held };
                 // Even if all accounts now take their minimums.
                 let total = ledger.balances.iter().map(|it| it.used().max(it.minimum));
                 prop_assert!(total.sum::<usize>() <= free + floors());
-                prop_assert!(ledger.ceiling(Account::Raft) >= (free / 4).min(6 * MIB));
+                prop_assert!(ledger.ceiling(Account::Raft) >= (free / 8).min(6 * MIB));
                 prop_assert!(ledger.ceiling(Account::Copies) >= (free / 4).min(16 * MIB));
                 prop_assert!(Account::ALL.iter().all(|it| ledger.ceiling(*it) >= it.terms().floor));
             }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use self::ledger::Ledger;
 pub use self::ledger::{Account, COPIES_PER_WRITE, COVERED_WRITE_BYTES};
-pub(super) use self::ledger::{COPIES_PER_ENTRY, UNCHARGED_BYTES};
+pub(super) use self::ledger::{COPIES_PER_ENTRY, UNCHARGED_BYTES, reservable};
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -66,6 +66,7 @@ impl Pool {
     }
 
     /// Returns the most that an account may use while the others keep what they have.
+    #[cfg(test)]
     pub fn ceiling(&self, account: Account) -> usize {
         self.lock().ledger.ceiling(account)
     }
@@ -102,9 +103,9 @@ impl Pool {
         }
     }
 
-    /// Returns whether charges wait for the next measurement.
-    pub fn has_waiting(&self) -> bool {
-        self.lock().waiting.iter().any(|charges| !charges.is_empty())
+    /// Returns whether charges of `account` wait for the next measurement.
+    pub fn has_waiting(&self, account: Account) -> bool {
+        !self.lock().waiting[account as usize].is_empty()
     }
 }
 
@@ -129,11 +130,11 @@ mod tests {
         let mut sends = [(); 3].map(|()| Box::pin(pool.charge(Account::LongSends, bytes)));
         assert_eq!(sends.each_mut().map(|it| it.now_or_never().is_some()), [true, false, false]);
         (0..5).for_each(|_| measure());
-        assert!(pool.has_waiting() && !pool.try_charge(Account::LongSends, 1));
+        assert!(pool.has_waiting(Account::LongSends) && !pool.try_charge(Account::LongSends, 1));
         assert!(pool.try_charge(Account::ShortSends, 100));
         let [_, second, third] = &mut sends;
         assert!(second.now_or_never().is_some() && third.now_or_never().is_none());
         measure();
-        assert!(third.now_or_never().is_some() && !pool.has_waiting());
+        assert!(third.now_or_never().is_some() && !pool.has_waiting(Account::LongSends));
     }
 }

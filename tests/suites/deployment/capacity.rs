@@ -18,6 +18,7 @@ use bytes::Bytes;
 use callboard::http::v3::pb::etcdserverpb::{
     self as pb, request_op::Request, watch_request::RequestUnion::CreateRequest,
 };
+use rustix::process::Signal;
 use test_support::{
     clock::poll,
     grpc::{Grpc, Status, framed},
@@ -29,7 +30,7 @@ use test_support::{
 
 use crate::{
     container::{Container, WAIT, binary},
-    herd::{Herd, http2_poll},
+    herd::{Herd, frame, http2_connection, http2_poll},
     timeline::note,
 };
 
@@ -37,9 +38,9 @@ const MIB: u64 = 1 << 20;
 const LARGE: u64 = 1_000_000;
 const WRITERS: usize = 4;
 const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,pinned-values,smallest,added,connections,watches-on-one,herd-256-2000-60k-reading-v2";
+const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,pinned-values,smallest,added,burst,connections,watches-on-one,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
-const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,raised,connections,crowded,watches,herd-256-2000-60k";
+const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,burst,raised,connections,crowded,watches,herd-256-2000-60k";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
 
@@ -48,6 +49,7 @@ fn rows() -> Vec<Row> {
     rows.push(("fragmented".into(), Box::new(fragmented)));
     rows.push(("pinned-values".into(), Box::new(|| defragment_pinned_values(None))));
     rows.push(("pinned-short-of-cpu".into(), Box::new(|| defragment_pinned_values(Some(40)))));
+    rows.push(("burst".into(), Box::new(burst_of_writes)));
     rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
@@ -242,6 +244,39 @@ fn many_http2_connections() {
     let polls = open_polls(&members[0], &http2_poll());
     assert_eq!(members[0].metric(r#"callboard_connections_starved_total{resource="memory"}"#), 1);
     drop((open_polls(&members[0], POLL), polls));
+    members[0].wait_ready();
+    assert!(write(&members, 0..1, LARGE, key));
+    members[0].kill();
+}
+
+/// Many connections begin a large put together. Their flow control windows exceed the free memory.
+fn burst_of_writes() {
+    let mut members = Container::cluster(&[256]);
+    restart(&mut members);
+    assert!(write(&members, 0..160, LARGE, key));
+    let connect = |_| {
+        let mut stream = TcpStream::connect(members[0].client).unwrap();
+        stream.write_all(&http2_connection(&[])).unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        stream
+    };
+    let mut streams: Vec<_> = (0..900).map(connect).collect();
+    let headers =
+        b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x01\x09localhost\x0f\x10\x10application/grpc";
+    let put = framed(&pb::PutRequest { value: vec![0; 300_000].into(), ..Default::default() });
+    let mut request = [frame(4, 1, 0, &[]), frame(1, 4, 1, headers)].concat();
+    request.extend(put.chunks(16 << 10).take(8).flat_map(|chunk| frame(0, 0, 1, chunk)));
+    members[0].process().signal(Signal::STOP);
+    for stream in &mut streams {
+        stream.write_all(&request).unwrap();
+    }
+    members[0].process().signal(Signal::CONT);
+    let is_rejecting = || {
+        let process = members[0].process();
+        (process.log().contains("rejecting load") || process.exited().is_some()).then_some(())
+    };
+    poll(WAIT / 5, is_rejecting).expect("not all of them can wait");
+    drop(streams);
     members[0].wait_ready();
     assert!(write(&members, 0..1, LARGE, key));
     members[0].kill();

@@ -216,12 +216,12 @@ impl Herd {
     }
 }
 
-fn frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
-    [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat()
+pub fn frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], body].concat()
 }
 
 /// Returns the bytes of an HTTP/2 connection with windows of 16 MiB.
-fn http2_connection(frames: &[Vec<u8>]) -> Vec<u8> {
+pub fn http2_connection(frames: &[Vec<u8>]) -> Vec<u8> {
     let windows = [frame(4, 0, 0, &[0, 4, 1, 0, 0, 0]), frame(8, 0, 0, &[1, 0, 0, 0])];
     [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &windows.concat(), &frames.concat()].concat()
 }
