@@ -15,7 +15,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{SocketAddr, UdpSocket},
     ops::Range,
     path::Path,
     process::{Command, Stdio},
@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep_until};
 mod support;
 
 use support::{
-    http::Connection,
+    http::{Connection, connect_from},
     is_wanted, now, pause, process,
     server::{Program, Server},
     setting,
@@ -174,9 +174,8 @@ async fn polls(parent: &Path, count: usize) {
     let mut writer = Connection::open(server.address()).await.expect("a connection");
     let mut polls = Vec::new();
     for at in 0..count {
-        // The server limits the connections from one address.
-        let from = Ipv4Addr::new(127, 0, 1, 1 + (at / 5000) as u8);
-        polls.push(Connection::open_from(from, server.address()).await.expect("a connection"));
+        let stream = connect_from(at, server.address()).await.expect("a connection");
+        polls.push(Connection::over(Box::new(stream)));
     }
     let start_polls = async |polls: &mut [Connection], query: &str| {
         let request = http_request("GET", &format!("/services/web?wait{query}"), "");

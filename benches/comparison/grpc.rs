@@ -1,48 +1,84 @@
-//! A gRPC load generator built on the `h2` crate. It runs on one tokio thread and uses about as
-//! much CPU time per call as the server, so on two cores it can be the bottleneck. Compare the
-//! servers' CPU time rather than their throughput.
+//! A gRPC load generator. A task for each connection writes all requests that were started since it
+//! last ran with one system call.
 
-use std::net::SocketAddr;
-
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use h2::{
-    RecvStream, SendStream,
-    client::{Builder, SendRequest},
+use std::{
+    cell::{Cell, RefCell},
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    rc::{Rc, Weak},
+    task::{Context, Poll, Waker, ready},
 };
-use http::{HeaderMap, Method, Request, Response, header::CONTENT_TYPE};
+
+use bytes::{Buf as _, BufMut as _, BytesMut};
 use prost::Message;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    task::spawn_local,
-};
+use tokio::{io::AsyncReadExt as _, net::TcpStream, task::spawn_local};
 
-/// A flow control window large enough that no response fills it.
-const WINDOW_BYTES: u32 = 64 << 20;
+use super::http2::{Session, Stream};
+use crate::support::http::Socket;
+
 /// The size of the message prefix: the compression flag and the length.
 const HEAD_BYTES: usize = 5;
+const READ_BYTES: usize = 16 * 1024;
 
-/// A connection that multiplexes any number of concurrent calls.
+/// A connection that multiplexes any number of concurrent calls. It is closed when its last clone and
+/// call are dropped.
 #[derive(Clone)]
-pub struct Channel(SendRequest<Bytes>);
+pub struct Channel(Rc<Shared>);
+
+struct Shared {
+    session: RefCell<Session>,
+    /// The headers of every gRPC call.
+    headers: RefCell<Vec<(&'static str, String)>>,
+    /// The connection's task.
+    task: Cell<Option<Waker>>,
+}
+
+impl Shared {
+    /// Changes the session, and has the connection's task write any output.
+    fn update<T>(&self, change: impl FnOnce(&mut Session) -> T) -> T {
+        let mut session = self.session.borrow_mut();
+        let result = change(&mut session);
+        if !session.output.is_empty() {
+            self.wake();
+        }
+        result
+    }
+
+    fn wake(&self) {
+        if let Some(task) = self.task.take() {
+            task.wake();
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.wake();
+    }
+}
 
 impl Channel {
     /// Connects to `address` without TLS.
     pub async fn open(address: SocketAddr) -> Channel {
         let stream = TcpStream::connect(address).await.expect("a connection");
         stream.set_nodelay(true).expect("a socket option");
-        Channel::over(stream).await
+        Channel::over(stream)
     }
 
     /// Starts HTTP/2 on an open connection.
-    pub async fn over(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Channel {
-        let mut builder = Builder::new();
-        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-        let (requests, connection) = builder.handshake(stream).await.expect("HTTP/2");
-        spawn_local(async move {
-            _ = connection.await; // the calls report its error
-        });
-        Channel(requests)
+    pub fn over(socket: impl Socket) -> Channel {
+        let headers = [("content-type", "application/grpc"), ("te", "trailers")];
+        let headers = RefCell::new(headers.map(|(name, value)| (name, value.to_owned())).into());
+        let shared = Rc::new(Shared { session: Session::new().into(), headers, task: None.into() });
+        spawn_local(run_connection(socket, Rc::downgrade(&shared)));
+        Channel(shared)
+    }
+
+    /// Sends `token` with all further calls.
+    pub fn set_token(&self, token: &str) {
+        self.0.headers.borrow_mut().push(("token", token.to_owned()));
     }
 
     /// Calls a unary RPC.
@@ -51,8 +87,8 @@ impl Channel {
         path: &str,
         request: &impl Message,
     ) -> Result<R, String> {
-        let mut call = self.start(path).await?;
-        call.send(request, true)?;
+        let mut call = self.start(path);
+        call.send(request, true);
         let response = call.receive().await?.ok_or("no response")?;
         match call.receive::<R>().await? {
             None => Ok(response),
@@ -60,80 +96,121 @@ impl Channel {
         }
     }
 
-    /// Sends a plain HTTP/2 GET request, and waits for the response head.
-    pub async fn get(&self, target: &str) -> Result<Response<RecvStream>, h2::Error> {
-        let request = Request::get(format!("http://bench{target}")).body(()).expect("a URL");
-        let (response, _) = self.0.clone().ready().await?.send_request(request, true)?;
-        response.await
+    /// Sends a plain HTTP/2 GET request.
+    pub fn get(&self, target: &str) -> Call {
+        Call {
+            id: self.0.update(|session| session.open(target, &[], false)),
+            channel: self.clone(),
+        }
     }
 
     /// Starts an RPC.
-    pub async fn start(&self, path: &str) -> Result<Call, String> {
-        let request = Request::builder().method(Method::POST).uri(format!("http://bench{path}"));
-        let request = request.header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
-        let mut requests = self.0.clone().ready().await.map_err(text)?;
-        let request = request.body(()).map_err(|error| error.to_string())?;
-        let (response, sender) = requests.send_request(request, false).map_err(text)?;
-        Ok(Call { sender, response: Some(response), body: None, received: BytesMut::new() })
+    pub fn start(&self, path: &str) -> Call {
+        let id = self.0.update(|session| session.open(path, &self.0.headers.borrow(), true));
+        Call { id, channel: self.clone() }
     }
 }
 
-/// An RPC in progress.
+/// Moves bytes between a socket and its session, until one of them ends.
+async fn run_connection(mut socket: impl Socket, shared: Weak<Shared>) {
+    let mut input = BytesMut::new();
+    poll_fn(|cx| {
+        let Some(shared) = shared.upgrade() else { return Poll::Ready(()) };
+        shared.task.set(Some(cx.waker().clone()));
+        let mut session = shared.session.borrow_mut();
+        let error = ready!(poll_error(cx, &mut socket, &mut session, &mut input));
+        session.fail(error.to_string());
+        Poll::Ready(())
+    })
+    .await;
+}
+
+/// Reads and writes as much as the socket allows.
+fn poll_error(
+    cx: &mut Context<'_>,
+    socket: &mut impl Socket,
+    session: &mut Session,
+    input: &mut BytesMut,
+) -> Poll<io::Error> {
+    let mut exchange = || {
+        loop {
+            input.reserve(READ_BYTES);
+            match pin!(socket.read_buf(input)).poll(cx)? {
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+                Poll::Ready(_) => session.receive(input).map_err(io::Error::other)?,
+                Poll::Pending => break,
+            }
+        }
+        while !session.output.is_empty() {
+            let written = ready!(Pin::new(&mut *socket).poll_write(cx, &session.output))?;
+            session.output.drain(..written);
+        }
+        Pin::new(&mut *socket).poll_flush(cx)
+    };
+    if let Poll::Ready(Err(error)) = exchange() { Poll::Ready(error) } else { Poll::Pending }
+}
+
+/// A request in progress. Dropping it cancels the request.
 pub struct Call {
-    sender: SendStream<Bytes>,
-    response: Option<h2::client::ResponseFuture>,
-    body: Option<RecvStream>,
-    received: BytesMut,
+    channel: Channel,
+    id: u32,
 }
 
 impl Call {
-    pub fn send(&mut self, message: &impl Message, is_last: bool) -> Result<(), String> {
+    pub fn send(&mut self, message: &impl Message, is_last: bool) {
         let len = message.encoded_len();
-        let mut frame = BytesMut::with_capacity(HEAD_BYTES + len);
+        let mut frame = Vec::with_capacity(HEAD_BYTES + len);
         frame.put_u8(0);
         frame.put_u32(len as u32);
-        message.encode(&mut frame).map_err(|error| error.to_string())?;
-        self.sender.send_data(frame.freeze(), is_last).map_err(text)
+        message.encode(&mut frame).expect("room for the message");
+        self.channel.0.update(|session| session.send(self.id, frame.into(), is_last));
     }
 
     /// Waits for the next message. Returns `None` when the call has completed successfully.
     pub async fn receive<R: Message + Default>(&mut self) -> Result<Option<R>, String> {
-        if let Some(response) = self.response.take() {
-            let response = response.await.map_err(text)?;
-            if response.headers().contains_key("grpc-status") {
-                check_status(response.headers())?;
+        self.wait(|stream| {
+            let len = stream.body.get(1..HEAD_BYTES).map(|mut head| head.get_u32() as usize);
+            if let Some(len) = len.filter(|len| stream.body.len() >= HEAD_BYTES + len) {
+                stream.body.advance(HEAD_BYTES);
+                let message = R::decode(stream.body.split_to(len).freeze());
+                return Some(message.map(Some).map_err(|error| error.to_string()));
             }
-            self.body = Some(response.into_body());
-        }
-        let body = self.body.as_mut().ok_or("the call has ended")?;
-        loop {
-            if let Some(mut head) = self.received.get(1..HEAD_BYTES) {
-                let len = head.get_u32() as usize;
-                if self.received.len() >= HEAD_BYTES + len {
-                    self.received.advance(HEAD_BYTES);
-                    let message = self.received.split_to(len).freeze();
-                    return R::decode(message).map(Some).map_err(|error| error.to_string());
-                }
-            }
-            let Some(data) = body.data().await else {
-                let trailers = body.trailers().await.map_err(text)?;
-                return check_status(&trailers.unwrap_or_default()).map(|()| None);
-            };
-            let data = data.map_err(text)?;
-            body.flow_control().release_capacity(data.len()).map_err(text)?;
-            self.received.extend_from_slice(&data);
-        }
+            Some(stream.end.clone()?.and_then(|()| match stream.fields.grpc_status {
+                Some(0) => Ok(None),
+                status => Err(format!("status {status:?}: {}", stream.fields.grpc_message)),
+            }))
+        })
+        .await
+    }
+
+    /// Waits for the response head, and returns its HTTP status.
+    pub async fn status(&self) -> Result<u16, String> {
+        self.wait(|stream| {
+            stream.fields.status.map(Ok).or_else(|| stream.end.clone()?.err().map(Err))
+        })
+        .await
+    }
+
+    /// Waits for the whole response body.
+    pub async fn body(self) -> Result<BytesMut, String> {
+        self.wait(|stream| Some(stream.end.clone()?.map(|()| stream.body.split()))).await
+    }
+
+    async fn wait<T>(&self, mut take: impl FnMut(&mut Stream) -> Option<T>) -> T {
+        poll_fn(|cx| {
+            let mut session = self.channel.0.session.borrow_mut();
+            let stream = session.stream(self.id);
+            take(stream).map(Poll::Ready).unwrap_or_else(|| {
+                stream.reader = Some(cx.waker().clone());
+                Poll::Pending
+            })
+        })
+        .await
     }
 }
 
-fn check_status(headers: &HeaderMap) -> Result<(), String> {
-    let value = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    match value("grpc-status").as_deref() {
-        Some("0") => Ok(()),
-        status => Err(format!("status {status:?}: {}", value("grpc-message").unwrap_or_default())),
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.channel.0.update(|session| session.close(self.id));
     }
-}
-
-fn text(error: h2::Error) -> String {
-    error.to_string()
 }

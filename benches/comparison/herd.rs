@@ -15,6 +15,7 @@ use super::{
     long_polls::{self, PATH},
     probe::{Probe, try_put},
     results::{HerdRound, number},
+    tls::Endpoint,
     v2,
 };
 use crate::support::{
@@ -75,7 +76,7 @@ async fn measure(
     }
     timeout(STALL_TIMEOUT, herd.wait_until_parked(revision)).await.expect("the polls are accepted");
 
-    let probes = join_all([follower, leader].map(Probe::start)).await;
+    let probes = join_all([follower, leader].map(Endpoint::plain).map(Probe::start)).await;
     let (started, mut wake_ups) = (now(), 0);
     while started.elapsed() < time || wake_ups < WAKE_UPS_MIN {
         let wake_up = async { herd.wait_until_parked(set(&mut writer).await).await };
@@ -174,17 +175,12 @@ async fn poll_http2(channel: Channel, progress: Rc<Progress>) {
     let mut revision = progress.revision.get();
     loop {
         let target = format!("/v2/keys{PATH}{}", v2::wait_query(revision));
-        let response = channel.get(&target).await.expect("the response head");
-        let (status, mut stream) = (response.status().as_u16(), response.into_body());
+        let call = channel.get(&target);
+        let status = call.status().await.expect("the response head");
         if status == 200 {
             progress.record_parked(revision);
         }
-        let mut body = Vec::new();
-        while let Some(data) = stream.data().await {
-            let data = data.expect("an event");
-            stream.flow_control().release_capacity(data.len()).expect("an open connection");
-            body.extend_from_slice(&data);
-        }
+        let body = call.body().await.expect("an event");
         let next = v2::check(status, &body, "set", PATH);
         assert!(next > revision, "an event is repeated");
         revision = next;

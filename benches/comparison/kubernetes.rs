@@ -98,7 +98,7 @@ impl Objects {
 /// Follows all objects with their previous values, as an API server's cache does.
 async fn watch(server: &Server) -> tokio::task::JoinHandle<()> {
     let channel = Channel::open(server.address()).await;
-    let mut events = channel.start("/etcdserverpb.Watch/Watch").await.expect("a stream");
+    let mut events = channel.start("/etcdserverpb.Watch/Watch");
     let create = WatchCreateRequest {
         key: key(0),
         range_end: END.into(),
@@ -106,7 +106,7 @@ async fn watch(server: &Server) -> tokio::task::JoinHandle<()> {
         ..Default::default()
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    events.send(&request, false).expect("an open stream");
+    events.send(&request, false);
     spawn_local(async move {
         while let Some(response) = events.receive::<WatchResponse>().await.expect("events") {
             assert!(!response.canceled);

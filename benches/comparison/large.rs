@@ -88,6 +88,6 @@ async fn status(channel: &Channel) -> StatusResponse {
 /// Returns `None` if the member is not serving yet.
 async fn applied_index(member: &Server) -> Option<u64> {
     let stream = tokio::net::TcpStream::connect(member.address()).await.ok()?;
-    let request = async { status(&Channel::over(stream).await).await.raft_applied_index };
+    let request = async { status(&Channel::over(stream)).await.raft_applied_index };
     tokio::time::timeout(Duration::from_millis(100), request).await.ok()
 }

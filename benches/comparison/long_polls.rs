@@ -1,11 +1,6 @@
 //! Long polls on one key: the cost of waking them, and the memory that they hold while they wait.
 
-use std::{
-    cell::Cell,
-    net::{Ipv4Addr, SocketAddr},
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Duration};
 
 use futures_util::future::join_all;
 use rustix::process::{Resource, getrlimit};
@@ -19,7 +14,12 @@ use super::{
     results::{FLOOR, number},
     v2,
 };
-use crate::support::{http::Connection, now, process, server::Program, setting};
+use crate::support::{
+    http::{Connection, connect_from},
+    now, process,
+    server::Program,
+    setting,
+};
 
 /// The polled key.
 pub const PATH: &str = "/bench/polled";
@@ -27,9 +27,6 @@ const WOKEN_POLLS: usize = 1000;
 const PARKED_POLLS_MAX: u64 = 50_000;
 /// The file descriptors that are left for other purposes than parked polls.
 const RESERVED_FILES: u64 = 2000;
-/// One address has only about 28,000 ephemeral ports, and those of earlier rounds stay in use for a
-/// minute.
-const CLIENT_ADDRESSES: usize = 16;
 
 #[derive(Clone, Copy)]
 enum Api {
@@ -155,8 +152,7 @@ pub fn connections_max() -> u64 {
 
 /// Opens the connection for one of many pollers.
 pub async fn connect(address: SocketAddr, poller: usize) -> Connection {
-    let from = Ipv4Addr::new(127, 0, 1, 1 + (poller % CLIENT_ADDRESSES) as u8);
-    Connection::open_from(from, address).await.expect("a connection")
+    Connection::over(Box::new(connect_from(poller, address).await.expect("a connection")))
 }
 
 /// Parks as many v2 polls as the open file limit allows, and wakes them with one write.

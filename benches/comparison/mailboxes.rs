@@ -206,10 +206,10 @@ async fn reconnecting_watchers(server: &Server) -> Outcomes {
 async fn watched_import(server: &Server) -> Outcomes {
     let (channels, mut streams) = (connect(server).await, Vec::new());
     for channel in &channels[..20] {
-        let mut stream = channel.start("/etcdserverpb.Watch/Watch").await.expect("a stream");
+        let mut stream = channel.start("/etcdserverpb.Watch/Watch");
         let create = WatchCreateRequest { key: key(0), range_end: key(KEYS), ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        stream.send(&request, false).expect("an open stream");
+        stream.send(&request, false);
         stream.receive::<WatchResponse>().await.expect("a watch");
         streams.push(stream);
     }

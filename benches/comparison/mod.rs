@@ -2,13 +2,17 @@
 
 mod adoption;
 mod chart;
+mod clients;
 mod cluster;
+mod columns;
 mod consul;
 mod floor;
 mod folder;
 mod follow;
 mod grpc;
 mod herd;
+mod hpack;
+mod http2;
 mod kubernetes;
 mod large;
 mod leases;
@@ -17,10 +21,13 @@ mod long_polls;
 mod mailboxes;
 mod overhead;
 mod probe;
+mod reconnect;
 mod replicas;
 mod results;
+mod side_by_side;
 mod tls;
 mod tracking;
+mod users;
 mod v2;
 mod v3;
 
@@ -93,6 +100,7 @@ async fn run(bench: &mut Bench) {
     let needs_consul = has_polls || follow::is_selected(PollKind::Consul);
     let consul = if needs_consul { find_server(bench, "consul", Consul::find) } else { None };
     let mut programs: Vec<_> = etcd.iter().cloned().chain([Program::callboard()]).collect();
+    compare_releases(bench, etcd.as_ref()).await;
     for _ in 0..bench.rounds {
         compare(bench, &programs, "v3", v3::throughput).await;
         compare(bench, &programs, "v2", v2::throughput).await;
@@ -121,7 +129,10 @@ async fn run(bench: &mut Bench) {
     if is_wanted("leases") {
         leases::expire_together(bench).await;
     }
-    if is_wanted("overhead") {
+    if is_wanted("overhead-security") {
+        overhead::security(bench).await;
+    }
+    if is_wanted("overhead-features") {
         overhead::features(bench).await;
     }
     if is_wanted("tracking") {
@@ -135,6 +146,26 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("large") {
         large::run(bench, setting("BENCH_KEYS", 10_000_000) as usize).await;
+    }
+}
+
+/// Runs the workloads that also measure the previous release.
+async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
+    let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
+    if !has_secure && !is_wanted("releases") && !reconnect::is_selected() {
+        return;
+    }
+    let previous = find_server(bench, "previous", Program::previous);
+    let releases: Vec<_> = previous.into_iter().chain([Program::callboard()]).collect();
+    if has_secure {
+        let programs: Vec<_> = etcd.into_iter().chain(&releases).cloned().collect();
+        side_by_side::secure(bench, &programs).await;
+    }
+    if is_wanted("releases") {
+        side_by_side::open(bench, &releases).await;
+    }
+    for program in releases.iter().filter(|_| reconnect::is_selected()) {
+        reconnect::run(bench, program).await;
     }
 }
 

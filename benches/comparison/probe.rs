@@ -4,7 +4,6 @@
 //! at a fixed rate without waiting for responses, so that a stall counts for its whole duration.
 
 use std::{
-    net::SocketAddr,
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -14,10 +13,10 @@ use futures_util::future::join_all;
 use tokio::{
     sync::oneshot::{self, error::TryRecvError},
     task::{JoinSet, spawn_blocking},
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
-use super::{grpc::Channel, load::block_on, v3};
+use super::{grpc::Channel, load::block_on, tls::Endpoint, v3};
 use crate::support::now;
 
 const PUT_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,10 +38,10 @@ pub struct Samples {
 }
 
 impl Probe {
-    /// Starts a probe, and waits until it is connected.
-    pub async fn start(address: SocketAddr) -> Probe {
+    /// Starts a probe, and waits until the member has acknowledged a put on each connection.
+    pub async fn start(endpoint: Endpoint) -> Probe {
         let ((stop, stopped), (ready, connected)) = (oneshot::channel(), oneshot::channel());
-        let thread = thread::spawn(move || block_on(sample(address, ready, stopped)));
+        let thread = thread::spawn(move || block_on(sample(endpoint, ready, stopped)));
         connected.await.expect("the probe connects");
         Probe { stop, thread }
     }
@@ -55,13 +54,25 @@ impl Probe {
     }
 }
 
+async fn connect(endpoint: &Endpoint) -> Channel {
+    let started = now();
+    loop {
+        if let Ok(channel) = endpoint.try_channel().await
+            && try_put(&channel).await.is_some()
+        {
+            return channel;
+        }
+        assert!(started.elapsed() < 3 * PUT_TIMEOUT, "the member does not serve");
+        sleep(PUT_INTERVAL).await;
+    }
+}
+
 async fn sample(
-    address: SocketAddr,
+    endpoint: Endpoint,
     ready: oneshot::Sender<()>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Samples {
-    let channels = join_all((0..CONNECTIONS).map(|_| Channel::open(address))).await;
-    join_all(channels.iter().map(try_put)).await; // completes the handshakes
+    let channels = join_all((0..CONNECTIONS).map(|_| connect(&endpoint))).await;
     _ = ready.send(());
     let (mut puts, mut ticks) = (JoinSet::new(), interval(PUT_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

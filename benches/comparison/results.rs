@@ -3,7 +3,7 @@
 //! A cell is the median of the rounds. A ratio is the quotient of two medians, followed by the range
 //! of the ratios in the individual rounds.
 
-use super::{load::Measurement, probe::Samples};
+use super::{columns::ColumnTable, load::Measurement, probe::Samples};
 use crate::support::{
     server::Program,
     stats::{median, percentile},
@@ -35,6 +35,7 @@ pub struct Row<T> {
 pub struct Results {
     /// The name and version of the etcd that was measured.
     pub etcd: Option<String>,
+    columns: Vec<ColumnTable>,
     pub loads: Vec<Row<Measurement>>,
     figures: Vec<Row<f64>>,
     overheads: Vec<Row<f64>>,
@@ -52,6 +53,15 @@ pub struct Results {
 }
 
 impl Results {
+    /// Adds a round to a table with a column for each server.
+    pub fn add_cell(&mut self, table: &'static str, name: &str, program: &Program, value: f64) {
+        let at = self.columns.iter().position(|it| it.title == table).unwrap_or_else(|| {
+            self.columns.push(ColumnTable::new(table));
+            self.columns.len() - 1
+        });
+        self.columns[at].add(name, program, value);
+    }
+
     /// Adds a round of a throughput workload.
     pub fn add_load(&mut self, name: &str, program: &Program, load: Measurement) {
         let (rate, cpu) = (load.per_second, load.cpu_micros);
@@ -122,6 +132,7 @@ impl Results {
 
     /// Prints the tables that have rows.
     pub fn print(&self) {
+        self.columns.iter().for_each(ColumnTable::print);
         let etcd = self.etcd.as_deref().unwrap_or("etcd");
         let heading = [
             "Workload",

@@ -21,7 +21,7 @@ use super::{
     Bench, KEYS, VALUE_BYTES,
     grpc::{Call, Channel},
     load::{Load, Measurement, Recorder},
-    tls::TlsEndpoint,
+    tls::Endpoint,
 };
 use crate::support::{
     Random, now,
@@ -55,7 +55,8 @@ pub struct Target<'a> {
     pub server: &'a Server,
     /// The number of keys that the clients choose from.
     pub keys: usize,
-    pub tls: Option<&'a TlsEndpoint>,
+    /// `None` for the listener without TLS.
+    pub tls: Option<&'a Endpoint>,
 }
 
 impl<'a> Target<'a> {
@@ -65,14 +66,26 @@ impl<'a> Target<'a> {
         Target { server, keys: KEYS, tls: None }
     }
 
+    /// Like [`Target::filled`], through a TLS endpoint.
+    pub async fn filled_through(server: &'a Server, endpoint: &'a Endpoint) -> Target<'a> {
+        fill_through(&endpoint.channel().await, 0..KEYS).await;
+        Target::of(server, endpoint)
+    }
+
+    /// Uses a TLS endpoint of a server that has the default number of keys.
+    pub fn of(server: &'a Server, endpoint: &'a Endpoint) -> Target<'a> {
+        Target { server, keys: KEYS, tls: Some(endpoint) }
+    }
+
+    pub fn endpoint(self) -> Endpoint {
+        self.tls.cloned().unwrap_or_else(|| Endpoint::plain(self.server.address()))
+    }
+
     /// Opens the connections for this many clients.
     pub async fn connect(self, clients: usize) -> Vec<Channel> {
-        let mut channels = Vec::new();
+        let (endpoint, mut channels) = (self.endpoint(), Vec::new());
         for _ in 0..clients.div_ceil(CLIENTS_PER_CONNECTION) {
-            channels.push(match self.tls {
-                Some(tls) => Channel::over(tls.connect().await).await,
-                None => Channel::open(self.server.address()).await,
-            });
+            channels.push(endpoint.channel().await);
         }
         channels
     }
@@ -143,8 +156,11 @@ pub fn key(number: usize) -> Bytes {
 
 /// Writes the keys with these numbers.
 pub async fn fill(server: &Server, numbers: Range<usize>) {
-    let channel = Channel::open(server.address()).await;
-    stream::iter(numbers).for_each_concurrent(200, |number| put(&channel, key(number), 0)).await;
+    fill_through(&Channel::open(server.address()).await, numbers).await;
+}
+
+async fn fill_through(channel: &Channel, numbers: Range<usize>) {
+    stream::iter(numbers).for_each_concurrent(200, |number| put(channel, key(number), 0)).await;
 }
 
 pub async fn put(channel: &Channel, key: Bytes, lease: i64) {
@@ -243,12 +259,12 @@ impl Lease {
     const TTL: i64 = 600;
 
     async fn grant(channel: &Channel) -> Lease {
-        let stream = channel.start("/etcdserverpb.Lease/LeaseKeepAlive").await.expect("a stream");
+        let stream = channel.start("/etcdserverpb.Lease/LeaseKeepAlive");
         Lease { id: grant(channel, Lease::TTL).await, stream }
     }
 
     async fn renew(&mut self) {
-        self.stream.send(&LeaseKeepAliveRequest { id: self.id }, false).expect("an open stream");
+        self.stream.send(&LeaseKeepAliveRequest { id: self.id }, false);
         let response = self.stream.receive::<LeaseKeepAliveResponse>().await.expect("a renewal");
         assert_eq!(response.map(|response| response.ttl), Some(Lease::TTL));
     }
@@ -256,11 +272,11 @@ impl Lease {
 
 /// Opens a stream with a watch for each key.
 pub async fn watch(channel: &Channel, keys: impl Iterator<Item = Bytes>) -> Call {
-    let mut stream = channel.start("/etcdserverpb.Watch/Watch").await.expect("a stream");
+    let mut stream = channel.start("/etcdserverpb.Watch/Watch");
     for key in keys {
         let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        stream.send(&request, false).expect("an open stream");
+        stream.send(&request, false);
         let created = stream.receive::<WatchResponse>().await.expect("a watch");
         assert!(created.is_some_and(|response| response.created));
     }

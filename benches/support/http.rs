@@ -10,11 +10,31 @@ use std::{
     ops::Range,
 };
 
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::{TcpSocket, TcpStream},
+};
+
+/// One address has only about 28,000 ephemeral ports, and those of earlier rounds stay in use for a
+/// minute.
+const CLIENT_ADDRESSES: usize = 64;
+
+/// A connection with or without TLS.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + 'static> Socket for T {}
+
+/// Connects from the loopback address that belongs to the number `client`.
+pub async fn connect_from(client: usize, address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_nodelay(true)?;
+    socket.bind((Ipv4Addr::new(127, 0, 1, 1 + (client % CLIENT_ADDRESSES) as u8), 0).into())?;
+    socket.connect(address).await
+}
 
 /// A keep-alive connection.
 pub struct Connection {
-    stream: TcpStream,
+    stream: Box<dyn Socket>,
     buffer: Vec<u8>,
     /// The number of bytes received into `buffer`.
     filled: usize,
@@ -34,19 +54,14 @@ enum Length {
 impl Connection {
     /// Connects to `address`.
     pub async fn open(address: SocketAddr) -> io::Result<Connection> {
-        Connection::over(TcpStream::connect(address).await?)
-    }
-
-    /// Connects to `address` from a given local address.
-    pub async fn open_from(local: Ipv4Addr, address: SocketAddr) -> io::Result<Connection> {
-        let socket = TcpSocket::new_v4()?;
-        socket.bind((local, 0).into())?;
-        Connection::over(socket.connect(address).await?)
-    }
-
-    fn over(stream: TcpStream) -> io::Result<Connection> {
+        let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Connection { stream, buffer: Vec::new(), filled: 0 })
+        Ok(Connection::over(Box::new(stream)))
+    }
+
+    /// Uses an open connection.
+    pub fn over(stream: Box<dyn Socket>) -> Connection {
+        Connection { stream, buffer: Vec::new(), filled: 0 }
     }
 
     /// Sends a request and reads the response.
@@ -56,25 +71,17 @@ impl Connection {
     }
 
     /// Sends a request. The previous response is discarded.
-    pub async fn send(&mut self, mut request: &[u8]) -> io::Result<()> {
+    pub async fn send(&mut self, request: &[u8]) -> io::Result<()> {
         self.filled = 0;
-        while !request.is_empty() {
-            match self.stream.try_write(request) {
-                Ok(written) => request = &request[written..],
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.stream.writable().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        self.stream.write_all(request).await?;
+        self.stream.flush().await
     }
 
     /// Reads until the response head is complete, and returns its length.
     pub async fn head(&mut self) -> io::Result<usize> {
         loop {
             let received = &self.buffer[..self.filled];
-            if let Some(at) = received.windows(4).position(|four| four == b"\r\n\r\n") {
+            if let Some(at) = memchr::memmem::find(received, b"\r\n\r\n") {
                 return Ok(at + 4);
             }
             self.receive().await?;
@@ -121,19 +128,9 @@ impl Connection {
         if self.buffer.len() - self.filled < 512 {
             self.buffer.extend_from_slice(&vec![0; self.buffer.len().max(1024)]);
         }
-        loop {
-            match self.stream.try_read(&mut self.buffer[self.filled..]) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(len) => {
-                    self.filled += len;
-                    return Ok(());
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.stream.readable().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        let len = self.stream.read(&mut self.buffer[self.filled..]).await?;
+        self.filled += len;
+        if len == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
     }
 }
 

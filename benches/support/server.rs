@@ -18,13 +18,22 @@ use test_support::{
 
 use super::{now, pause, process};
 
+/// Which server a program is, in the order of the columns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Etcd,
+    /// The previous release of Callboard.
+    Previous,
+    Current,
+}
+
 /// The etcd or Callboard binary that a benchmark runs.
 #[derive(Clone, Debug)]
 pub struct Program {
     /// The name in the tables.
     pub name: String,
     path: PathBuf,
-    is_etcd: bool,
+    pub kind: Kind,
     /// Flags that follow those of the workload.
     extra_flags: Vec<String>,
 }
@@ -37,30 +46,38 @@ impl Program {
         let path = PathBuf::from(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_callboard").into()));
         let flags = std::env::var("BENCH_FLAGS").unwrap_or_default();
         let extra_flags = flags.split_whitespace().map(str::to_owned).collect();
-        Program { name: "Callboard".to_owned(), path, is_etcd: false, extra_flags }
+        Program { name: "Callboard".to_owned(), path, kind: Kind::Current, extra_flags }
+    }
+
+    /// The binary in `$PREVIOUS`, or else the one from `tests/scripts/build-programs`, if it can be run.
+    pub fn previous() -> Option<Program> {
+        let built =
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join("../previous-release/release/callboard");
+        let path = std::env::var_os("PREVIOUS").map_or(built, PathBuf::from);
+        Program::identify(Kind::Previous, path, "Callboard Version: ", "Callboard")
     }
 
     /// The etcd binary in `$ETCD` or on `$PATH`, if it can be run.
     pub fn etcd() -> Option<Program> {
         let path = PathBuf::from(std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into()));
+        Program::identify(Kind::Etcd, path, "etcd Version: ", "etcd")
+    }
+
+    /// Names a program with the version that it prints after `label`.
+    fn identify(kind: Kind, path: PathBuf, label: &str, name: &str) -> Option<Program> {
         let output = Command::new(&path).arg("--version").stderr(Stdio::null()).output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
-        let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "))?;
-        Some(Program {
-            name: format!("etcd {version}"),
-            path,
-            is_etcd: true,
-            extra_flags: Vec::new(),
-        })
+        let version = text.lines().find_map(|line| line.strip_prefix(label))?;
+        Some(Program { name: format!("{name} {version}"), path, kind, extra_flags: Vec::new() })
     }
 
     pub fn is_etcd(&self) -> bool {
-        self.is_etcd
+        self.kind == Kind::Etcd
     }
 
     /// The arguments that precede the common flags.
     fn args(&self) -> &'static [&'static str] {
-        if !self.is_etcd {
+        if !self.is_etcd() {
             // All clients have the same address.
             &["serve", "--max-connections-per-address=0"]
         } else if self.name.as_str() < "etcd 3.6" {
@@ -78,6 +95,7 @@ pub struct Server {
     flags: Vec<String>,
     /// The process that does the work, which may be below a wrapper script.
     pid: u32,
+    tls_address: Option<SocketAddr>,
     /// The other members of its cluster.
     followers: Vec<Server>,
 }
@@ -92,18 +110,32 @@ impl Server {
         Server::start_cluster(program, parent, 1, flags)
     }
 
-    /// Like [`Server::start`], with an additional TLS listener. `flags` must name its certificates.
+    /// Like [`Server::start_cluster`], with TLS for clients and peers. `flags` must name the
+    /// certificates. [`Server::address`] then serves only metrics and health checks.
     pub fn start_with_tls(
         program: &Program,
         parent: &Path,
-        tls: SocketAddr,
+        size: usize,
         flags: &[String],
     ) -> Server {
-        let member = prepare_member(parent, free_addr()).alone();
-        let urls = format!("--listen-client-urls=http://{},https://{tls}", member.client_addr());
-        let mut server = Server::new(program, member.with([urls]), flags);
-        server.restart();
-        server
+        let addresses: Vec<_> = (0..size).map(|_| free_addr()).collect();
+        let cluster = Cluster::founded_by(addresses.iter().map(|tls| {
+            let member = prepare_member(parent, free_addr());
+            let (plain, peer) = (member.client_addr(), member.peer_addr());
+            member.with([
+                format!("--listen-client-urls=https://{tls}"),
+                format!("--advertise-client-urls=https://{tls}"),
+                format!("--listen-metrics-urls=http://{plain}"),
+                format!("--listen-peer-urls=https://{peer}"),
+                format!("--initial-advertise-peer-urls=https://{peer}"),
+            ])
+        }));
+        let members = cluster.into_members().into_iter().zip(addresses).map(|(member, tls)| {
+            let mut server = Server::new(program, member, flags);
+            server.tls_address = Some(tls);
+            server
+        });
+        Server::start_all(members.collect())
     }
 
     /// Starts a cluster and returns the leader, whose CPU time and memory figures include the
@@ -116,7 +148,10 @@ impl Server {
     ) -> Server {
         let cluster = Cluster::founded_by((0..size).map(|_| prepare_member(parent, free_addr())));
         let new = |member| Server::new(program, member, flags);
-        let mut members: Vec<_> = cluster.into_members().into_iter().map(new).collect();
+        Server::start_all(cluster.into_members().into_iter().map(new).collect())
+    }
+
+    fn start_all(mut members: Vec<Server>) -> Server {
         members.iter_mut().for_each(Server::spawn);
         members.iter_mut().for_each(Server::wait_until_serving);
         let leader = members.iter().position(|member| member.metric("etcd_server_is_leader") > 0.0);
@@ -172,7 +207,7 @@ impl Server {
 
     fn new(program: &Program, member: Member, flags: &[String]) -> Server {
         let (program, flags) = (program.clone(), flags.to_vec());
-        Server { program, member, flags, pid: 0, followers: Vec::new() }
+        Server { program, member, flags, pid: 0, tls_address: None, followers: Vec::new() }
     }
 
     /// Starts the server again after [`Server::kill`]. Returns the time until it served a
@@ -184,7 +219,8 @@ impl Server {
         started.elapsed()
     }
 
-    fn spawn(&mut self) {
+    /// Starts the process, without waiting for it.
+    pub fn spawn(&mut self) {
         self.member.set_command(&self.program.path, self.program.args());
         let flags = self.flags.iter().chain(&self.program.extra_flags);
         self.member.spawn_with(&flags.map(String::as_str).collect::<Vec<_>>());
@@ -211,7 +247,7 @@ impl Server {
     /// Waits until the server responds to a linearizable read.
     pub fn wait_until_serving(&mut self) {
         let (started, name) = (now(), &self.program.name);
-        while !is_serving(self.address()) {
+        while !self.is_serving() {
             assert_eq!(self.member.exited(), None, "{name} exited before serving requests");
             assert!(started.elapsed() < START_TIMEOUT, "{name} is not serving requests");
             pause(Duration::from_millis(2));
@@ -219,9 +255,24 @@ impl Server {
         self.pid = process::innermost(self.pid);
     }
 
+    fn is_serving(&self) -> bool {
+        const RANGE: &str =
+            "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"eA==\"}";
+        let response = match self.tls_address {
+            Some(_) => get(self.address(), "/health"),
+            None => exchange(self.address(), RANGE),
+        };
+        response.is_some_and(|response| response.contains("200 OK"))
+    }
+
     /// The address for clients.
     pub fn address(&self) -> SocketAddr {
         self.member.client_addr()
+    }
+
+    /// The address for clients with TLS.
+    pub fn tls_address(&self) -> SocketAddr {
+        self.tls_address.expect("a TLS listener")
     }
 
     /// This member's process ID.
@@ -327,11 +378,6 @@ impl Drop for Server {
 
 fn prepare_member(parent: &Path, peer: SocketAddr) -> Member {
     Member::in_dir(parent, [free_addr(), peer]).with([format!("--name=n{}", peer.port())])
-}
-
-fn is_serving(address: SocketAddr) -> bool {
-    let range = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"eA==\"}";
-    exchange(address, range).is_some_and(|response| response.contains("200 OK"))
 }
 
 /// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
