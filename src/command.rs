@@ -115,15 +115,16 @@ impl Proposal {
         Proposal::decode(encoded).map(Some).map_err(unsupported)
     }
 
-    /// Decodes a v3 put or v2 set that has no user, bypassing serde. Returns `None` for anything
-    /// else.
+    /// Decodes a v3 put or v2 set, bypassing serde. Returns `None` for anything else.
     fn decode_plain(encoded: &Bytes) -> Option<Proposal> {
         let mut reader = FastMsgpackReader::new(encoded);
         reader.literal(&[0x94])?;
         let id = ProposalId(reader.unsigned()?);
         let member = MemberId(reader.unsigned()?);
         let time = UnixNanos(reader.unsigned()?);
-        let command = if reader.literal(b"\x81\xa2V3\x92\xc0\x81\xa3Put\x96").is_some() {
+        let command = if reader.literal(b"\x81\xa2V3\x92").is_some() {
+            let caller = if reader.nil() { None } else { Some(read_user(&mut reader)?) };
+            reader.literal(b"\x81\xa3Put\x96")?;
             let put = V3Put {
                 key: encoded.slice_ref(reader.bin()?),
                 value: encoded.slice_ref(reader.bin()?),
@@ -132,7 +133,7 @@ impl Proposal {
                 ignore_value: reader.bool()?,
                 ignore_lease: reader.bool()?,
             };
-            Command::V3(V3Command { caller: None, op: V3Op::Put(put) })
+            Command::V3(V3Command { caller, op: V3Op::Put(put) })
         } else {
             reader.literal(b"\x81\xa2V2\x93")?;
             let path = reader.bin()?;
@@ -143,12 +144,21 @@ impl Proposal {
                 ttl: if reader.nil() { None } else { Some(reader.unsigned()?) },
                 refresh: reader.bool()?,
             };
-            reader.literal(b"\xa5Guest")?;
-            let caller = Some(V2AuthInfo::Guest);
+            let caller = if reader.literal(b"\xa5Guest").is_some() {
+                Some(V2AuthInfo::Guest)
+            } else {
+                reader.literal(b"\x81\xa4User")?;
+                Some(V2AuthInfo::User(read_user(&mut reader)?))
+            };
             Command::V2(V2Command { path: path.to_vec(), op: V2Op::Set(write), caller })
         };
         reader.is_at_end().then_some(Proposal { id, member, time, command })
     }
+}
+
+fn read_user(reader: &mut FastMsgpackReader<'_>) -> Option<AuthInfo> {
+    reader.literal(&[0x92])?;
+    Some(AuthInfo { user: reader.str()?.to_owned(), auth_revision: reader.unsigned()? })
 }
 
 /// A change to the replicated state.
@@ -384,7 +394,7 @@ mod tests {
             value: Bytes::from(vec![7; 300]),
             ..V3Put::default()
         };
-        let caller = AuthInfo { user: "u".to_owned(), auth_revision: 3 };
+        let user = |len| AuthInfo { user: "ü".repeat(len), auth_revision: u64::MAX };
         let big = |len| V3Put { value: vec![1; len].into(), ..put.clone() };
         let v3 = |caller, put| Command::V3(V3Command { caller, op: V3Op::Put(put) });
         let v2 = |caller, op| Command::V2(V2Command { path: b"/a".to_vec(), op, caller });
@@ -397,7 +407,10 @@ mod tests {
             (v3(None, V3Put { lease: LeaseId(1 << 40), prev_kv: true, ..put.clone() }), true),
             (v3(None, V3Put { ignore_lease: true, ignore_value: true, ..put.clone() }), true),
             (v3(None, V3Put { lease: LeaseId(-1), ..put.clone() }), false),
-            (v3(Some(caller), put.clone()), false),
+            (v3(Some(user(1)), put.clone()), true),
+            (v3(Some(user(16)), put.clone()), true),
+            (v3(Some(user(128)), put.clone()), false),
+            (v2(Some(V2AuthInfo::User(user(1))), V2Op::Set(write.clone())), true),
             (set(write.clone()), true),
             (set(V2Write { dir: true, ttl: Some(0), ..V2Write::default() }), true),
             (set(V2Write { refresh: true, ttl: Some(u64::MAX), ..write.clone() }), true),

@@ -72,6 +72,17 @@ impl<'a> FastMsgpackReader<'a> {
         }
     }
 
+    /// Reads a text of less than 256 bytes.
+    #[inline]
+    pub(crate) fn str(&mut self) -> Option<&'a str> {
+        let len = match self.bytes()? {
+            [marker @ 0xa0..=0xbf] => marker & 0x1f,
+            [0xd9] => self.bytes().map(|[len]| len)?,
+            _ => return None,
+        };
+        str::from_utf8(self.0.split_off(..usize::from(len))?).ok()
+    }
+
     /// Reads a byte string.
     #[inline]
     pub(crate) fn bin(&mut self) -> Option<&'a [u8]> {
