@@ -9,14 +9,15 @@ use std::{
 };
 
 use rustix::net::{RecvFlags, recv};
-use rustls::ServerConfig;
+use rustls::{ServerConfig, server::Acceptor};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest},
     net::{TcpStream, UnixStream},
     time::{Instant, timeout, timeout_at},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
+use super::handshake_queue::Turn;
 use crate::{
     tls::{
         MaybeTlsStream, ReloadingConfig, TrackedTlsStream, handshake_failure, identity_of,
@@ -93,6 +94,9 @@ pub enum AcceptError {
     /// The TLS handshake exceeded `HANDSHAKE_TIMEOUT`.
     #[error("no TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
+    /// The client closed the connection before its handshake had a turn.
+    #[error("the client gave up while its TLS handshake was waiting for others")]
+    Abandoned,
     /// The certificate is trusted but not valid for the connection's source address.
     #[error("the certificate is not valid for the source address {0}")]
     Origin(IpAddr),
@@ -191,15 +195,7 @@ pub async fn accept<S: Socket>(
     let remote = socket.remote();
     // Boxed: the handshake's state would otherwise occupy memory for as long as the connection is
     // open.
-    let handshake = Box::pin(TlsAcceptor::from(tls.current()).accept(socket).into_fallible());
-    let stream = match timeout_at(deadline, handshake).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err((error, socket))) => {
-            Box::pin(close(socket)).await; // sends the alert with the reason
-            return Err(AcceptError::Handshake(error));
-        }
-        Err(_) => return Err(AcceptError::Slow),
-    };
+    let stream = Box::pin(handshake(socket, tls, deadline)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if let Some(certificate) = certificate
         && let Some(remote) = remote.filter(|_| source_check == SourceCheck::OfCertificate)
@@ -213,6 +209,41 @@ pub async fn accept<S: Socket>(
         }
     }
     tls.metrics.connections.track(stream.into()).map(S::into_secure).map_err(AcceptError::Handshake)
+}
+
+/// Reads the client's hello, waits for a turn, and completes the handshake. That wait does not count
+/// toward `deadline`.
+async fn handshake<S: Socket>(
+    socket: S,
+    tls: &Tls,
+    deadline: Instant,
+) -> Result<TlsStream<S>, AcceptError> {
+    let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
+    let hello = match timeout_at(deadline, &mut acceptor).await.map_err(|_| AcceptError::Slow)? {
+        Ok(hello) => hello,
+        Err(error) => return Err(fail_handshake(acceptor.take_io(), error).await),
+    };
+    let (turn, time_left) = (Turn::request(), deadline.duration_since(Instant::now()));
+    if let Some(granted) = turn.wait() {
+        tokio::select! {
+            biased;
+            Ok(None) | Err(_) = hello.io.first_byte() => return Err(AcceptError::Abandoned),
+            () = granted => {}
+        }
+    }
+    let rest = Box::pin(hello.into_stream(tls.current()).into_fallible());
+    match tokio::join!(timeout(time_left, rest), turn.end()).0 {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err((error, socket))) => Err(fail_handshake(Some(socket), error).await),
+        Err(_) => Err(AcceptError::Slow),
+    }
+}
+
+async fn fail_handshake<S: Socket>(socket: Option<S>, error: io::Error) -> AcceptError {
+    if let Some(socket) = socket {
+        Box::pin(close(socket)).await; // sends the alert with the reason
+    }
+    AcceptError::Handshake(error)
 }
 
 /// Whether the first byte indicates plaintext HTTP: a letter of the method, or a leading empty

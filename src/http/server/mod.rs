@@ -58,6 +58,7 @@ use crate::{
 pub mod accept;
 mod connection_limits;
 pub mod framing;
+mod handshake_queue;
 mod head;
 pub mod protocol;
 pub(crate) mod rejections;

@@ -4,7 +4,9 @@
 use std::{fs, io, net::SocketAddr, path::PathBuf, process::Command, sync::Arc, time::Duration};
 
 use callboard::tls::{FileSetting, TlsConfig, client_config};
-use rustls::{ClientConfig, pki_types::ServerName};
+use futures_util::{FutureExt as _, future::join_all};
+use rustix::process::Signal;
+use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use test_support::{
     certs::{CertificateSpec, TestCa, VALID, write_file},
     clock::poll,
@@ -14,6 +16,7 @@ use test_support::{
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
+    time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -22,8 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A server with an http and an https listener, and the directory of its certificates.
 struct Fixture {
     dir: tempfile::TempDir,
-    /// Killed when dropped.
-    _server: Server,
+    server: Server,
     tls: SocketAddr,
     plain: SocketAddr,
 }
@@ -46,7 +48,7 @@ impl Fixture {
     fn with_tls_flags(dir: tempfile::TempDir, flags: Vec<String>) -> Fixture {
         let (server, tls) = Server::start_with_tls(flags);
         let plain = server.client_addr();
-        Fixture { dir, _server: server, tls, plain }
+        Fixture { dir, server, tls, plain }
     }
 
     #[allow(clippy::unnecessary_wraps, reason = "the configuration needs an Option")]
@@ -272,4 +274,36 @@ async fn a_half_closed_tls_connection_gets_its_response() {
             assert!(response.starts_with("HTTP/1.1 20"), "{flags:?}, {is_abrupt}: {response:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_herd_costs_no_handshakes_for_clients_that_have_left() {
+    const HERD: usize = 300;
+    let fixture = Fixture::new(&TestCa::new("ca"), &["--http-workers=1"]);
+    let config = fixture.client(None);
+    fixture.server.signal(Signal::STOP);
+    let (mut left, mut waiting) = (Vec::new(), Vec::new());
+    for _ in 0..HERD {
+        let (host, mut hello) = (ServerName::try_from("localhost").unwrap(), Vec::new());
+        let mut session = ClientConnection::new(Arc::clone(&config), host.clone()).unwrap();
+        session.write_tls(&mut hello).unwrap();
+        let mut tcp = TcpStream::connect(fixture.tls).await.unwrap();
+        tcp.write_all(&hello).await.unwrap();
+        tcp.shutdown().await.unwrap();
+        left.push(tcp);
+        let tcp = TcpStream::connect(fixture.tls).await.unwrap();
+        let mut handshake = TlsConnector::from(Arc::clone(&config)).connect(host, tcp);
+        assert!((&mut handshake).now_or_never().is_none()); // sends the hello
+        waiting.push(handshake);
+    }
+    fixture.server.signal(Signal::CONT);
+
+    for stream in timeout(3 * TIMEOUT, join_all(waiting)).await.unwrap() {
+        stream.unwrap();
+    }
+    let mut answered = 0;
+    for mut tcp in left {
+        answered += timeout(TIMEOUT, tcp.read(&mut [0])).await.unwrap().unwrap_or(0);
+    }
+    assert!(answered < HERD / 2, "{answered} clients that had left got a handshake");
 }
