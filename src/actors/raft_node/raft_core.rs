@@ -64,6 +64,10 @@ impl RaftCore {
         self.0.report_snapshot(peer, status);
     }
 
+    pub fn set_announces_commits(&mut self, announces: bool) {
+        self.0.skip_bcast_commit(!announces);
+    }
+
     pub fn has_ready(&self) -> bool {
         self.0.has_ready()
     }

@@ -1,5 +1,7 @@
 //! Tests of the leader's handling of forwarded proposals.
 
+use std::{cell::Cell, rc::Rc};
+
 use super::{cluster::Cluster, *};
 use crate::wire::{CheckedForward, Forward, ForwardedProposal};
 
@@ -45,4 +47,31 @@ fn a_leader_leaves_its_removal_to_a_successor_that_waits_for_its_slow_vote() {
     cluster.settle();
     assert_eq!(cluster.leaders(), [1 - old]);
     assert_eq!(cluster.engine(old).last_membership_change(), Index(0));
+}
+
+#[test]
+fn a_busy_leader_leaves_the_commit_index_to_its_next_message() {
+    for (in_flight, is_announced) in [(7, true), (8, false)] {
+        let mut cluster = Cluster::of(3, false, 100);
+        let (leader, first) = (cluster.leaders()[0], cluster.committed().next());
+        let follower = (leader + 1) % 3;
+        // Only the first entry reaches the followers.
+        cluster.is_lost = Box::new(move |it| it.entries.iter().any(|entry| entry.index > first.0));
+        cluster.stall(follower);
+        cluster.stall((leader + 2) % 3);
+        cluster.put_without_tick(1 + in_flight);
+        let announcements = Rc::new(Cell::new(0));
+        let count = Rc::clone(&announcements);
+        cluster.is_lost = Box::new(move |it| {
+            let is_append = it.get_msg_type() == MessageType::MsgAppend;
+            count.update(|count| count + usize::from(is_append));
+            is_append
+        });
+        cluster.resume(follower);
+        cluster.settle();
+        assert_eq!(cluster.engine(leader).commit(), first);
+        assert_eq!(announcements.get() > 0, is_announced, "{in_flight}");
+        cluster.run(1);
+        assert_eq!(cluster.engine(follower).commit(), first, "a heartbeat has the commit index");
+    }
 }
