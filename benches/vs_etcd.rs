@@ -5,10 +5,10 @@
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
 //! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
-//! - `PREVIOUS`: the previous release for `secure`, `releases` and `reconnect`, by default the one
+//! - `PREVIOUS`: the previous release for `secure`, `open` and `reconnect`, by default the one
 //!   that `tests/scripts/build-programs optimized-release` builds
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,previous,consul,floor`)
-//! - `BENCH_ONLY`: any of `secure`, `releases`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
+//! - `BENCH_ONLY`: any of `secure`, `open`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
 //!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
 //!   `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2`, `secure-grpc`, `secure-kv`, `secure-pollers`, `reconnect-certificates`,
@@ -22,7 +22,7 @@
 //!   18000 and 50000, or as many as the open file limit allows)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
-//! - `BENCH_SHORT_ROUNDS`: the number of rounds for `secure` and `releases` (21)
+//! - `BENCH_SHORT_ROUNDS`: the number of rounds for `secure` and `open` (21)
 //! - `BENCH_REPLICAS`: the largest number of replicas for `replicas` (20)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)

@@ -152,20 +152,23 @@ async fn run(bench: &mut Bench) {
 /// Runs the workloads that also measure the previous release.
 async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
-    if !has_secure && !is_wanted("releases") && !reconnect::is_selected() {
+    if !has_secure && !is_wanted("open") && !reconnect::is_selected() {
         return;
     }
     let previous = find_server(bench, "previous", Program::previous);
-    let releases: Vec<_> = previous.into_iter().chain([Program::callboard()]).collect();
+    let mut releases: Vec<_> = previous.into_iter().chain([Program::callboard()]).collect();
     if has_secure {
         let programs: Vec<_> = etcd.into_iter().chain(&releases).cloned().collect();
         side_by_side::secure(bench, &programs).await;
     }
-    if is_wanted("releases") {
+    if is_wanted("open") {
         side_by_side::open(bench, &releases).await;
     }
-    for program in releases.iter().filter(|_| reconnect::is_selected()) {
-        reconnect::run(bench, program).await;
+    for round in 0..bench.rounds {
+        for program in &releases {
+            reconnect::run(bench, program, round).await;
+        }
+        releases.reverse();
     }
 }
 

@@ -51,20 +51,25 @@ const QUOTA_PERIOD: Duration = Duration::from_millis(100);
 const VARIANTS: [(&str, &str, bool, u32); 3] = [
     ("A fleet with certificates reconnects", "reconnect-certificates", false, 100),
     ("A fleet with passwords reconnects", "reconnect-passwords", true, 100),
-    ("A fleet with certificates reconnects at 5% of the CPU time", "reconnect-quota", false, 5),
+    ("A fleet with certificates reconnects at 10% of the CPU time", "reconnect-quota", false, 10),
 ];
 
 pub fn is_selected() -> bool {
     VARIANTS.iter().any(|(_, group, ..)| is_wanted(group))
 }
 
-/// Measures each selected variant once.
-pub async fn run(bench: &mut Bench, program: &Program) {
+/// Measures each selected variant. The one with a quota takes minutes, and has only the first round.
+pub async fn run(bench: &mut Bench, program: &Program, round: usize) {
+    let is_due = |it: &&(_, &str, _, u32)| is_wanted(it.1) && (round == 0 || it.3 == 100);
+    let variants: Vec<_> = VARIANTS.iter().filter(is_due).collect();
+    if variants.is_empty() {
+        return;
+    }
     let count = setting("BENCH_POLLERS", long_polls::connections_max().min(15_000)) as usize;
     let certificates = Certificates::new(&bench.parent);
     let mut cluster = certificates.start(bench, program, 3);
     users::create(&cluster, program, &certificates, USERS).await;
-    for (table, _, has_passwords, percent) in VARIANTS.into_iter().filter(|it| is_wanted(it.1)) {
+    for &(table, _, has_passwords, percent) in variants {
         let member = &cluster.followers()[0];
         let credentials = |user: String| {
             if has_passwords {
@@ -174,7 +179,7 @@ async fn measure(
         ("Pollers served", served.len() as f64),
         ("Time until all are served (s)", seconds),
         ("Longest time in which none is served (s)", pause.as_secs_f64()),
-        ("Handshakes that were abandoned", fleet.wasted.get() as f64),
+        ("Handshakes that timed out", fleet.wasted.get() as f64),
         ("Polls that were rejected", fleet.rejected.get() as f64),
         ("The member's CPU time (s)", cpu),
         ("Put of a connected client, p50 (ms)", put_millis(500)),
