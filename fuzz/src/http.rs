@@ -21,7 +21,7 @@ use callboard::{
             stream::ClientStream,
         },
     },
-    service::auth::certificate::ClientInfo,
+    service::auth::{LastCredential, certificate::ClientInfo},
 };
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
@@ -126,7 +126,11 @@ pub fn plain(data: &[u8]) {
         _ = (conditions.matches(Some(7)), conditions.matches(None), conditions.is_not_modified(7));
     }
     if let Ok(request) = request.body(()) {
-        _ = Metadata::read(&request.into_parts().0, &ClientInfo::default());
+        _ = Metadata::read(
+            &request.into_parts().0,
+            &ClientInfo::default(),
+            &LastCredential::default(),
+        );
     }
 }
 

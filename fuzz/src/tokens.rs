@@ -2,10 +2,7 @@
 
 use std::{sync::OnceLock, time::Duration};
 
-use callboard::{
-    http::credentials,
-    service::auth::{SimpleToken, jwt::Jwt},
-};
+use callboard::service::auth::{Credential, SimpleToken, jwt::Jwt};
 
 fn jwt() -> &'static Jwt {
     static JWT: OnceLock<Jwt> = OnceLock::new();
@@ -20,9 +17,8 @@ fn token() -> String {
 }
 
 pub fn run(data: &[u8]) {
-    _ = credentials::basic(data);
+    _ = Credential::new(data);
     let text = String::from_utf8_lossy(data);
-    _ = SimpleToken::read(&text);
     if let Some(claims) = jwt().verify(&text) {
         // Base64 has unused bits, so the signature may have other encodings. The signed part must
         // be unchanged.

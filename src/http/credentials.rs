@@ -4,6 +4,7 @@
 use std::{
     convert::Infallible,
     future::{Ready, ready},
+    sync::Arc,
 };
 
 use actix_web::{
@@ -14,24 +15,25 @@ use actix_web::{
         header::{self, HeaderMap, HeaderName, HeaderValue},
     },
 };
-use base64::Engine as _;
 
-use super::response::ApiResponse;
+use super::{context::tracked_connection, response::ApiResponse};
 use crate::service::{
-    auth::{bare_token, certificate::CommonName},
+    auth::{Credential, certificate::CommonName},
     caller::RequestContext,
-    v2_access::{Authorization, Credentials},
+    v2_access::Credentials,
 };
+
+const TOKEN: HeaderName = HeaderName::from_static("grpc-metadata-token");
+const HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
 /// Identifies the sender of a request. A `Grpc-Metadata-NAME` header maps to the gRPC metadata key
 /// NAME.
 pub fn caller(request: &HttpRequest) -> RequestContext {
     let headers = request.headers();
-    let metadata = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
-    let token = metadata("grpc-metadata-token").or_else(|| metadata("authorization"));
+    let token = headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
     RequestContext {
-        token: token.map(bare_token),
-        requires_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
+        token: token.map(|value| credential(request, value)),
+        requires_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
         max_stale: None,
         is_go_client: false,
         is_callboard: false,
@@ -78,13 +80,7 @@ impl FromRequest for Credentials {
     type Future = Ready<Result<Credentials, Infallible>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let authorization = match request.headers().get(header::AUTHORIZATION) {
-            None => Authorization::Missing,
-            Some(value) => match basic(value.as_bytes()) {
-                Some((user, password)) => Authorization::Password { user, password },
-                None => Authorization::Token(bare_token(value.as_bytes())),
-            },
-        };
+        let authorization = authorization(request);
         let remote = request.peer_addr().map(|peer| peer.ip());
         ready(Ok(Credentials { authorization, remote, certificate: common_name(request) }))
     }
@@ -99,46 +95,23 @@ fn common_name(request: &HttpRequest) -> Option<CommonName> {
         request.conn_data::<CommonName>().cloned()
     };
     let headers = request.headers();
-    name.map(|name| name.of_request_with(|header| headers.contains_key(header)))
+    name.map(|name| name.of_request_with(headers.keys().map(HeaderName::as_str)))
 }
 
 /// Returns the username from `Authorization: Basic` without verifying the password.
 pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
     let value = headers.get(header::AUTHORIZATION)?;
-    basic(value.as_bytes()).map(|(user, _)| user)
+    Credential::new(value.as_bytes()).login().map(|(user, _)| user.to_owned())
 }
 
-/// Parses the username and password from `Basic …`.
-pub fn basic(value: &[u8]) -> Option<(String, String)> {
-    const SCHEME: &[u8] = b"basic ";
-    let (scheme, rest) = value.split_at_checked(SCHEME.len())?;
-    if !scheme.eq_ignore_ascii_case(SCHEME) {
-        return None;
-    }
-    let decoded = base64::engine::general_purpose::STANDARD.decode(rest).ok()?;
-    let text = String::from_utf8(decoded).ok()?;
-    text.split_once(':').map(|(user, password)| (user.to_owned(), password.to_owned()))
+/// Returns the request's `Authorization` header.
+pub fn authorization(request: &HttpRequest) -> Option<Arc<Credential>> {
+    request.headers().get(header::AUTHORIZATION).map(|value| credential(request, value))
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::http::credentials::*;
-
-    #[test]
-    fn basic_credentials_are_read() {
-        for (value, expected) in [
-            ("Basic YTpi", Some(("a", "b"))),
-            ("basic YTpiOmM=", Some(("a", "b:c"))),
-            ("Basic Og==", Some(("", ""))),
-            ("Basic YQ==", None),
-            ("Basic !", None),
-            ("Basic", None),
-            ("Bearer YTpi", None),
-            ("", None),
-        ] {
-            let found = basic(value.as_bytes());
-            let expected = expected.map(|(user, word)| (user.to_owned(), word.to_owned()));
-            assert_eq!(found, expected, "{value}");
-        }
+fn credential(request: &HttpRequest, value: &HeaderValue) -> Arc<Credential> {
+    match tracked_connection(request) {
+        Some(connection) => connection.credential.parse(value.as_bytes()),
+        None => Arc::new(Credential::new(value.as_bytes())),
     }
 }

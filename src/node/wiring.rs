@@ -122,7 +122,8 @@ impl Wiring<'_> {
         status.snapshot_index.store(snapshot_index.0, Ordering::Release);
 
         for login in recovered.logins.drain(..) {
-            let session = TokenSession { user: login.user, auth_revision: login.auth_revision };
+            let session =
+                TokenSession { user: login.user.into(), auth_revision: login.auth_revision };
             published.sessions.add(login.token, session, login.time);
         }
         let store_driver = drivers::store_driver(config, published, self.stats, metrics);

@@ -9,7 +9,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -24,7 +24,7 @@ const RENEWALS_PER_TTL: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenSession {
-    pub user: String,
+    pub user: Arc<str>,
     /// The auth revision at which the password was checked.
     pub auth_revision: u64,
 }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     fn ann() -> TokenSession {
-        TokenSession { user: "ann".to_owned(), auth_revision: 3 }
+        TokenSession { user: "ann".into(), auth_revision: 3 }
     }
 
     #[test]

@@ -169,7 +169,7 @@ impl ApiContext {
 
     /// Returns the caller's name, or `None` if authentication is disabled.
     pub fn user_of(&self, caller: &RequestContext) -> Result<Option<String>, AccessError> {
-        Ok(self.authenticate(caller)?.map(|found| found.user.name))
+        Ok(self.authenticate(caller)?.map(|found| found.user.name.to_string()))
     }
 
     /// Returns the caller's name for the audit log, empty if it has none.

@@ -3,7 +3,7 @@
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 use super::{
-    auth::{VerifiedUser, certificate::CommonName},
+    auth::{Credential, VerifiedUser, certificate::CommonName},
     limits::Limiter,
     staleness::MaxStale,
 };
@@ -21,7 +21,7 @@ pub const ABANDONED: &str = "abandoned";
 #[derive(Clone, Default)]
 pub struct RequestContext {
     /// The token from the `token` metadata or the `Authorization` header.
-    pub token: Option<String>,
+    pub token: Option<Arc<Credential>>,
     /// The `hasleader` metadata: the request fails, or its stream ends, if there is no leader.
     pub requires_leader: bool,
     /// Set if the caller accepts this member's own copy while there is no leader.

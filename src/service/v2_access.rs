@@ -6,7 +6,7 @@
 //! [`crate::storage::v2_tree::permissions`] defines what each request requires. A write is
 //! rechecked when it is applied; a read is checked against the same state that it reads.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use super::{
     ApiContext,
     access::Confirm,
     activity::trace,
-    auth::{PasswordError, VerifiedUser, certificate::CommonName},
+    auth::{Credential, PasswordError, VerifiedUser, certificate::CommonName},
     error::RequestError,
 };
 use crate::{
@@ -40,26 +40,12 @@ pub enum V2AccessError {
 
 pub struct Credentials {
     /// The `Authorization` header.
-    pub authorization: Authorization,
+    pub authorization: Option<Arc<Credential>>,
     /// The client's address.
     pub remote: Option<IpAddr>,
     /// The common name of the client's certificate. Only used in the absence of
     /// [`Credentials::authorization`].
     pub certificate: Option<CommonName>,
-}
-
-/// A request's `Authorization` header.
-pub enum Authorization {
-    /// The header is absent.
-    Missing,
-    /// `Basic`, with a user name and password.
-    Password {
-        /// The user's name.
-        user: String,
-        password: String,
-    },
-    /// Any other value, which may be a token.
-    Token(String),
 }
 
 /// The part of the tree that a request reads.
@@ -122,14 +108,15 @@ impl Credentials {
         let (state, certificate) = (&api.published.state, self.certificate.as_ref());
         let is_enabled = state.load().auth().enabled();
         let exists = |name: &str| state.load().auth().users().contains_key(name);
-        let user = match (&self.authorization, accepted) {
-            (Authorization::Missing, _) => {
+        let authorization = self.authorization.as_deref();
+        let user = match (authorization, authorization.and_then(Credential::login), accepted) {
+            (None, ..) => {
                 VerifiedUser::by_certificate(certificate).filter(|user| exists(&user.name))
             }
-            (Authorization::Password { user, .. }, _) if !is_enabled && !exists(user) => None,
-            (Authorization::Password { user, password }, _) => {
-                match api.verify_password(self.remote, user, password, Confirm::Always).await {
-                    Ok(checked) => checked.map(|checked| checked.user),
+            (_, Some((user, _)), _) if !is_enabled && !exists(user) => None,
+            (Some(login), Some(_), _) => {
+                match api.verify_login(self.remote, login, Confirm::Always).await {
+                    Ok(user) => user,
                     Err(PasswordError::Wrong | PasswordError::NoPassword) => {
                         return Err(V2AccessError::Unauthorized);
                     }
@@ -137,11 +124,11 @@ impl Credentials {
                     Err(PasswordError::Failed(error)) => return Err(error.into()),
                 }
             }
-            (Authorization::Token(_), _) if !is_enabled => None,
-            (Authorization::Token(_), Accepted::Password) => {
+            _ if !is_enabled => None,
+            (.., Accepted::Password) => {
                 return Err(V2AccessError::Unauthorized);
             }
-            (Authorization::Token(token), Accepted::PasswordOrToken) => {
+            (Some(token), None, Accepted::PasswordOrToken) => {
                 if api.authenticator.is_ahead(&api.published, token) {
                     _ = api.read_index().await; // on failure, the token is rejected
                 }
@@ -286,7 +273,7 @@ async fn confirm_denial<T>(
 impl ReadGrant {
     /// Returns the client that is charged for the read if it is large.
     pub fn budget_client(&self) -> BudgetClient {
-        let name = self.user.as_ref().map(|user| user.name.clone());
+        let name = self.user.as_ref().map(|user| user.name.to_string());
         name.map_or(BudgetClient::Address(self.remote), BudgetClient::User)
     }
 

@@ -7,7 +7,7 @@ use std::{rc::Rc, task::Waker};
 
 use tokio::{sync::Semaphore, task::yield_now};
 
-use super::send_batch::{SMALL_BATCH_LEN, has_backlog};
+use super::send_batch::{SMALL_BATCH_LEN, are_batches_large};
 
 /// The number of watchers in a slice, which takes a millisecond or two.
 const SLICE_LEN: usize = 64;
@@ -23,7 +23,7 @@ thread_local! {
 pub fn wake_all(wakers: Vec<Waker>) {
     let (total, mut wakers) = (wakers.len(), wakers.into_iter());
     let slice_len = move |left: usize| {
-        if total - left < SLICE_LEN && !has_backlog() { SMALL_BATCH_LEN } else { SLICE_LEN }
+        if total - left < SLICE_LEN && !are_batches_large() { SMALL_BATCH_LEN } else { SLICE_LEN }
     };
     wakers.by_ref().take(slice_len(total)).for_each(Waker::wake);
     if wakers.len() > 0 {

@@ -4,9 +4,10 @@
 //! actor's thread and end a turn. Instead, requests leave together once the worker has run the tasks
 //! that were ready. A lone request leaves without delay.
 //!
-//! Batches are small, so that the actors handle one while the worker collects the next. If one batch
-//! held the requests of all clients, the worker, RaftNode, WalWriter and Store would take turns.
-//! A worker with a backlog has work anyway, and sends large batches, which take less CPU time.
+//! A single member's batches are small, so that the actors handle one while the worker collects the
+//! next. If one batch held the requests of all clients, the worker, RaftNode, WalWriter and Store would
+//! take turns. Batches are large, which takes less CPU time, if the worker has a backlog and so has work
+//! anyway, or if the member has peers, for which each batch costs messages and further syncs.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -18,7 +19,7 @@ use tokio::sync::Notify;
 /// A full batch leaves immediately. A smaller one would cost more in wake-ups and syncs than the
 /// overlap gains.
 pub const SMALL_BATCH_LEN: usize = 16;
-/// The length with a backlog. The requests hold mailbox permits, so it must not be much higher.
+/// The length of a large batch. The requests hold mailbox permits, so it must not be much higher.
 const LARGE_BATCH_LEN: usize = 64;
 /// The number of requests for which a backlog is remembered.
 const BACKLOG_REQUESTS: usize = 4096;
@@ -41,6 +42,8 @@ struct Outbox {
     wave: Cell<usize>,
     /// The requests until the last backlog is forgotten.
     backlog: Cell<usize>,
+    /// Whether the member had peers when the outbox's task last ran.
+    has_peers: Cell<bool>,
     has_deliveries: Notify,
 }
 
@@ -54,9 +57,13 @@ impl Outbox {
         let len = self.deliveries.borrow().len();
         if len == 1 {
             self.has_deliveries.notify_one();
-        } else if len >= if self.backlog.get() > 0 { LARGE_BATCH_LEN } else { SMALL_BATCH_LEN } {
+        } else if len >= if self.is_large() { LARGE_BATCH_LEN } else { SMALL_BATCH_LEN } {
             self.flush();
         }
+    }
+
+    fn is_large(&self) -> bool {
+        self.has_peers.get() || self.backlog.get() > 0
     }
 
     fn flush(&self) {
@@ -67,11 +74,12 @@ impl Outbox {
 
 /// Makes this thread batch its requests. Must be called inside a local task set. Later calls have no
 /// effect.
-pub fn start() {
+pub fn start(has_peers: impl Fn() -> bool + 'static) {
     let outbox = Rc::new(Outbox::default());
     if OUTBOX.with(|own| own.set(Rc::clone(&outbox))).is_ok() {
         actix::spawn(async move {
             loop {
+                outbox.has_peers.set(has_peers());
                 outbox.has_deliveries.notified().await;
                 outbox.wave.set(0);
                 outbox.flush();
@@ -91,9 +99,9 @@ pub(super) fn send(deliver: impl FnOnce() + 'static) {
     outbox.push(Box::new(deliver));
 }
 
-/// Returns whether this thread has recently had so many requests that small batches gain nothing.
-pub fn has_backlog() -> bool {
-    own_outbox().is_some_and(|outbox| outbox.backlog.get() > 0)
+/// Returns whether small batches would gain nothing on this thread.
+pub fn are_batches_large() -> bool {
+    own_outbox().is_some_and(|outbox| outbox.is_large())
 }
 
 /// Returns the batch that will carry the next request, or `None` if the thread does not batch.
@@ -107,7 +115,7 @@ mod tests {
 
     #[actix::test]
     async fn requests_leave_in_order_when_the_batch_is_full_or_the_sender_waits() {
-        start();
+        start(|| false);
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         for number in 0..=SMALL_BATCH_LEN {
             let sender = sender.clone();
@@ -122,7 +130,7 @@ mod tests {
     #[actix::test]
     async fn the_number_changes_when_a_batch_leaves() {
         assert_eq!(current(), None, "a thread that does not batch sends immediately");
-        start();
+        start(|| false);
         for len in [1, SMALL_BATCH_LEN] {
             let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
             let batch = current();
@@ -135,8 +143,22 @@ mod tests {
     }
 
     #[actix::test]
+    async fn batches_are_large_while_the_member_has_peers() {
+        let has_peers = Rc::new(Cell::new(false));
+        let shared = Rc::clone(&has_peers);
+        start(move || shared.get());
+        for expected in [true, false] {
+            has_peers.set(expected);
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            send(move || sender.send(()).unwrap());
+            receiver.await.unwrap();
+            assert_eq!(are_batches_large(), expected);
+        }
+    }
+
+    #[actix::test]
     async fn batches_are_large_until_a_backlog_is_forgotten() {
-        start();
+        start(|| false);
         let left = Rc::new(Cell::new(0));
         // Returns how many requests have left before the sender waits.
         let wave = async |len| {
@@ -153,9 +175,9 @@ mod tests {
         };
         assert_eq!([wave(64).await, wave(65).await, wave(63).await], [64, 64, 0]);
         for _ in 0..BACKLOG_REQUESTS / 64 {
-            assert!(has_backlog());
+            assert!(are_batches_large());
             wave(64).await;
         }
-        assert_eq!((has_backlog(), wave(63).await), (false, 48));
+        assert_eq!((are_batches_large(), wave(63).await), (false, 48));
     }
 }

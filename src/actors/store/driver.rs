@@ -254,7 +254,11 @@ impl StoreDriver {
             StoreEffect::Propose(command) => output.propose(command),
             StoreEffect::HashState(state) => output.hash_state(state),
             StoreEffect::Login { user, token, auth_revision, time } => {
-                self.published.sessions.add(token, TokenSession { user, auth_revision }, time);
+                self.published.sessions.add(
+                    token,
+                    TokenSession { user: user.into(), auth_revision },
+                    time,
+                );
             }
             StoreEffect::Count(event) => self.count(event),
             StoreEffect::Resume(entries) => self.unapplied = Some(entries),

@@ -2,7 +2,7 @@
 
 use crate::{
     audit_log::{AuditEvent, AuditedOperation},
-    http::{credentials, v3::error::RpcError},
+    http::v3::error::RpcError,
     service::{ApiContext, auth::PasswordError, caller::RequestContext},
 };
 
@@ -11,15 +11,14 @@ use crate::{
 /// A wrong password remains an invalid token, as in etcd. It may be meant for a proxy, so it must
 /// not fail the requests that need no user.
 pub(super) async fn check(api: &ApiContext, caller: &mut RequestContext) -> Result<(), RpcError> {
-    let login = caller.token.as_ref().and_then(|token| credentials::basic(token.as_bytes()));
-    let Some((user, password)) = login.filter(|_| api.published.state.load().auth().enabled())
+    let Some(token) = caller.token.clone() else { return Ok(()) };
+    let Some((user, _)) = token.login().filter(|_| api.published.state.load().auth().enabled())
     else {
         return Ok(());
     };
     let (remote, confirm) = (caller.remote.map(|it| it.ip()), api.confirmation_for(caller));
-    // Boxed, so that it does not enlarge the future of every call.
-    match Box::pin(api.verify_password(remote, &user, &password, confirm)).await {
-        Ok(checked) => (caller.token, caller.authenticated) = (None, checked.map(|it| it.user)),
+    match api.verify_login(remote, &token, confirm).await {
+        Ok(user) => (caller.token, caller.authenticated) = (None, user),
         Err(PasswordError::Wrong | PasswordError::NoPassword) => {}
         Err(error) => {
             let error = RpcError::from(error);

@@ -34,7 +34,7 @@ use crate::{
         credentials::caller,
         response::{self, ApiBody, ApiResponse},
     },
-    service::auth::bare_token,
+    service::auth::Credential,
 };
 
 /// Whether the request is a WebSocket upgrade.
@@ -65,7 +65,7 @@ pub(super) fn handle(
     if let Some(token) = token(request.head().headers()) {
         upgrade_response
             .insert_header((header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer")));
-        caller.token = caller.token.or(Some(token));
+        caller.token = caller.token.or(Some(token.into()));
     }
     let bytes_max = message_bytes_max(api);
     let reader = Rc::new(RefCell::new(WebSocketReader {
@@ -104,10 +104,10 @@ pub(super) fn handle(
 }
 
 /// Extracts the token from the subprotocol list.
-fn token(headers: &HeaderMap) -> Option<String> {
+fn token(headers: &HeaderMap) -> Option<Credential> {
     let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
     let (scheme, token) = protocols.split_once(',')?;
-    scheme.trim().eq_ignore_ascii_case("bearer").then(|| bare_token(token.as_bytes()))
+    scheme.trim().eq_ignore_ascii_case("bearer").then(|| Credential::new(token.as_bytes()))
 }
 
 /// Reads the client's frames. Messages are passed to the RPC on demand; control frames are queued

@@ -17,7 +17,6 @@ use super::{
     codec::{self, Proto},
     health,
     incoming::GrpcRequestStream,
-    intake,
     keepalive::OpenCall,
     metadata::{ClientVersion, Metadata, check_origin},
     methods::{Method, is_service, split_path},
@@ -29,10 +28,7 @@ use crate::{
     freshness::FreshnessState,
     http::{
         chunked::EncodedResponse,
-        v3::{
-            error::{Code, RpcError},
-            methods::Unary,
-        },
+        v3::error::{Code, RpcError},
     },
     memory::SHORT_BYTES,
     service::{
@@ -60,13 +56,14 @@ pub fn start(
     let mut responder = GrpcResponder::new(respond, stall_timer, client_version.is_before_3_6);
     // Send errors are ignored here and below: they mean that the client has gone away.
     let admitted = check_origin(&context.cors, &head, from);
-    let mut metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {
-        Ok(metadata) => metadata,
-        Err(invalid) => {
-            _ = responder.reject_call(&invalid);
-            return;
-        }
-    };
+    let mut metadata =
+        match admitted.and_then(|()| Metadata::read(&head, from, &tracked.credential)) {
+            Ok(metadata) => metadata,
+            Err(invalid) => {
+                _ = responder.reject_call(&invalid);
+                return;
+            }
+        };
     let path = head.uri.path();
     let Some(method) = Method::from_path(path) else {
         _ = responder.send_error(&unknown_method(path));
@@ -95,15 +92,10 @@ pub fn start(
         trace.set_process(text(PROCESS));
     }
     let context = Rc::clone(context);
-    // Reads give the actors little to do meanwhile, so they are cheaper in large batches.
-    if !matches!(method, Method::Unary(Unary::Range)) {
-        intake::call_accepted();
-    }
     match method {
         // Borrow the arguments: otherwise the call's future reserves space for them twice, once as
         // owned values and once for passing them on.
         Method::Unary(_) | Method::HealthCheck => actix::spawn(async move {
-            intake::call_started();
             let _open = open;
             let ended = {
                 let call =
@@ -116,7 +108,6 @@ pub fn start(
         }),
         Method::Streaming(_) | Method::HealthWatch | Method::Reflection => {
             actix::spawn(async move {
-                intake::call_started();
                 let _open = open;
                 trace.set_long_lived();
                 let call =

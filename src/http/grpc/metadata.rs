@@ -11,7 +11,7 @@ use crate::{
         v3::error::{Code, RpcError},
     },
     service::{
-        auth::{bare_token, certificate::ClientInfo},
+        auth::{LastCredential, certificate::ClientInfo},
         caller::RequestContext,
         rpc_metrics::{ClientMetrics, GrpcMetrics},
         staleness::MaxStale,
@@ -124,7 +124,11 @@ pub fn check_origin(cors: &Cors, head: &Parts, from: &ClientInfo) -> Result<(), 
 
 impl Metadata {
     /// Parses the head of a gRPC request. `from` identifies the connection's client.
-    pub fn read(head: &Parts, from: &ClientInfo) -> Result<Metadata, InvalidCall> {
+    pub fn read(
+        head: &Parts,
+        from: &ClientInfo,
+        credential: &LastCredential,
+    ) -> Result<Metadata, InvalidCall> {
         let headers = CallHeaders::read(&head.headers);
         let content_type = text(headers.content_type);
         if !is_protobuf(content_type) {
@@ -167,10 +171,10 @@ impl Metadata {
         let certificate = from
             .certificate
             .clone()
-            .map(|name| name.of_request_with(|header| head.headers.contains_key(header)));
+            .map(|name| name.of_request_with(head.headers.keys().map(HeaderName::as_str)));
         let token = headers.token.or(headers.authorization);
         let caller = RequestContext {
-            token: token.map(|value| bare_token(value.as_bytes())),
+            token: token.map(|value| credential.parse(value.as_bytes())),
             requires_leader: text(headers.requires_leader) == "true",
             max_stale: max_stale.map(MaxStale::new),
             is_go_client: head.headers.contains_key(CLIENT_API_VERSION),
@@ -325,14 +329,21 @@ mod tests {
             Metadata::read(
                 &request.body(()).expect("well put").into_parts().0,
                 &ClientInfo::default(),
+                &LastCredential::default(),
             )
         };
         let grpc = ("content-type", "application/grpc");
         let good = read("POST", &[grpc, ("token", "t"), ("hasleader", "true")]).expect("good");
-        assert_eq!((good.caller.token.as_deref(), good.caller.requires_leader), (Some("t"), true));
+        assert_eq!(
+            (good.caller.token.as_ref().map(|it| it.token()), good.caller.requires_leader),
+            (Some("t"), true)
+        );
         let bearer = ("authorization", "bearer a");
         let good = read("POST", &[grpc, bearer, ("hasleader", "1")]).expect("good");
-        assert_eq!((good.caller.token.as_deref(), good.caller.requires_leader), (Some("a"), false));
+        assert_eq!(
+            (good.caller.token.as_ref().map(|it| it.token()), good.caller.requires_leader),
+            (Some("a"), false)
+        );
         for (method, headers, status, text) in [
             ("POST", &[("content-type", "application/grpc-web")][..], 415, "content-type"),
             ("GET", &[grpc], 405, ":method \"GET\""),

@@ -37,7 +37,6 @@ pub mod codec;
 pub mod framing;
 pub mod health;
 mod incoming;
-mod intake;
 mod keepalive;
 pub mod metadata;
 pub mod methods;

@@ -18,7 +18,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     GrpcContext, bridge, call,
-    intake::Intake,
     keepalive::{ConnectionActivity, Keepalive, MonitoredStream, OpenCall},
     metadata::{self, ClientVersion},
     write_buffer::WriteBuffer,
@@ -144,9 +143,7 @@ async fn accept_requests<S>(
     let (mut client_version, mut waiting_bytes) = (None, 0);
     // h2 limits only the resets that it reads in one poll.
     let mut excess_resets = 0_usize;
-    let mut intake = Intake::default();
     poll_fn(|cx| {
-        ready!(intake.poll_turn(cx));
         if !is_stopping && (activity.is_released.get() || stopping.as_mut().poll(cx).is_ready()) {
             is_stopping = true;
             connection.graceful_shutdown();

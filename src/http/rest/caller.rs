@@ -4,13 +4,10 @@ use std::{
     convert::Infallible,
     future::{Ready, ready},
     pin::pin,
+    sync::Arc,
 };
 
-use actix_web::{
-    FromRequest, HttpRequest,
-    dev::Payload,
-    http::{StatusCode, header},
-};
+use actix_web::{FromRequest, HttpRequest, dev::Payload, http::StatusCode};
 use futures_util::FutureExt as _;
 
 use super::error::RestError;
@@ -21,13 +18,17 @@ use crate::{
         response::ApiResponse,
         v3::error::RpcError,
     },
-    service::{ApiContext, auth::PasswordError, caller::RequestContext},
+    service::{
+        ApiContext,
+        auth::{Credential, PasswordError},
+        caller::RequestContext,
+    },
 };
 
 /// The sender of a request, who may give a user name and a password instead of a token.
 pub struct HttpCaller {
     pub context: RequestContext,
-    password: Option<(String, String)>,
+    password: Option<Arc<Credential>>,
     challenge: Challenge,
 }
 
@@ -36,10 +37,9 @@ impl FromRequest for HttpCaller {
     type Future = Ready<Result<HttpCaller, Infallible>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let authorization = request.headers().get(header::AUTHORIZATION);
         ready(Ok(HttpCaller {
             context: RequestContext { api: "http", ..credentials::caller(request) },
-            password: authorization.and_then(|value| credentials::basic(value.as_bytes())),
+            password: credentials::authorization(request).filter(|it| it.login().is_some()),
             challenge: Challenge::for_request(request.headers()),
         }))
     }
@@ -64,14 +64,11 @@ impl HttpCaller {
 
     /// Checks the password, if there is one.
     pub async fn check_password(&mut self, api: &ApiContext) -> Result<(), RestError> {
-        let Some((user, password)) = self.password.take() else { return Ok(()) };
+        let Some(password) = self.password.take() else { return Ok(()) };
         let remote = self.context.remote.map(|remote| remote.ip());
-        match api
-            .verify_password(remote, &user, &password, api.confirmation_for(&self.context))
-            .await
-        {
-            Ok(checked) => {
-                self.context.authenticated = checked.map(|checked| checked.user);
+        match api.verify_login(remote, &password, api.confirmation_for(&self.context)).await {
+            Ok(user) => {
+                self.context.authenticated = user;
                 Ok(())
             }
             // Use the same message for both, to avoid revealing which users exist.

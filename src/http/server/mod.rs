@@ -288,7 +288,8 @@ fn connections<C: Connection>(
             (Arc::clone(&api), config.clone());
         async move {
             // This runs on the worker's own thread.
-            send_batch::start();
+            let published = Arc::clone(&api.published);
+            send_batch::start(move || !published.peers.load().is_empty());
             wake_batch::start();
             let worker = WorkerContext::new(Arc::clone(&api));
             let app = || map_config(app(&worker, apis), |()| AppConfig::default());

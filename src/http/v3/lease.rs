@@ -32,7 +32,10 @@ use crate::{
     },
     command::{KeyRange, V3Op},
     service::{
-        access::Confirm, auth::VerifiedUser, caller::RequestContext, jobs::JOBS,
+        access::Confirm,
+        auth::{Credential, VerifiedUser},
+        caller::RequestContext,
+        jobs::JOBS,
         limits::RequestClass,
     },
     storage::mvcc::State,
@@ -245,7 +248,7 @@ struct KeepAlive {
     /// The user; `None` without authentication.
     user: Option<VerifiedUser>,
     /// As in etcd, every renewal counts as a use of the token.
-    token: Option<String>,
+    token: Option<Arc<Credential>>,
     /// `None` after the last request or an error. The remaining responses are still sent.
     requests: Option<RequestStream<LeaseKeepAliveRequest>>,
     responses: VecDeque<Result<LeaseKeepAliveResponse, RpcError>>,

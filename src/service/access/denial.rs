@@ -11,7 +11,7 @@ use crate::{
     freshness::RequestKind,
     service::{
         ApiContext,
-        auth::{CheckedPassword, PasswordError, login::OPERATOR_WAIT},
+        auth::{CheckedPassword, Credential, PasswordError, VerifiedUser, login::OPERATOR_WAIT},
         error::RequestError,
     },
 };
@@ -63,6 +63,25 @@ impl ApiContext {
             Ok(())
         })
         .await
+    }
+
+    /// Like [`Self::verify_password`], for a credential that a connection may have sent before. One
+    /// without a password is wrong.
+    pub async fn verify_login(
+        &self,
+        remote: Option<IpAddr>,
+        credential: &Credential,
+        confirm: Confirm,
+    ) -> Result<Option<VerifiedUser>, PasswordError> {
+        if let Some(user) = credential.verified.get()
+            && user.permissions(self.published.state.load().auth()).is_some()
+        {
+            return Ok(Some(user.clone()));
+        }
+        let (user, password) = credential.login().ok_or(PasswordError::Wrong)?;
+        // Boxed, so that it does not enlarge the future of every request.
+        let checked = Box::pin(self.verify_password(remote, user, password, confirm)).await?;
+        Ok(checked.map(|it| it.user).inspect(|user| _ = credential.verified.set(user.clone())))
     }
 
     /// Checks a password, and confirms a failure. Returns `None` if authentication is disabled and

@@ -20,7 +20,7 @@ use super::{
     clients::{ClientCounters, ClientKey, ClientTable},
     progress::Receipt,
 };
-use crate::types::ConnectionId;
+use crate::{service::auth::LastCredential, types::ConnectionId};
 
 /// Longer agents and forwarded addresses are truncated.
 const HEADER_BYTES_MAX: usize = 128;
@@ -52,6 +52,7 @@ pub struct TrackedConnection {
     table: Arc<ClientTable>,
     /// The source address. `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
+    pub credential: LastCredential,
     /// The sender of the latest request, before authentication.
     anonymous: RefCell<Rc<TrackedClient>>,
     /// The client for which the connection counts: the last one that authenticated, if any.
@@ -119,6 +120,7 @@ impl TrackedConnection {
             transport: AtomicWaker::new(),
             table: Arc::clone(table),
             remote,
+            credential: LastCredential::default(),
             anonymous: RefCell::new(Rc::clone(&client)),
             owner: RefCell::new(client),
             unwritten: RefCell::default(),

@@ -59,11 +59,12 @@ impl CommonName {
         Some(CommonName { name: name.into(), is_user })
     }
 
-    /// Returns the name for one request. It does not authenticate a user if the request has proxy
-    /// headers.
+    /// Returns the name for a request with these lowercase header names. It does not authenticate a
+    /// user if one is a proxy's.
     #[must_use]
-    pub fn of_request_with(self, has_header: impl Fn(&str) -> bool) -> CommonName {
-        CommonName { is_user: self.is_user && !is_forwarded(has_header), ..self }
+    pub fn of_request_with<'a>(self, mut headers: impl Iterator<Item = &'a str>) -> CommonName {
+        let is_user = self.is_user && !headers.any(|name| PROXY_HEADERS.contains(&name));
+        CommonName { is_user, ..self }
     }
 
     /// Returns the name, whether or not it authenticates a user.
@@ -72,8 +73,8 @@ impl CommonName {
     }
 
     /// Returns the user that the name authenticates.
-    pub fn user(&self) -> Option<&str> {
-        self.name().filter(|_| self.is_user)
+    pub fn user(&self) -> Option<&Arc<str>> {
+        Some(&self.name).filter(|name| self.is_user && !name.is_empty())
     }
 
     /// Whether the certificate authenticates the request, even if it names no user.

@@ -72,7 +72,7 @@ struct NewClaims<'a> {
 
 /// The claims of a received token. External issuers may write fractional numbers.
 #[derive(Deserialize)]
-struct TokenClaims {
+pub(super) struct TokenClaims {
     username: String,
     revision: f64,
     #[serde(default, deserialize_with = "seconds")]
@@ -88,12 +88,17 @@ fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> 
 }
 
 impl TokenClaims {
+    /// Returns the claims if the token is currently valid.
+    pub(super) fn valid_now(&self) -> Option<Claims> {
+        self.valid_at(wall_clock().0 / 1_000_000_000)
+    }
+
     /// Returns the claims if the token is valid at `now` (Unix seconds).
-    fn valid_at(self, now: u64) -> Option<Claims> {
+    fn valid_at(&self, now: u64) -> Option<Claims> {
         let is_valid =
             self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| now >= nbf);
         let revision = self.revision as u64;
-        is_valid.then_some(Claims { username: self.username, revision })
+        is_valid.then(|| Claims { username: self.username.clone(), revision })
     }
 }
 
@@ -206,13 +211,17 @@ impl Jwt {
 
     /// Returns a token's claims if it is correctly signed and currently valid.
     pub fn verify(&self, token: &str) -> Option<Claims> {
-        let claims: TokenClaims = match &self.keys {
-            Keys::Es512(keys) => keys.verify(token)?,
+        self.decode(token)?.valid_now()
+    }
+
+    /// Returns a token's claims if it is correctly signed.
+    pub(super) fn decode(&self, token: &str) -> Option<TokenClaims> {
+        match &self.keys {
+            Keys::Es512(keys) => keys.verify(token),
             Keys::Library(keys) => {
-                jsonwebtoken::decode(token, &keys.verify, &keys.validation).ok()?.claims
+                Some(jsonwebtoken::decode(token, &keys.verify, &keys.validation).ok()?.claims)
             }
-        };
-        claims.valid_at(wall_clock().0 / 1_000_000_000)
+        }
     }
 }
 

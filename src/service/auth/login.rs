@@ -53,7 +53,7 @@ pub async fn issue_token(
 ) -> Result<String, LoginError> {
     let secret = SimpleToken::make_secret();
     let token = SimpleToken::hash_of(&secret);
-    let session = TokenSession { user: user.to_owned(), auth_revision };
+    let session = TokenSession { user: user.into(), auth_revision };
     let is_root = {
         let state = api.published.state.load();
         state
@@ -108,7 +108,7 @@ async fn commit(
     session: TokenSession,
 ) -> Result<(), LoginError> {
     let TokenSession { user, auth_revision } = session;
-    let login = AuthChange::Login { user, token, auth_revision };
+    let login = AuthChange::Login { user: user.to_string(), token, auth_revision };
     let command = Command::V3(V3Command { caller: None, op: V3Op::Auth(login) });
     match api.propose(command).await? {
         Applied::V3(V3Applied { result, .. }) => Ok(result.map(drop)?),

@@ -36,6 +36,7 @@ use crate::{
 };
 
 pub mod certificate;
+mod credential;
 mod es512;
 pub(crate) mod guest;
 pub mod jwt;
@@ -44,6 +45,7 @@ mod password_cache;
 mod throttle;
 mod verified;
 
+pub use credential::{Credential, LastCredential};
 pub use verified::VerifiedUser;
 
 /// The maximum password length. bcrypt ignores any further bytes.
@@ -117,7 +119,7 @@ pub struct CheckedPassword {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenUser {
     /// The user's name.
-    pub user: String,
+    pub user: Arc<str>,
     pub auth_revision: u64,
     /// Whether the authentication is valid only at that auth revision, as with a JWT.
     pub pinned: bool,
@@ -184,7 +186,7 @@ impl Authenticator {
         let (checked, user_entry) = {
             let state = published.state.load();
             let auth = state.auth();
-            let verified = VerifiedUser::by_password(auth, user.to_owned());
+            let verified = VerifiedUser::by_password(auth, user.into());
             let checked = CheckedPassword { user: verified, auth_revision: auth.revision() };
             (checked, auth.users().get(user).cloned())
         };
@@ -248,35 +250,36 @@ impl Authenticator {
     }
 
     /// Returns the token's user, or `None` if the token is invalid.
-    pub fn identify(&self, published: &PublishedState, token: &str) -> Option<TokenUser> {
+    pub fn identify(&self, published: &PublishedState, token: &Credential) -> Option<TokenUser> {
         match &self.tokens {
             Tokens::Simple { ttl } => {
-                let hash = SimpleToken::read(token)?.hash();
-                let found = published.sessions.touch(&hash, now(), wall_clock(), *ttl)?;
+                let (hash, _) = token.simple_token()?;
+                let found = published.sessions.touch(hash, now(), wall_clock(), *ttl)?;
                 let (user, auth_revision) = (found.user, found.auth_revision);
                 Some(TokenUser { user, auth_revision, pinned: false })
             }
             Tokens::Jwt(jwt) => {
-                let claims = jwt.verify(token)?;
-                let (user, auth_revision) = (claims.username, claims.revision);
+                let claims = token.claims.get_or_init(|| jwt.decode(token.token()));
+                let claims = claims.as_ref()?.valid_now()?;
+                let (user, auth_revision) = (claims.username.into(), claims.revision);
                 Some(TokenUser { user, auth_revision, pinned: true })
             }
         }
     }
 
     /// Restarts the time to live of a simple token.
-    pub fn touch(&self, published: &PublishedState, token: &str) {
+    pub fn touch(&self, published: &PublishedState, token: &Credential) {
         if matches!(self.tokens, Tokens::Simple { .. }) {
             self.identify(published, token);
         }
     }
 
     /// Whether the token was issued by a log entry that this member has not applied yet.
-    pub fn is_ahead(&self, published: &PublishedState, token: &str) -> bool {
+    pub fn is_ahead(&self, published: &PublishedState, token: &Credential) -> bool {
         let Tokens::Simple { ttl } = &self.tokens else { return false };
-        let Some(token) = SimpleToken::read(token) else { return false };
-        token.issued_at > published.state.load().applied_index
-            && published.sessions.touch(&token.hash(), now(), wall_clock(), *ttl).is_none()
+        let Some((hash, issued_at)) = token.simple_token() else { return false };
+        *issued_at > published.state.load().applied_index
+            && published.sessions.touch(hash, now(), wall_clock(), *ttl).is_none()
     }
 }
 
@@ -325,14 +328,6 @@ impl SimpleToken<'_> {
     }
 }
 
-/// Extracts the token from a header value, with or without the `Bearer` scheme.
-pub fn bare_token(value: &[u8]) -> String {
-    const SCHEME: &[u8] = b"bearer ";
-    let has_scheme = value.get(..SCHEME.len()).is_some_and(|s| s.eq_ignore_ascii_case(SCHEME));
-    let token = if has_scheme { &value[SCHEME.len()..] } else { value };
-    String::from_utf8_lossy(token.trim_ascii()).into_owned()
-}
-
 pub fn sign(jwt: &jwt::Jwt, user: &str, auth_revision: u64) -> Result<String, jwt::SignError> {
     let UnixNanos(now) = wall_clock();
     jwt.sign(user, auth_revision, now / 1_000_000_000)
@@ -363,19 +358,6 @@ mod tests {
         assert!(read.issued_at == Index(17) && read.hash() == SimpleToken::hash_of(&secret));
         for bad in ["", ".", &secret, &format!("{secret}."), &format!("{secret}.-1"), "x.1"] {
             assert!(SimpleToken::read(bad).is_none(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn the_bearer_scheme_is_optional() {
-        for (value, token) in [
-            ("abc.1", "abc.1"),
-            ("Bearer abc.1", "abc.1"),
-            ("bearer  abc.1 ", "abc.1"),
-            ("Bearer", "Bearer"),
-            ("", ""),
-        ] {
-            assert_eq!(bare_token(value.as_bytes()), token, "{value:?}");
         }
     }
 

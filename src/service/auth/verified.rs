@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::certificate::CommonName;
 use crate::{
-    command::{AuthInfo, PasswordHash},
-    storage::mvcc::auth::{AuthState, EffectivePermissions},
+    command::AuthInfo,
+    storage::mvcc::auth::{AuthState, EffectivePermissions, User},
 };
 
 /// The auth revision of a user whom no change of the password invalidates.
@@ -15,40 +15,43 @@ const ANY_REVISION: u64 = u64::MAX;
 /// while the user exists and has the password, if any, with which it authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedUser {
-    pub name: String,
-    /// `None` if the identity does not depend on a password.
-    password_hash: Option<PasswordHash>,
+    pub name: Arc<str>,
+    /// The user's entry with the password hash. `None` if the identity does not depend on a password.
+    with_password: Option<Arc<User>>,
 }
 
 impl VerifiedUser {
     /// Returns the user `name`, whose password or token is valid in `auth`.
-    pub fn by_password(auth: &AuthState, name: String) -> VerifiedUser {
-        let password_hash = auth.password_hash(&name).cloned();
-        VerifiedUser { name, password_hash }
+    pub fn by_password(auth: &AuthState, name: Arc<str>) -> VerifiedUser {
+        let with_password =
+            auth.users().get(&*name).filter(|it| it.password_hash.is_some()).cloned();
+        VerifiedUser { name, with_password }
     }
 
     /// Returns the user that a certificate names, who need not exist.
     pub fn by_certificate(certificate: Option<&CommonName>) -> Option<VerifiedUser> {
-        Some(VerifiedUser { name: certificate?.user()?.to_owned(), password_hash: None })
+        Some(VerifiedUser { name: Arc::clone(certificate?.user()?), with_password: None })
     }
 
     /// Makes the identity independent of the password if the certificate names the same user.
     #[must_use]
     pub fn with_certificate(self, certificate: Option<&CommonName>) -> VerifiedUser {
-        let is_certified = certificate.and_then(CommonName::user) == Some(self.name.as_str());
-        if is_certified { VerifiedUser { password_hash: None, ..self } } else { self }
+        let is_certified = certificate.and_then(CommonName::user) == Some(&self.name);
+        if is_certified { VerifiedUser { with_password: None, ..self } } else { self }
     }
 
     /// Returns the user's permissions, or `None` if the identity is no longer valid.
     pub fn permissions<'a>(&self, auth: &'a AuthState) -> Option<&'a Arc<EffectivePermissions>> {
-        let current = &auth.users().get(&self.name)?.password_hash;
-        let is_valid = self.password_hash.is_none() || self.password_hash == *current;
+        let is_valid = self.with_password.as_ref().is_none_or(|then| {
+            let is_same = |now| Arc::ptr_eq(then, now) || then.password_hash == now.password_hash;
+            auth.users().get(&*self.name).is_some_and(is_same)
+        });
         auth.permissions_of(&self.name, ANY_REVISION).filter(|_| is_valid)
     }
 
     /// Returns the caller to record in a log entry. The identity must be valid in `auth`.
     pub fn into_auth_info(self, auth: &AuthState) -> AuthInfo {
-        let auth_revision = self.password_hash.map_or(ANY_REVISION, |_| auth.revision());
-        AuthInfo { user: self.name, auth_revision }
+        let auth_revision = self.with_password.map_or(ANY_REVISION, |_| auth.revision());
+        AuthInfo { user: self.name.to_string(), auth_revision }
     }
 }

@@ -2,10 +2,11 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use callboard::{http::v3::pb::etcdserverpb as pb, service::auth::jwt::Jwt};
+use callboard::{clock::wall_clock, http::v3::pb::etcdserverpb as pb, service::auth::jwt::Jwt};
 use prost::Message;
 use rcgen::{KeyPair, PKCS_ECDSA_P521_SHA512, PKCS_RSA_SHA256, SignatureAlgorithm};
 use test_support::{
+    clock::poll,
     grpc::{Grpc, Status},
     server::Server,
 };
@@ -94,6 +95,20 @@ fn a_token_survives_a_crash_but_not_a_change_of_roles() {
             call(&grpc, &token, "/etcdserverpb.Lease/LeaseGrant", &lease).unwrap();
         read(&grpc, &login(&grpc)).unwrap();
     }
+}
+
+#[test]
+fn a_token_expires_on_a_connection_that_keeps_using_it() {
+    let (server, keys) = member("RS256", &PKCS_RSA_SHA256);
+    let grpc = Grpc::connect(server.client_addr());
+    enable(&grpc);
+    let key = fs::read(keys.path().join("private.pem")).unwrap();
+    let jwt = Jwt::new("RS256", None, Some(&key), Duration::from_secs(4)).unwrap();
+    let revision = jwt.verify(&login(&grpc)).unwrap().revision;
+    let token = jwt.sign("root", revision, wall_clock().0 / 1_000_000_000).unwrap();
+    read(&grpc, &token).unwrap();
+    let expired = poll(Duration::from_secs(20), || read(&grpc, &token).err()).unwrap();
+    assert!(expired.is(16, BAD_TOKEN), "{expired:?}");
 }
 
 #[test]

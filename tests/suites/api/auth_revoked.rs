@@ -3,6 +3,7 @@
 //! event can be the cause. Other changes end no stream.
 
 use std::{
+    collections::BTreeMap,
     io::{Read as _, Write as _},
     net::TcpStream,
     time::Duration,
@@ -497,4 +498,47 @@ fn a_watch_on_a_follower_ends_when_v2_revokes_its_permission() {
         });
         assert!(shown.contains(r#"{"user":"bob","roles":[{"role":"r""#), "{shown}");
     }
+}
+
+#[test]
+fn a_connection_that_has_sent_a_password_loses_access_with_it() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let grpc = Grpc::connect(server.client_addr());
+    enable(&grpc);
+    let root = login(&grpc, "root");
+    let requests = [
+        Request::new("GET", "/kv/in/a"),
+        Request::new("GET", "/v2/keys/in/a"),
+        Request::new("POST", "/v3/kv/range").body(r#"{"key":"L2luL2E="}"#),
+    ];
+    // Each API and password has its own connection, which stays open.
+    let mut clients = BTreeMap::new();
+    let mut expect = |connection: &'static str, login: &str, is_allowed: bool| {
+        let header = format!("Basic {}", STANDARD.encode(login));
+        for (api, request) in requests.iter().enumerate() {
+            let client = clients.entry((connection, api)).or_insert_with(|| server.client());
+            let response = client.send(&request.clone().header("Authorization", &header)).unwrap();
+            let expected: &[u16] = if is_allowed { &[200, 404] } else { &[401, 403] };
+            assert!(expected.contains(&response.status()), "{login}, {api}: {}", response.text());
+        }
+    };
+    expect("shared", "bob:pw-bob", true);
+    expect("shared", "bob:pw-bod", false);
+    expect("old", "bob:pw-bob", true);
+
+    let (name, password) = ("bob".into(), "new".into());
+    let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    auth(&grpc, &root, "UserChangePassword", &change).unwrap();
+    expect("old", "bob:pw-bob", false);
+    reset_password(&grpc, &root);
+    expect("old", "bob:pw-bob", true);
+    expect("new", "bob:pw-bob", true);
+
+    let revoke = pb::AuthUserRevokeRoleRequest { name: "bob".into(), role: "r".into() };
+    auth(&grpc, &root, "UserRevokeRole", &revoke).unwrap();
+    expect("new", "bob:pw-bob", false);
+    grant(&grpc, &root, "bob", "r");
+    expect("new", "bob:pw-bob", true);
+    auth(&grpc, &root, "UserDelete", &pb::AuthUserDeleteRequest { name: "bob".into() }).unwrap();
+    expect("new", "bob:pw-bob", false);
 }
