@@ -179,7 +179,7 @@ async fn measure(
         ("Pollers served", served.len() as f64),
         ("Time until all are served (s)", seconds),
         ("Longest time in which none is served (s)", pause.as_secs_f64()),
-        ("Handshakes that timed out", fleet.wasted.get() as f64),
+        ("Connections that timed out or failed", fleet.wasted.get() as f64),
         ("Polls that were rejected", fleet.rejected.get() as f64),
         ("The member's CPU time (s)", cpu),
         ("Put of a connected client, p50 (ms)", put_millis(500)),

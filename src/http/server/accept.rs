@@ -221,6 +221,10 @@ async fn handshake<S: Socket>(
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
     let hello = match timeout_at(deadline, &mut acceptor).await.map_err(|_| AcceptError::Slow)? {
         Ok(hello) => hello,
+        // The same message as for a later end.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            return Err(AcceptError::Handshake(io::Error::new(error.kind(), "tls handshake eof")));
+        }
         Err(error) => return Err(fail_handshake(acceptor.take_io(), error).await),
     };
     let (turn, time_left) = (Turn::request(), deadline.duration_since(Instant::now()));

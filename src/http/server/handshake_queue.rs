@@ -13,6 +13,8 @@ use tokio::sync::Notify;
 
 /// The number of handshakes that begin together.
 const TURNS_MAX: usize = 8;
+/// How often a turn lets new connections go first, at most.
+const YIELDS_MAX: usize = 32;
 
 thread_local! {
     static QUEUE: Rc<RefCell<Queue>> = Rc::default();
@@ -56,8 +58,17 @@ impl Turn {
     }
 
     /// Passes the turn on once the thread has run its ready tasks and has checked its sockets.
+    ///
+    /// Connections reach this queue in the order of their arrival. If many are arriving, the turn
+    /// waits for them too, because the newest here would otherwise be old already.
     pub async fn end(self) {
-        tokio::task::yield_now().await;
+        for _ in 0..YIELDS_MAX {
+            let before = self.queue.borrow().next_number;
+            tokio::task::yield_now().await;
+            if self.queue.borrow().next_number - before <= TURNS_MAX as u64 {
+                return;
+            }
+        }
     }
 }
 
@@ -81,6 +92,18 @@ mod tests {
 
     fn is_granted(turn: &Turn) -> bool {
         turn.wait().is_none_or(|grant| grant.now_or_never().is_some())
+    }
+
+    #[test]
+    fn a_turn_waits_for_a_flood_of_connections_but_not_forever() {
+        for (arrivals, expected) in [(TURNS_MAX, 1), (TURNS_MAX + 1, YIELDS_MAX)] {
+            let (mut end, mut yields) = (Box::pin(Turn::request().end()), 0);
+            while end.as_mut().now_or_never().is_none() {
+                (0..arrivals).for_each(|_| drop(Turn::request()));
+                yields += 1;
+            }
+            assert_eq!(yields, expected);
+        }
     }
 
     #[test]
