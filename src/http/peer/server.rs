@@ -118,7 +118,6 @@ async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<Pe
                 let handshake_permit = limits.handshakes.begin();
                 let (api, security, limits) = (Arc::clone(api), security.clone(), limits.clone());
                 actix::spawn(async move {
-                    socket.set_nodelay();
                     tokio::select! {
                         () = serve_connection(socket, &security, &api, (handshake_permit, &limits)) => {}
                         () = api.shutdown.triggered() => {}

@@ -2,12 +2,15 @@
 //! timeout. Client and peer listeners share this code so that they apply the same checks.
 
 use std::{
+    future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use rustix::net::{RecvFlags, recv};
 use rustls::{ServerConfig, server::Acceptor};
 use tokio::{
@@ -28,6 +31,8 @@ use crate::{
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a connection that has waited that long for a turn checks for its client.
+const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake.
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -117,6 +122,9 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Sized + 'static {
     /// connection.
     fn first_byte(&self) -> impl Future<Output = io::Result<Option<u8>>>;
 
+    /// Whether the client is known to have finished sending. Makes no system call.
+    fn is_read_closed(&self) -> bool;
+
     /// Converts a plaintext connection.
     fn into_plain(self) -> MaybeTlsStream;
 
@@ -141,6 +149,10 @@ impl Socket for TcpStream {
         Ok((read > 0).then_some(first[0]))
     }
 
+    fn is_read_closed(&self) -> bool {
+        matches!(self.ready(Interest::READABLE).now_or_never(), Some(Ok(it)) if it.is_read_closed())
+    }
+
     fn into_plain(self) -> MaybeTlsStream {
         MaybeTlsStream::Plain(self)
     }
@@ -162,6 +174,10 @@ impl Socket for UnixStream {
         Ok((read > 0).then_some(first[0]))
     }
 
+    fn is_read_closed(&self) -> bool {
+        matches!(self.ready(Interest::READABLE).now_or_never(), Some(Ok(it)) if it.is_read_closed())
+    }
+
     fn into_plain(self) -> MaybeTlsStream {
         MaybeTlsStream::Local(Box::new(self))
     }
@@ -177,12 +193,17 @@ pub async fn accept<S: Socket>(
     security: &Security,
     source_check: SourceCheck,
 ) -> Result<MaybeTlsStream, AcceptError> {
+    // Waiting before anything is read makes a client that gives up cheap. In a large herd, most do
+    // so several times.
+    let mut turn = if security.is_plain() { None } else { Some(wait_for_turn(&socket).await?) };
+    socket.set_nodelay();
     let (Security::Tls(tls) | Security::PlainOrTls(tls)) = security else {
         return Ok(socket.into_plain());
     };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    match timeout_at(deadline, socket.first_byte()).await {
+    match while_ready(&mut turn, timeout_at(deadline, socket.first_byte())).await {
         Ok(Ok(Some(byte))) if is_text(byte) => {
+            drop(turn);
             if security.is_plain() {
                 return Ok(socket.into_plain());
             }
@@ -195,7 +216,7 @@ pub async fn accept<S: Socket>(
     let remote = socket.remote();
     // Boxed: the handshake's state would otherwise occupy memory for as long as the connection is
     // open.
-    let stream = Box::pin(handshake(socket, tls, deadline)).await?;
+    let stream = Box::pin(handshake(socket, tls, turn, deadline)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if let Some(certificate) = certificate
         && let Some(remote) = remote.filter(|_| source_check == SourceCheck::OfCertificate)
@@ -211,30 +232,61 @@ pub async fn accept<S: Socket>(
     tls.metrics.connections.track(stream.into()).map(S::into_secure).map_err(AcceptError::Handshake)
 }
 
-/// Reads the client's hello, waits for a turn, and completes the handshake. That wait does not count
-/// toward `deadline`.
+/// Waits for a turn to begin a handshake, for as long as the client does.
+async fn wait_for_turn(socket: &impl Socket) -> Result<Turn, AcceptError> {
+    let turn = Turn::request();
+    if let Some(granted) = turn.wait() {
+        let (mut granted, mut interval) = (pin!(granted), HANDSHAKE_TIMEOUT);
+        loop {
+            let is_granted = timeout(interval, &mut granted).await.is_ok();
+            if socket.is_read_closed() {
+                return Err(AcceptError::Abandoned);
+            } else if is_granted {
+                break;
+            }
+            interval = CLOSED_CHECK_INTERVAL;
+        }
+    }
+    Ok(turn)
+}
+
+/// Runs `read`, and gives up the turn if it has to wait for the client.
+async fn while_ready<T>(turn: &mut Option<Turn>, read: impl Future<Output = T>) -> T {
+    let mut read = pin!(read);
+    poll_fn(|cx| {
+        let polled = read.as_mut().poll(cx);
+        turn.take_if(|_| polled.is_pending());
+        polled
+    })
+    .await
+}
+
+/// Reads the client's hello, and completes the handshake. Waiting for a turn does not count toward
+/// `deadline`.
 async fn handshake<S: Socket>(
     socket: S,
     tls: &Tls,
+    mut turn: Option<Turn>,
     deadline: Instant,
 ) -> Result<TlsStream<S>, AcceptError> {
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
-    let hello = match timeout_at(deadline, &mut acceptor).await.map_err(|_| AcceptError::Slow)? {
+    let hello = while_ready(&mut turn, timeout_at(deadline, &mut acceptor)).await;
+    let hello = match hello.map_err(|_| AcceptError::Slow)? {
         Ok(hello) => hello,
         // The same message as for a later end.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             return Err(AcceptError::Handshake(io::Error::new(error.kind(), "tls handshake eof")));
         }
-        Err(error) => return Err(fail_handshake(acceptor.take_io(), error).await),
-    };
-    let (turn, time_left) = (Turn::request(), deadline.duration_since(Instant::now()));
-    if let Some(granted) = turn.wait() {
-        tokio::select! {
-            biased;
-            Ok(None) | Err(_) = hello.io.first_byte() => return Err(AcceptError::Abandoned),
-            () = granted => {}
+        Err(error) => {
+            drop(turn);
+            return Err(fail_handshake(acceptor.take_io(), error).await);
         }
-    }
+    };
+    let time_left = deadline.duration_since(Instant::now());
+    let turn = match turn {
+        Some(turn) => turn,
+        None => wait_for_turn(&hello.io).await?,
+    };
     let rest = Box::pin(hello.into_stream(tls.current()).into_fallible());
     match tokio::join!(timeout(time_left, rest), turn.end()).0 {
         Ok(Ok(stream)) => Ok(stream),

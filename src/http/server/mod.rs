@@ -352,7 +352,6 @@ where
     C: Socket,
     S: Service<Parsed>,
 {
-    socket.set_nodelay();
     let peer = socket.remote();
     let accepted = tokio::select! {
         // Boxed: the connection would otherwise keep the memory of its handshake.
