@@ -50,6 +50,7 @@ impl ColumnTable {
 
 fn ratio(current: &[f64], previous: &[f64]) -> String {
     let mut ratios: Vec<f64> = current.iter().zip(previous).map(|(new, old)| new / old).collect();
+    ratios.retain(|ratio| ratio.is_finite());
     ratios.sort_by(f64::total_cmp);
     let Some(last) = ratios.len().checked_sub(1) else { return number(f64::NAN) };
     format!("{:.2} ({:.2}–{:.2})", median(&ratios), ratios[last / 4], ratios[last - last / 4])
