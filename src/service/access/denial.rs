@@ -11,6 +11,7 @@ use crate::{
     freshness::RequestKind,
     service::{
         ApiContext,
+        activity::trace::Stage,
         auth::{CheckedPassword, Credential, PasswordError, VerifiedUser, login::OPERATOR_WAIT},
         error::RequestError,
     },
@@ -98,6 +99,7 @@ impl ApiContext {
             if !is_enabled() && !self.published.state.load().auth().users().contains_key(user) {
                 return Err(PasswordError::Wrong);
             }
+            let _stage = Stage::Password.start();
             self.authenticator.check_password(&self.published, remote, user, password).await
         };
         let mut result = check().await;

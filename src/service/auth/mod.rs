@@ -20,7 +20,6 @@ use crate::{
     command::{PasswordHash, TokenHash},
     published::PublishedState,
     service::{
-        activity::trace::Stage,
         error::RequestError,
         jobs::{JOBS, run_blocking},
         limits::connections::limit_key,
@@ -209,7 +208,6 @@ impl Authenticator {
                 false
             }))
         };
-        let _stage = (!check.initialized()).then(|| Stage::Password.start());
         match check.get_or_try_init(verify).await {
             Ok(true) => {
                 if is_first {
