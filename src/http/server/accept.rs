@@ -31,7 +31,7 @@ use crate::{
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a connection that has waited that long for a turn checks for its client.
+/// How often a queued connection checks for its client, once it has waited for `HANDSHAKE_TIMEOUT`.
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake.
 pub const TLS_HANDSHAKE: u8 = 0x16;
@@ -273,7 +273,7 @@ async fn handshake<S: Socket>(
     let hello = while_ready(&mut turn, timeout_at(deadline, &mut acceptor)).await;
     let hello = match hello.map_err(|_| AcceptError::Slow)? {
         Ok(hello) => hello,
-        // The same message as for a later end.
+        // tokio-rustls has this message if the connection ends later in the handshake.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             return Err(AcceptError::Handshake(io::Error::new(error.kind(), "tls handshake eof")));
         }

@@ -1,11 +1,11 @@
 //! Decides when the TLS handshakes of a thread begin.
 //!
-//! A handshake takes as much CPU time as dozens of requests. If a herd's handshakes all began at once,
+//! A handshake takes as much CPU time as dozens of requests. If a herd's handshakes all began together,
 //! other clients would wait for them, and they would all end late, perhaps after their deadline. So
 //! only a few begin each time that the thread has run its other tasks.
 //!
 //! The newest goes first. Its client has the most time left, whereas the client of the oldest is about
-//! to give up. A health check or an operator also gets ahead of the herd that way.
+//! to give up. A health check that arrives after a herd also gets ahead of it that way.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
