@@ -19,6 +19,7 @@ pub mod pairs;
 pub mod phase;
 pub mod position;
 mod replication;
+mod restarts;
 mod start;
 #[cfg(test)]
 mod tests;

@@ -48,6 +48,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         if let Err(error) = state.check_start(is_reverse, is_empty) {
             let is_switched = state.phase == Phase::Switched && state.is_blocked;
+            if is_reverse && self.is_follower() && !self.is_admitted.get() {
+                _ = self.record_rejection().await; // a blocked or full cluster grants no lease
+            }
             if is_switched && self.is_follower() {
                 self.relay_leases().await?;
             }
@@ -64,6 +67,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         if !self.is_admitted.get() {
             self.accounts.plan().await?;
+            let has_begun = state.phase == Phase::Switching || state.is_new_active == Some(true);
+            if !self.is_follower() && !is_reverse && !has_begun {
+                self.check_reverse_has_stopped().await?;
+            }
             self.is_admitted.set(true);
             return Ok(Some(false)); // that can take long enough for the phase to change
         }

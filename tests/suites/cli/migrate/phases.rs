@@ -1,5 +1,7 @@
 //! The recorded phase, and the leases, locks and access control that must outlast a cutover.
 
+use std::thread;
+
 use rustix::process::Signal;
 use test_support::{http::Client, server::Server};
 
@@ -46,6 +48,34 @@ fn commands_in_the_wrong_phase_change_nothing() {
     clusters.migrate("--finish").exits(0, &[]);
     assert_rejected(&["", "--reverse", "--switch", "--overwrite"], "this migration is finished");
     clusters.migrate("--finish").exits(0, &[]);
+}
+
+#[test]
+fn a_reverse_service_that_is_left_enabled_stops_the_next_cutover() {
+    let mut clusters = Clusters::start();
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    clusters.migrate("--one-way --switch").exits(0, &[]);
+    clusters.migrate("--one-way --reverse --switch").exits(0, &[]);
+    new.ok("alarm disarm");
+    let restart = || clusters.migrate("--one-way --reverse").exits(1, &["use the old cluster"]);
+
+    restart();
+    thread::scope(|scope| {
+        let switch = scope.spawn(|| {
+            clusters.migrate("--one-way --switch").exits(1, &["disable the service"]);
+        });
+        while !switch.is_finished() {
+            restart();
+        }
+    });
+    assert!(old.accepts_writes(""));
+
+    clusters.migrate("--one-way --switch").exits(0, &[]);
+    assert!(!old.accepts_writes(""));
+    let _reverse = clusters.migrate("--one-way --reverse").in_sync();
+    assert!(old.accepts_writes(""));
 }
 
 #[test]
