@@ -20,6 +20,7 @@ mod locks;
 mod members;
 mod memory;
 mod overlap;
+mod requests;
 mod resources;
 mod sandbox;
 mod schedule;
