@@ -81,7 +81,7 @@ impl Process {
     /// Starts `callboard` with these arguments in the working directory `dir`, where it also logs.
     pub fn callboard(dir: &Path, args: &[&str]) -> Process {
         let log = dir.join(format!("log-{}", fs::read_dir(dir).unwrap().count()));
-        Process::spawn_logged(Command::new(programs::callboard()).args(args).current_dir(dir), log)
+        Process::spawn_logged(programs::callboard_command().args(args).current_dir(dir), log)
     }
 
     /// Makes dropping send SIGTERM first, so that the process can stop its own children.

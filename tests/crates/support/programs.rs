@@ -16,6 +16,13 @@ pub fn callboard() -> PathBuf {
     })
 }
 
+/// Returns a command for the binary of this build that finds no saved context of the user.
+pub fn callboard_command() -> Command {
+    let mut command = Command::new(callboard());
+    command.env_remove("HOME").env_remove("XDG_CONFIG_HOME");
+    command
+}
+
 /// Fails the current test because this machine lacks something that the test needs.
 pub fn fail_prerequisite(reason: &str) -> ! {
     panic!("{reason}; see \"Prerequisites\" in CONTRIBUTING.md")

@@ -2,7 +2,6 @@
 //! downloaded and restored.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use test_support::{
     clock::poll,
     grpc::{Grpc, Status},
     http::{self, Client},
+    programs::callboard_command,
     server::Server,
 };
 
@@ -293,10 +293,7 @@ fn snapshot(grpc: &Grpc) -> Vec<u8> {
 }
 
 fn restore(from: &Path, to: &Path) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard"))
-        .args([Path::new("restore"), from, to])
-        .output()
-        .unwrap();
+    let output = callboard_command().args([Path::new("restore"), from, to]).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

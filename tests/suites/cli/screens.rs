@@ -90,6 +90,7 @@ fn the_terminal_is_as_before_after_a_key_and_after_a_signal() {
     for (key, status) in [(Some(b"q"), "status 0"), (None, "status 143")] {
         // `script` runs the commands in a new terminal.
         let mut script = Command::new("script");
+        script.env_remove("HOME").env_remove("XDG_CONFIG_HOME");
         script.args(["-qec", &session, "/dev/null"]).env("TERM", "xterm");
         script.env("ETCDCTL_ENDPOINTS", server.endpoint());
         let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -5,7 +5,6 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use rustix::process::Signal;
@@ -14,7 +13,7 @@ use test_support::{
     cluster::{Cluster, SETTLE, value_of},
     http::{Request, StreamingResponse, TIMEOUT},
     process::Process,
-    programs::{callboard, require_namespaces},
+    programs::{callboard, callboard_command, require_namespaces},
     server::Server,
 };
 
@@ -110,7 +109,7 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     }
 
     let put = |endpoints: String| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut command = callboard_command();
         command.env_clear().args(["--endpoints", &endpoints, "put", "/cli", "v"]).output().unwrap()
     };
     let rejected = put(full.client_addr().to_string());

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE, value_of},
     http::Client,
+    programs::callboard_command,
     server::Server,
 };
 
@@ -22,7 +23,7 @@ fn has(server: &Server, key: &str) -> bool {
 }
 
 fn command(server: &Server, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut command = callboard_command();
     command.arg(format!("--endpoints={}", server.client_addr())).args(args).output().unwrap()
 }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 use test_support::{
     cluster::{Cluster, value_of},
     http::Request,
+    programs::callboard_command,
 };
 
 const CONFLICT: &str = "a peer has a different history";
@@ -18,7 +19,7 @@ fn wait_for_metric(cluster: &Cluster, n: usize, line: &str) {
 /// Runs a command that must report a problem, and returns its output.
 fn problems(cluster: &mut Cluster, n: usize, command: &str) -> String {
     let endpoint = format!("--endpoints={}", cluster.member(n).client_addr());
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard")).args([&endpoint, command]).output();
+    let output = callboard_command().args([&endpoint, command]).output();
     let output = output.unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()

@@ -1,13 +1,11 @@
 //! Members that start with an empty data directory while peers are down, stale or restored.
 
 use std::fs;
-use std::process::Command;
-
 use test_support::{
     cluster::{Cluster, SETTLE},
     http::Request,
     process::Process,
-    programs,
+    programs::callboard_command,
     server::free_addrs,
 };
 
@@ -85,7 +83,7 @@ fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
     cluster.put(0, "/k", "v");
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup.db");
-    let callboard = || Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let callboard = callboard_command;
     let endpoint = format!("--endpoints={}", cluster.member(0).client_addr());
     let saved = callboard().args([&endpoint, "snapshot", "save"]).arg(&file).output().unwrap();
     assert!(saved.status.success(), "{saved:?}");
@@ -145,7 +143,7 @@ fn replace_replaces_a_lost_learner() {
     let output = cluster.command(&[0], &["member", "replace", "n0"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("max-learners"), "{output:?}");
 
-    let mut replace = Command::new(programs::callboard());
+    let mut replace = callboard_command();
     replace.args(["--endpoints", &cluster[0].endpoint(), "member", "replace", "n1", "--yes"]);
     let mut replace = Process::spawn_piped(&mut replace);
     replace.next_line(SETTLE).expect("the command that starts the replacement");
@@ -171,7 +169,7 @@ fn replace_third(cluster: &Cluster, id: &str, is_active: bool) -> Process {
         let line = format!("etcd_network_active_peers{{{labels}}} {}", u8::from(is_active));
         wait_for_metric(&cluster[n], &line);
     }
-    let mut replace = Command::new(programs::callboard());
+    let mut replace = callboard_command();
     replace.args(["--endpoints", &cluster[0].endpoint(), "--command-timeout=30s"]);
     Process::spawn_piped(replace.args(["member", "replace", "n2"]))
 }

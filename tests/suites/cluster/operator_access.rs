@@ -1,12 +1,7 @@
 //! With TLS and authentication on, an operator can run the repair procedures in every degraded
 //! state, with each kind of credentials.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Output},
-    thread,
-};
+use std::{fs, path::Path, process::Output, thread};
 
 use serde_json::{Value, json};
 use test_support::{
@@ -14,6 +9,7 @@ use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
     http::{Client, Request, Response},
+    programs::callboard_command,
     server::{Server, initial_cluster},
 };
 
@@ -83,7 +79,7 @@ impl SecureCluster {
             Login::Password => ("nobody", Some("--user=root:secret")),
             Login::Certificate => ("root", None),
         };
-        Command::new(env!("CARGO_BIN_EXE_callboard"))
+        callboard_command()
             .current_dir(self.dir.path())
             .env("XDG_CONFIG_HOME", self.dir.path())
             .arg(format!("--endpoints=https://{}", self.members.client(n).addr()))

@@ -13,6 +13,7 @@ use test_support::{
     grpc::Grpc,
     http::{Client, Request},
     process::Process,
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -285,7 +286,7 @@ fn old_flags_leave_the_directory_usable_during_a_manual_replacement() {
     assert_fails_with(&mut cluster, 2, "--auto-rejoin");
 
     let [peer] = free_addrs();
-    let mut replace = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut replace = callboard_command();
     replace
         .arg(format!("--endpoints={}", cluster.member(0).client_addr()))
         .args(["member", "replace", "n2", "--yes", &format!("--peer-urls=http://{peer}")])

@@ -1,6 +1,6 @@
 //! Replicas serve like followers, keep serving when they are cut off, and never burden the voters.
 
-use std::{os::unix::net::UnixDatagram, process::Command, time::Duration};
+use std::{os::unix::net::UnixDatagram, time::Duration};
 
 use callboard::http::v3::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use rustix::process::Signal;
@@ -398,7 +398,7 @@ fn a_replica_survives_a_restore_and_gives_up_the_discarded_writes() {
     run(&cluster, r, "put /app/a old");
     run(&cluster, r, "put /app/discarded 1");
     cluster.wipe(0);
-    let mut restore = Command::new(programs::callboard());
+    let mut restore = programs::callboard_command();
     restore.args(["restore", &file]).arg(cluster[0].data_dir());
     restore.args(["--name=n0", "--initial-advertise-peer-urls", cluster[0].peer_url()]);
     assert!(restore.output().unwrap().status.success());

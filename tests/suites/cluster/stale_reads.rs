@@ -1,11 +1,6 @@
 //! A member without a leader serves its own copy to clients that accept that, and tells them its age.
 
-use std::{
-    fs,
-    process::{Command, Stdio},
-    thread,
-    time::Duration,
-};
+use std::{fs, process::Stdio, thread, time::Duration};
 
 use test_support::{
     clock::poll,
@@ -77,7 +72,7 @@ fn next_event(stream: &mut StreamingResponse) -> String {
 }
 
 fn spawn(member: &Server, line: &str) -> Process {
-    let mut command = Command::new(programs::callboard());
+    let mut command = programs::callboard_command();
     command.args(["--user=web:pw", "--endpoints", &member.endpoint()]).args(line.split(' '));
     Process::spawn_piped(command.current_dir(member.dir()).stderr(Stdio::piped()))
 }

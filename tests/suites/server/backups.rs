@@ -18,6 +18,7 @@ use test_support::{
     cluster::Cluster,
     http::{Client, Request},
     process::free_addr,
+    programs::callboard_command,
     server::Server,
 };
 
@@ -26,7 +27,7 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-0
 
 /// Runs `callboard`. Unless the arguments name endpoints, it finds no cluster.
 fn callboard(args: &[&str], variables: &[(&str, String)]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut command = callboard_command();
     command.env("CALLBOARD_ENDPOINTS", free_addr().to_string());
     command.args(args).envs(variables.iter().map(|(name, value)| (name, value))).output().unwrap()
 }

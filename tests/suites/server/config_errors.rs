@@ -1,11 +1,11 @@
 //! The error messages and exit status of the real binary for invalid configurations.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
-use test_support::server::Server;
+use test_support::{programs::callboard_command, server::Server};
 
 fn callboard(args: &[&str], env: &[(&str, &str)], dir: &std::path::Path) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_callboard"))
+    callboard_command()
         .args(args)
         .env_clear()
         .envs(env.iter().copied())

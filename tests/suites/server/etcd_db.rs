@@ -18,7 +18,7 @@ use callboard::{
     },
     types::{LeaseId, Revision, UnixNanos},
 };
-use test_support::{etcd, grpc::Grpc, http::Client, server::Server};
+use test_support::{etcd, grpc::Grpc, http::Client, programs::callboard_command, server::Server};
 
 fn golden(name: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats");
@@ -143,7 +143,7 @@ fn hash_kv(grpc: &Grpc) -> HashKvResponse {
 }
 
 fn callboard(args: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard")).args(args).output().unwrap();
+    let output = callboard_command().args(args).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

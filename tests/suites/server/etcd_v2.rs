@@ -1,9 +1,10 @@
 //! Restores an etcd data directory that has a v2 store, and uses it through the v2 API.
 
-use std::{fs, io::Read as _, path::Path, process::Command};
+use std::{fs, io::Read as _, path::Path};
 
 use test_support::{
     http::{Client, Request},
+    programs::callboard_command,
     server::Server,
 };
 
@@ -32,7 +33,7 @@ fn clients_of_the_v2_api_continue_after_a_restore() {
     let etcd = server.data_dir().with_file_name("etcd");
     write_etcd_dir(&etcd);
     let urls = format!("--initial-advertise-peer-urls=http://{}", server.peer_addr());
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard"))
+    let output = callboard_command()
         .arg("restore")
         .args([&etcd, &server.data_dir()])
         .args(["--name=n1", &urls])

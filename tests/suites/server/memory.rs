@@ -22,6 +22,7 @@ use test_support::{
     clock::poll,
     grpc::{Call, ClientOptions, Grpc, framed},
     http::{Client, Request, StreamingResponse},
+    programs::callboard_command,
     server::Server,
 };
 
@@ -197,7 +198,7 @@ fn a_serving_member_gets_no_huge_pages() {
 fn a_client_gets_no_huge_pages_but_its_program_does() {
     let server = start_with(&[]);
     let script = "grep -h THP_enabled /proc/$PPID/status /proc/self/status";
-    let mut lock = std::process::Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut lock = callboard_command();
     lock.arg(format!("--endpoints={}", server.client_addr()));
     // The client has the original setting while it starts the program.
     let script = format!(

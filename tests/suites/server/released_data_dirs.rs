@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use test_support::{
     http::{Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_until},
     process::free_addr,
+    programs::callboard_command,
     released,
     server::Server,
 };
@@ -195,11 +196,8 @@ fn a_saved_snapshot_of_the_release_is_restored() {
     let mut database = Vec::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut database).unwrap();
     fs::write(&file, database).unwrap();
-    let restore = std::process::Command::new(env!("CARGO_BIN_EXE_callboard"))
-        .arg("restore")
-        .args([&file, &server.data_dir()])
-        .output()
-        .unwrap();
+    let restore =
+        callboard_command().arg("restore").args([&file, &server.data_dir()]).output().unwrap();
     assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
     server.spawn();
     server.wait_ready();

@@ -5,7 +5,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::Output,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
     time::Duration,
@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use test_support::{
     clock::poll,
     http::{Client, Request, StreamingResponse},
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -130,7 +131,7 @@ fn is_served(stream: &mut TcpStream) -> bool {
 }
 
 fn callboard(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_callboard")).args(args).output().unwrap()
+    callboard_command().args(args).output().unwrap()
 }
 
 #[test]

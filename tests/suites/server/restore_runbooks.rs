@@ -1,15 +1,11 @@
 //! Restore procedures that are common in etcd runbooks.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Output},
-};
+use std::{fs, path::Path, process::Output};
 
-use test_support::{http::Client, server::Server};
+use test_support::{http::Client, programs::callboard_command, server::Server};
 
 fn callboard(dir: &Path, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut command = callboard_command();
     command.env_clear().current_dir(dir).args(args).output().unwrap()
 }
 
@@ -88,7 +84,7 @@ fn restore_recognizes_a_callboard_directory_without_its_format_file() {
     let data = server.data_dir();
     fs::remove_file(data.join("format")).unwrap();
     for source in [data.join("member"), data.clone()] {
-        let mut restore = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut restore = callboard_command();
         let output = restore.arg("restore").args([source, data.join("new")]).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::{fs, thread};
@@ -19,6 +19,7 @@ use test_support::{
     grpc::Grpc,
     http::{Client, Request, StreamingResponse, TIMEOUT},
     process::Process,
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -28,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Runs `callboard` with these arguments until it exits.
 fn callboard(args: &[&str]) -> Output {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_callboard"))
+    let mut child = callboard_command()
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -505,7 +506,7 @@ fn the_service_unit_accepts_the_environment_of_an_etcd_unit() {
         ),
     ]);
     let command = values("ExecStart")[0].replace("$DAEMON_ARGS", &environment["DAEMON_ARGS"]);
-    let mut serve = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut serve = callboard_command();
     serve.args(command.split_whitespace().skip(1)).env_clear().envs(&environment);
     let mut process = Process::spawn(serve.stderr(Stdio::null()));
     let address = clients.strip_prefix("http://").unwrap().parse().unwrap();

@@ -1,7 +1,7 @@
 //! TLS on the client port of a real process: mutual authentication, protocol mismatches, and
 //! certificate reloading.
 
-use std::{fs, io, net::SocketAddr, path::PathBuf, process::Command, sync::Arc, time::Duration};
+use std::{fs, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use callboard::tls::{FileSetting, TlsConfig, client_config};
 use futures_util::{FutureExt as _, future::join_all};
@@ -11,6 +11,7 @@ use test_support::{
     certs::{CertificateSpec, TestCa, VALID, write_file},
     clock::poll,
     http::{Client, Request},
+    programs::callboard_command,
     server::Server,
 };
 use tokio::{
@@ -121,7 +122,7 @@ async fn each_port_accepts_only_its_protocol_and_valid_certificates() {
 
 /// Runs `callboard cert` and returns its output.
 fn cert(args: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard")).arg("cert").args(args).output();
+    let output = callboard_command().arg("cert").args(args).output();
     let output = output.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

@@ -13,6 +13,7 @@ use serde_json::Value;
 use test_support::{
     certs::{self, TestCa, VALID},
     cluster::Cluster,
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -63,7 +64,7 @@ impl Pods {
     /// Returns the equivalent of `kubectl exec callboard-POD -- callboard`.
     pub fn exec(&self, pod: usize) -> Command {
         let secret = |name| self.secrets.path().join("clients").join(name);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut command = callboard_command();
         command
             .env_clear()
             .env("ETCDCTL_ENDPOINTS", format!("https://{}", self.clients(pod)))

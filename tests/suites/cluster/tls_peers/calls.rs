@@ -17,6 +17,7 @@ use test_support::{
     cluster::SETTLE,
     http::Client,
     process::Process,
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -125,7 +126,7 @@ fn ssl_cert_dir_adds_to_the_system_trust_store() {
     for (dirs, is_trusted) in
         [(format!("missing:{}", dir.path().display()), true), (String::new(), false)]
     {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut command = callboard_command();
         command.args(["get", "a", &format!("--endpoints=https://{clients}")]);
         let output = command.env("SSL_CERT_DIR", dirs).output().unwrap();
         assert_eq!(output.status.success(), is_trusted, "{output:?}");

@@ -1,14 +1,13 @@
 //! Tests what the restore of a prefix leaves alone, and what it leaves behind.
 
-use std::{
-    fs, net::TcpListener, os::unix::process::ExitStatusExt as _, process::Command, sync::Once,
-};
+use std::{fs, net::TcpListener, os::unix::process::ExitStatusExt as _, sync::Once};
 
 use rustix::process::Signal;
 use test_support::{
     gate,
     http::{Client, Request},
     process::Process,
+    programs::callboard_command,
     server::Server,
 };
 
@@ -48,7 +47,7 @@ fn a_signal_leaves_no_copy_of_the_data() {
         let scratch = tempfile::tempdir().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         silent.set_nonblocking(true).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let mut command = callboard_command();
         command.args(["backup", "restore", "--only=/app"]).args(&point);
         command.args(["--dial-timeout=1m", "--command-timeout=1m"]).env("TMPDIR", scratch.path());
         command.arg(format!("--endpoints={}", silent.local_addr().unwrap()));

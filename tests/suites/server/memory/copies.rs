@@ -1,8 +1,9 @@
 //! A member makes no second copy of its data unless that fits in its memory.
 
-use std::process::Command;
-
-use test_support::{cluster::Cluster, programs::require_namespaces};
+use test_support::{
+    cluster::Cluster,
+    programs::{callboard_command, require_namespaces},
+};
 
 use super::*;
 
@@ -46,7 +47,7 @@ fn a_backup_is_streamed_if_a_copy_does_not_fit() {
     let (server, grpc) = start_small(&[&format!("--backup-to={}", dir.path().display())]);
     server.wait_for_log("verified a full backup by restoring it");
     put_all(&grpc, keys(), 100_000);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let mut command = callboard_command();
     let output =
         command.args(["--endpoints", &server.endpoint(), "backup", "now"]).output().unwrap();
     assert!(output.status.success(), "{output:?}");

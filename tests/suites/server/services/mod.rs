@@ -9,13 +9,14 @@ mod partitions;
 pub mod programs;
 mod routes;
 
-use std::{net::SocketAddr, process::Command};
+use std::net::SocketAddr;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;
 use test_support::{
     http::{Client, Request, Response},
     process::free_addr,
+    programs::callboard_command,
     server::Server,
 };
 
@@ -72,7 +73,7 @@ fn metric(server: &Server, name: &str) -> u64 {
 /// Runs a client command, whose arguments are separated by spaces. Returns whether it succeeded,
 /// and its output.
 fn try_command(server: &Server, arguments: &str) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_callboard"))
+    let output = callboard_command()
         .arg(format!("--endpoints=http://{}", server.client_addr()))
         .args(["--command-timeout=30s", "--dial-timeout=30s"])
         .args(arguments.split(' '))

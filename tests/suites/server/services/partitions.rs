@@ -1,12 +1,11 @@
 //! A member that cannot help says so: without a leader, without data, or with corrupt data.
 
-use std::process::Command;
-
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
     http::Request,
     process::free_addr,
+    programs::callboard_command,
     server::{Server, free_addrs},
 };
 
@@ -135,11 +134,7 @@ fn a_member_that_has_never_had_data_does_not_serve_an_empty_store() {
     assert!(try_command(&server, "doctor").1.contains("it has not received any data"));
     let endpoints = format!("--endpoints={client},{}", cluster.member(0).client_addr());
     for command in [["put", "a", "b"], ["get", "a", "--consistency=s"]] {
-        let output = Command::new(env!("CARGO_BIN_EXE_callboard"))
-            .arg(&endpoints)
-            .args(command)
-            .output()
-            .unwrap();
+        let output = callboard_command().arg(&endpoints).args(command).output().unwrap();
         assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");
     }
 }
