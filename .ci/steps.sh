@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Runs and times the steps of ./check, and prints the summary. The directory $results keeps the
-# output of each step.
+# Runs and times the steps of ./check and tests/scripts/long-runs, and prints the summary. The
+# directory $results keeps the output of each step.
 
 is_background=false has_failed=false background_jobs=()
 

@@ -53,10 +53,10 @@ jobs:
         # The part `capacity` needs more disk space than a hosted runner has.
         command:
           - cargo deny --locked check advisories
-          - tests/scripts/long-runs rows
-          - tests/scripts/long-runs seeds
-          - tests/scripts/long-runs portable
-          - tests/scripts/long-runs faults
+          - tests/scripts/long-runs --full rows
+          - tests/scripts/long-runs --full seeds
+          - tests/scripts/long-runs --full portable
+          - tests/scripts/long-runs --full faults
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container: *debian
