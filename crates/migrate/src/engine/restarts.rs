@@ -26,7 +26,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     pub(super) async fn check_reverse_has_stopped(&self) -> Result<(), Error> {
         let (started, source) = (self.host.now(), &self.source.identity().name);
         loop {
-            let waited = (self.host.now() - started).as_secs() as i64;
+            let waited = self.host.now().saturating_sub(started).as_secs() as i64;
             let [first, second] = rejection_ages(self.source).await?;
             let (latest, earlier) = (first.min(second), first.max(second));
             if latest == i64::MAX {
