@@ -10,4 +10,4 @@ resources:
 images:
   - name: callboard
     newName: callboard # prefix with your registry
-    newTag: 0.7.0
+    newTag: 0.8.0
