@@ -1,43 +1,29 @@
-//! The first `track` needs every member and replica, and keeps earlier releases out afterward.
+//! Members and replicas of both versions keep the same versions of a tracked prefix.
 
-use test_support::cluster::{Cluster, SETTLE};
+use test_support::cluster::Cluster;
 use test_support::commands::{expect, upgrade, wait_for};
 
-use super::{CURRENT, previous_release};
+use super::previous_release;
 
 #[test]
-fn tracking_waits_for_old_members_and_replicas() {
+fn each_version_reads_the_tracked_history_of_the_other() {
     let mut cluster = Cluster::stopped(2, &[]);
     cluster[1].set_binary(&previous_release());
     let mut cluster = cluster.started();
+    wait_for(&cluster[0], "track /app/", "tracking /app/");
+    cluster.put(0, "/app/a", "first");
+    cluster.put(1, "/app/a", "second");
+    expect(&cluster[0], "compaction 3", "compacted");
+    cluster.agree();
+
+    // A late replica gets the versions with its snapshot.
     let replica = cluster.add_replica(0, &[]);
     cluster[replica].set_binary(&previous_release());
     cluster[replica].spawn();
-    cluster[replica].wait_for_ok("/readyz", SETTLE);
-    wait_for(&cluster[0], "track /app/", "n1 runs 0.6.0");
-    upgrade(&mut cluster[1]);
-    wait_for(&cluster[0], "track /app/", "but n2 runs 0.6.0;");
-
-    // No rejected request has reached the log, which the old replica could not have read.
-    expect(&cluster[0], "track /app/ --off", "not a tracked prefix");
-    expect(&cluster[0], "track --purge /app/a", "not tracked");
-    cluster.put(0, "/app/a", "first");
-    wait_for(&cluster[replica], "get /app/a --consistency=s", "first");
-    cluster.agree();
-
-    upgrade(&mut cluster[replica]);
-    wait_for(&cluster[0], "track /app/", "tracking /app/");
-    cluster.put(0, "/app/a", "second");
-    expect(&cluster[0], "compaction 3", "compacted");
-
-    // An old release is turned away, and a new one gets the versions with its snapshot.
-    let late = cluster.add_replica(0, &[]);
-    cluster[late].set_binary(&previous_release());
-    cluster[late].spawn();
-    cluster[late].wait_for_log("install callboard 0.7.0 or later");
-    cluster[late].kill();
-    cluster[late].set_binary(CURRENT.as_ref());
-    cluster[late].spawn();
-    wait_for(&cluster[late], "history /app/a", "first");
+    wait_for(&cluster[replica], "history /app/a", "first");
+    for n in [1, replica] {
+        upgrade(&mut cluster[n]);
+        wait_for(&cluster[n], "history /app/a", "first");
+    }
     cluster.agree();
 }

@@ -1,8 +1,11 @@
-//! Runs this build with 0.4.0, the last release without a cluster version, and with 0.5.0, the last
-//! without replicas. `tests/scripts/long-runs` builds those releases and runs these tests.
+//! Runs this build with the last releases that lack a cluster version (0.4.0), replicas (0.5.0) and
+//! tracking (0.6.0). `tests/scripts/long-runs` builds those releases and runs these tests.
 
+mod examples;
 mod folders;
 mod replicas;
+mod setup;
+mod tracking;
 
 use std::{fs, path::PathBuf};
 

@@ -237,9 +237,7 @@ fn check(file: &str, programs: &[&str]) {
     pauses_after_every_error(file);
     continues_on_the_next_server(file);
     starts_without_a_quorum(file);
-    if file != RUST {
-        follows_the_previous_release(file);
-    }
+    follows_the_previous_release(file);
     logs_in(file);
     survives_a_connection_that_closes_before_the_request(file);
 }
