@@ -16,7 +16,7 @@ use callboard_common::{
         Alarm, ClusterJson, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
         unix_now,
     },
-    diagnostics::{self, Severity},
+    diagnostics,
     http1::HttpClient,
     mailboxes::MailboxLoad,
 };
@@ -102,7 +102,7 @@ async fn respond(api: &ApiContext, shows_users: bool) -> ApiResponse {
     }
     let state = &*state;
     let problems = diagnostics::find(state);
-    let is_healthy = problems.iter().all(|problem| problem.severity == Severity::Advice);
+    let is_healthy = !problems.iter().any(|problem| problem.affects_health);
     let mailboxes = state.members.iter().map(|it| (format!("{:x}", it.id), MailboxLoad::of(it)));
     let body = serde_json::to_vec(&ResponseJson {
         member_id: format!("{:x}", api.published.identity.member_id),

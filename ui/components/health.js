@@ -47,7 +47,7 @@ async function loadProblems() {
   // A member that sheds load can fail the read although it has a quorum.
   if (own?.read_seconds != null) setQuorum(true);
   else if (own?.role === "no leader") setQuorum(false);
-  return state.problems.filter(({ severity }) => severity !== "advice");
+  return state.healthy ? [] : state.problems.filter(({ severity }) => severity !== "advice");
 }
 
 /** Checks what anyone may know, for a user who may not read the status of the cluster. */

@@ -176,6 +176,7 @@ fn expiring_certificates_are_announced_and_only_root_sees_the_user() {
         (client("renewed"), "/cluster", "callboard setup renew USER"),
         (client("root"), "/cluster", "callboard setup renew billing"),
         (client("renewed"), "/cluster", r#""callboard setup apply""#),
+        (client("renewed"), "/cluster", r#""healthy":true"#),
     ] {
         let text = client.get(target).unwrap().text();
         assert!(text.contains(expected), "{expected} is missing from {target}");

@@ -47,7 +47,7 @@ export function showProblems(element, state, error) {
   const isComplete = state.not_known.length === 0;
   update(
     element,
-    urgent.length === 0 &&
+    state.healthy &&
       h(
         "p",
         { class: `verdict ${isComplete ? "good" : ""}` },

@@ -88,7 +88,7 @@ struct CertificateJson<'a> {
 }
 
 impl<'a, P: Serialize> ClusterJson<'a, P> {
-    /// Describes a cluster. `is_healthy` means that there are no urgent problems.
+    /// Describes a cluster. `is_healthy` means that no problem affects its health.
     pub fn new(state: &'a ClusterState, is_healthy: bool, problems: Vec<P>) -> ClusterJson<'a, P> {
         let alarms = state.alarms.iter();
         let certificates = state.certificates.iter();

@@ -2,6 +2,9 @@
 //! shows the details and `status` a summary.
 //!
 //! Each check is a function of the cluster state. No two checks report the same cause.
+//!
+//! The severity of a problem says how urgent it is, and decides the exit status of `doctor`. Only
+//! problems that affect the cluster's health decide that of `status`, and `healthy` in `/cluster`.
 
 mod adoption;
 mod availability;
@@ -52,6 +55,9 @@ pub struct Problem {
     /// For overload, the option whose limit the load reaches, or [`overload::LARGE_WRITES`].
     #[serde(skip)]
     pub limit: Option<String>,
+    /// Whether the problem makes the cluster unhealthy. Advice never does.
+    #[serde(skip)]
+    pub affects_health: bool,
 }
 
 /// How urgent a problem is.
@@ -143,7 +149,7 @@ pub fn find(state: &ClusterState) -> Vec<Problem> {
     history::withhold_other_advice(&mut problems);
     adoption::withhold_other_advice(&mut problems);
     orphans::withhold_other_advice(state, &mut problems);
-    problems.sort_by_key(|problem| problem.severity);
+    problems.sort_by_key(|problem| (problem.severity, !problem.affects_health));
     problems
 }
 
@@ -155,7 +161,8 @@ pub fn needs_second_measurement(state: &ClusterState) -> bool {
 impl Problem {
     fn new(severity: Severity, check: &'static str, message: impl Into<String>) -> Problem {
         let (message, explanation) = (message.into(), String::new());
-        Problem { severity, check, message, explanation, steps: Vec::new(), limit: None }
+        let (steps, affects_health) = (Vec::new(), severity != Severity::Advice);
+        Problem { severity, check, message, explanation, steps, limit: None, affects_health }
     }
 
     fn because(mut self, explanation: impl Into<String>) -> Problem {

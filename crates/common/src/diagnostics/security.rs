@@ -8,6 +8,10 @@ use crate::{
     tls::Holder,
 };
 
+/// How many days before its expiry a member's certificate or a CA makes the cluster unhealthy.
+/// Warnings begin earlier, when a scheduled renewal may still be ahead.
+const HEALTHY_DAYS_MIN: f64 = 14.0;
+
 /// Certificates must be renewed before they expire.
 pub fn certificates(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
@@ -53,7 +57,9 @@ fn expiring(state: &ClusterState, certificate: &Certificate, is_from_setup: bool
              setup`, run `callboard setup apply` instead"
         }
     };
-    Problem::new(severity, "certificate", message)
+    // A client's certificate concerns only that client, even if it is the one running this check.
+    let affects_health = !matches!(holder, Holder::Client(_)) && days < HEALTHY_DAYS_MIN;
+    Problem { affects_health, ..Problem::new(severity, "certificate", message) }
         .because(format!("{instructions}{remark}"))
         .on([], command)
 }

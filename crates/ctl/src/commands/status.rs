@@ -19,6 +19,7 @@ use crate::cluster::{MetricsClient, Scope, measure_changes, probe_cluster};
 
 const EXAMPLES: &str = "\
 Exits with status 0 if the cluster is healthy, and 1 if there are problems.
+A warning about a client's certificate does not make the cluster unhealthy.
 Members must respond within 2 seconds, or within --command-timeout if it is set.
 
 Examples:
@@ -71,19 +72,18 @@ pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandErro
 
 struct Overview<'a> {
     state: &'a ClusterState,
-    /// The problems, excluding advisory ones.
+    /// The problems that make the cluster unhealthy.
     problems: Vec<Problem>,
-    /// Snapshot transfers that are only advisory. Their progress is shown anyway.
-    transfers: Vec<Problem>,
+    /// The other warnings, and the progress of snapshot transfers that are only advisory.
+    notes: Vec<Problem>,
 }
 
 impl Overview<'_> {
     fn new(state: &ClusterState) -> Overview<'_> {
         let all = diagnostics::find(state).into_iter();
-        let (mut transfers, problems): (Vec<Problem>, _) =
-            all.partition(|problem| problem.severity == Severity::Advice);
-        transfers.retain(|advice| advice.check == SNAPSHOT_CHECK);
-        Overview { state, problems, transfers }
+        let (problems, mut notes): (Vec<Problem>, _) = all.partition(|it| it.affects_health);
+        notes.retain(|note| note.severity != Severity::Advice || note.check == SNAPSHOT_CHECK);
+        Overview { state, problems, notes }
     }
 
     fn members(&self) -> Table {
@@ -186,8 +186,8 @@ impl Report for Overview<'_> {
         if self.state.members.iter().any(MemberState::is_up) {
             text.label(self.summary() + "\n");
         }
-        for transfer in &self.transfers {
-            text.colored(TextColor::Yellow, &transfer.message);
+        for note in &self.notes {
+            text.colored(TextColor::Yellow, &note.message);
             text.line("");
         }
         for missing in self.state.missing() {
@@ -266,6 +266,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_client_certificate_is_noted_in_a_healthy_cluster() {
+        let metrics =
+            Metrics::parse("callboard_tls_client_certificate_not_after_seconds{user=\"web\"} 1");
+        let members = vec![MemberState { role: Role::Leader, metrics, ..MemberState::default() }];
+        let mut state = ClusterState { time: 2, members, ..ClusterState::default() };
+        state.add_loaded_certificates();
+
+        let overview = Overview::new(&state);
+        let [note] = &overview.notes[..] else { panic!("{:?}", overview.notes) };
+        assert!(note.message.starts_with("a certificate has expired: client web"), "{note:?}");
+        let json: Value = serde_json::from_str(&overview.json().unwrap()).unwrap();
+        assert_eq!((&json["healthy"], &json["problems"]), (&json!(true), &json!([])));
+    }
+
+    #[test]
     fn a_snapshot_transfer_is_shown_with_its_progress() {
         for (is_learner, size, sent, phase, progress) in [
             (true, 0, 0, "writing", "the leader is still writing it"),
@@ -287,7 +302,7 @@ mod tests {
 
             let overview = Overview::new(&state);
             assert_eq!(overview.members().rows[2][..2], ["c", RECEIVING]);
-            let shown = overview.transfers.iter().chain(&overview.problems);
+            let shown = overview.notes.iter().chain(&overview.problems);
             let shown: Vec<&str> = shown.map(|problem| problem.message.as_str()).collect();
             assert_eq!(shown, [format!("c is receiving a snapshot: {progress}")]);
 
