@@ -1,9 +1,9 @@
 //! Checks of the continuous backup. Members find most problems themselves and report them in
-//! `callboard_backup_problem`.
+//! `callboard_backup_problem`. Only the leader writes the backup, so replicas are not checked.
 
 use std::collections::BTreeMap;
 
-use super::{Problem, Severity, names, options, storage};
+use super::{Problem, Severity, names, options, potential_leaders, storage};
 use crate::cluster::{ClusterState, MemberState};
 
 const LOG_FILTER: &str = "--grep backup -n 20";
@@ -77,7 +77,7 @@ fn reported(
     let has_problem = |member: &&MemberState| {
         member.metrics.labelled("callboard_backup_problem", "reason", reason) > Some(0.0)
     };
-    let members: Vec<&MemberState> = state.members.iter().filter(has_problem).collect();
+    let members: Vec<&MemberState> = potential_leaders(state).filter(has_problem).collect();
     let problem = Problem::new(severity, "backup", format!("{message} {}", names(&members)));
     (!members.is_empty()).then(|| problem.because(explanation).log(members, LOG_FILTER))
 }
@@ -111,7 +111,7 @@ fn lag(state: &ClusterState) -> Option<Problem> {
 fn different_keys(state: &ClusterState) -> Option<Problem> {
     const WHY: &str = "Each leader change starts a new full backup, and a restore needs the key of the last leader. Use the same backup-key-file on all members";
     let mut by_key: BTreeMap<&str, Vec<&MemberState>> = BTreeMap::new();
-    for member in &state.members {
+    for member in potential_leaders(state) {
         if let Some(id) = member.metrics.info("callboard_backup_key_info", "key_id") {
             by_key.entry(id).or_default().push(member);
         }
@@ -131,8 +131,7 @@ fn different_keys(state: &ClusterState) -> Option<Problem> {
 fn unconfigured(state: &ClusterState) -> Option<Problem> {
     let with = |is_enabled: bool| -> Vec<&MemberState> {
         let setting = |member: &MemberState| member.metrics.value("callboard_backup_enabled");
-        let members = state.members.iter();
-        members
+        potential_leaders(state)
             .filter(|member| setting(member).map(|value| value > 0.0) == Some(is_enabled))
             .collect()
     };

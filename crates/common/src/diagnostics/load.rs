@@ -3,7 +3,7 @@
 use super::{
     Problem, Severity, count,
     events::{affected_members, describe, events, explained},
-    names, service, uptime,
+    names, potential_leaders, service, uptime,
 };
 use crate::cluster::{ClusterState, MemberState};
 
@@ -44,7 +44,8 @@ pub fn failed_proposals(state: &ClusterState) -> Vec<Problem> {
 
 /// The leader should rarely change.
 pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
-    let rates = state.members.iter().filter_map(|member| {
+    // A replica counts a change whenever its link returns, even if the leader is the same.
+    let rates = potential_leaders(state).filter_map(|member| {
         let hours = uptime(state, member)? / 3600.0;
         // The first leader change is part of startup.
         let changes = member.metrics.value("etcd_server_leader_changes_seen_total")? - 1.0;

@@ -13,6 +13,8 @@ mod certificate_access;
 mod cluster_version;
 mod connections;
 mod events;
+#[cfg(test)]
+mod health_tests;
 mod history;
 mod load;
 pub mod mailbox_sizes;
@@ -238,6 +240,11 @@ impl Problem {
         }
         self
     }
+}
+
+/// Returns the members that can become the leader, if only after a promotion.
+fn potential_leaders(state: &ClusterState) -> impl Iterator<Item = &MemberState> {
+    state.members.iter().filter(|member| !member.is_replica())
 }
 
 /// Returns the name of the members' systemd unit.

@@ -1,6 +1,6 @@
 //! Storage checks: alarms, quota, history and disks.
 
-use super::{Problem, Severity, count, names, service};
+use super::{Problem, Severity, count, names, potential_leaders, service};
 use crate::{
     capacity::capacity,
     cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics, Role},
@@ -298,7 +298,7 @@ pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
 /// The backup should not lag far behind.
 pub fn backup(state: &ClusterState) -> Vec<Problem> {
     let lag = |member: &MemberState| member.metrics.value("callboard_backup_lag_seconds");
-    let behind = state.members.iter().filter_map(|member| Some((member, lag(member)?)));
+    let behind = potential_leaders(state).filter_map(|member| Some((member, lag(member)?)));
     let Some((member, lag)) = behind.max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
         return Vec::new();
     };
