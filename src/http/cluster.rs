@@ -175,10 +175,16 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
         Err(error) => {
             let peers = api.published.peers.load();
             let status = peers.get(&member.id);
-            if status.is_some_and(|peer| peer.active_since.load(Ordering::Acquire) != 0) {
+            let has_responded = matches!(error, ProbeError::NoMetricsOnPeerPort);
+            // Replicas do not connect to each other, so only a response shows that one is running.
+            let is_running = if api.published.is_replica() && member.is_replica() {
+                has_responded
+            } else {
+                status.is_some_and(|peer| peer.active_since.load(Ordering::Acquire) != 0)
+            };
+            if is_running {
                 // The member does not expose its metrics, or it is frozen.
-                let is_leader = described.leader == Some(member.id.0)
-                    && matches!(error, ProbeError::NoMetricsOnPeerPort);
+                let is_leader = described.leader == Some(member.id.0) && has_responded;
                 described.role = if is_leader { Role::Leader } else { Role::Unknown };
                 described.metrics_error = Some(error.to_string());
             } else if let Some(endpoint) = described.endpoints.first_mut() {

@@ -46,6 +46,18 @@ fn each_member_describes_all() {
 }
 
 #[test]
+fn a_replica_that_withholds_its_metrics_is_not_taken_for_down() {
+    let mut cluster = Cluster::start(1, &["--metrics-auth"]);
+    cluster.start_replica(0, &[]);
+    let replica = cluster.start_replica(0, &[]);
+    let state = cluster.eventually(replica, |_| {
+        let state = describe(&cluster, replica);
+        (roles(&state) == ["leader", "learner", "unknown"]).then_some(state)
+    });
+    assert!(!state["problems"].to_string().contains("not responding"), "{state}");
+}
+
+#[test]
 fn unreachable_client_urls_are_not_a_loss_of_quorum() {
     let [unused] = free_addrs();
     let mut cluster = Cluster::stopped(3, &[]);
