@@ -229,7 +229,8 @@ pub async fn accept<S: Socket>(
             Err(_) => return Err(AcceptError::Dns(address)),
         }
     }
-    tls.metrics.connections.track(stream.into()).map(S::into_secure).map_err(AcceptError::Handshake)
+    let tracked = tls.metrics.connections.track(stream.into(), remote.map(|remote| remote.ip()));
+    tracked.map(S::into_secure).map_err(AcceptError::Handshake)
 }
 
 /// Waits for a turn to begin a handshake, for as long as the client does.

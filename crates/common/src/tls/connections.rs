@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     io::{self, IoSlice},
+    net::IpAddr,
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -48,8 +49,20 @@ pub struct OpenConnections(Mutex<Registry>);
 struct Registry {
     crls: Vec<RevocationList>,
     chains: BTreeMap<Fingerprint, (Arc<PresentedChain>, Readers)>,
+    /// The certificate of each client's latest handshake, and the number of its open connections.
+    clients: BTreeMap<ClientKey, (Arc<PresentedChain>, usize)>,
     last_id: u64,
     expiring: ExpiringClients,
+}
+
+/// Identifies the connections that are assumed to use the same certificate file.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ClientKey {
+    /// A short-lived certificate is replaced while its application runs, so a new connection with
+    /// the same common name and address shows what the older ones will reconnect with.
+    ShortLived(String, Option<IpAddr>),
+    /// An operator may have tried the new files without restarting the application.
+    LongLived(Fingerprint),
 }
 
 /// A certificate chain, shared by all connections that presented it.
@@ -81,6 +94,14 @@ impl PresentedChain {
         }
     }
 
+    fn client_key(&self, address: Option<IpAddr>) -> ClientKey {
+        if self.lifetime.is_some_and(Lifetime::is_short) {
+            ClientKey::ShortLived(self.common_name.clone(), address)
+        } else {
+            ClientKey::LongLived(self.fingerprint)
+        }
+    }
+
     fn record_use(&self, expiring: &mut ExpiringClients, now: i64) {
         if let Some(lifetime) = self.lifetime {
             expiring.record(&self.common_name, lifetime, now);
@@ -97,13 +118,24 @@ impl OpenConnections {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tracks a connection after its handshake. Fails if its certificate has been revoked since the
-    /// handshake began.
-    pub fn track<S>(self: &Arc<Self>, stream: TlsStream<S>) -> io::Result<TrackedTlsStream<S>> {
+    /// Tracks a connection after its handshake. `address` is the client's, if the connection is
+    /// incoming. Fails if the certificate has been revoked since the handshake began.
+    pub fn track<S>(
+        self: &Arc<Self>,
+        stream: TlsStream<S>,
+        address: Option<IpAddr>,
+    ) -> io::Result<TrackedTlsStream<S>> {
         let (_, session) = stream.get_ref();
-        let Some(chain) = session.peer_certificates().map(PresentedChain::parse) else {
-            return Ok(TrackedTlsStream { registration: None, stream });
-        };
+        let chain = session.peer_certificates().map(PresentedChain::parse);
+        let registration = chain.map(|chain| self.register(chain, address)).transpose()?;
+        Ok(TrackedTlsStream { registration, stream })
+    }
+
+    fn register(
+        self: &Arc<Self>,
+        chain: PresentedChain,
+        address: Option<IpAddr>,
+    ) -> io::Result<Registration> {
         let mut registry = self.lock();
         if chain.is_listed_in(&registry.crls) {
             return Err(revoked());
@@ -115,8 +147,11 @@ impl OpenConnections {
         let (chain, readers) = entry.or_insert_with(|| (Arc::new(chain), Readers::new()));
         readers.insert(id, Arc::clone(&reader));
         let chain = Arc::clone(chain);
-        let registration = Some(Registration { connections: Arc::clone(self), chain, id, reader });
-        Ok(TrackedTlsStream { registration, stream })
+        let client = registry.clients.entry(chain.client_key(address));
+        let (latest, connections) = client.or_insert_with(|| (Arc::clone(&chain), 0));
+        *latest = Arc::clone(&chain);
+        *connections += 1;
+        Ok(Registration { connections: Arc::clone(self), chain, address, id, reader })
     }
 
     /// Returns the common names and expiry times of the certificates in use that expire soon.
@@ -126,9 +161,9 @@ impl OpenConnections {
 
     /// Checks the certificates of open connections, whose handshakes may have been months ago.
     pub(super) fn update_expiring_clients(&self, now: i64) {
-        let Registry { chains, expiring, .. } = &mut *self.lock();
+        let Registry { clients, expiring, .. } = &mut *self.lock();
         expiring.remove_unused(now);
-        for (chain, _) in chains.values() {
+        for (chain, _) in clients.values() {
             chain.record_use(expiring, now);
         }
     }
@@ -167,6 +202,7 @@ fn revoked() -> io::Error {
 struct Registration {
     connections: Arc<OpenConnections>,
     chain: Arc<PresentedChain>,
+    address: Option<IpAddr>,
     id: u64,
     reader: Arc<AtomicWaker>,
 }
@@ -178,6 +214,14 @@ impl Drop for Registration {
             let (_, readers) = entry.get_mut();
             readers.remove(&self.id);
             if readers.is_empty() {
+                entry.remove();
+            }
+        }
+        let client = registry.clients.entry(self.chain.client_key(self.address));
+        if let Entry::Occupied(mut entry) = client {
+            let (_, connections) = entry.get_mut();
+            *connections -= 1;
+            if *connections == 0 {
                 entry.remove();
             }
         }
@@ -264,16 +308,10 @@ mod tests {
     #[test]
     fn an_open_connection_is_reported_when_its_certificate_becomes_due() {
         let certificate = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert;
-        let chain = Arc::new(PresentedChain::parse(&[certificate.into()]));
+        let chain = PresentedChain::parse(&[certificate.into()]);
         let (connections, end) =
             (Arc::<OpenConnections>::default(), chain.lifetime.unwrap().not_after);
-        connections.lock().chains.insert(chain.fingerprint, (Arc::clone(&chain), Readers::new()));
-        let open = Registration {
-            connections: Arc::clone(&connections),
-            chain,
-            id: 0,
-            reader: Arc::default(),
-        };
+        let open = connections.register(chain, None).unwrap();
         let reported = |days_left: i64| {
             connections.update_expiring_clients(end - days_left * 86_400);
             connections.expiring_clients().len()
@@ -281,5 +319,46 @@ mod tests {
         assert_eq!([31, 29, 28].map(reported), [0, 1, 1]);
         drop(open);
         assert_eq!(reported(27), 0);
+    }
+
+    #[test]
+    fn a_renewal_supersedes_the_old_connections_of_its_client() {
+        const END: i64 = 50_000 * 86_400;
+        // An open connection of `web` on host 1 has certificate 0. The rows list later handshakes.
+        for (days, handshakes, is_reported) in [
+            (1, &[][..], true),
+            (1, &[("web", 1, 1)], false),
+            (90, &[("web", 1, 1)], false),
+            (365, &[("web", 1, 1)], true),
+            (1, &[("web", 2, 1)], true),
+            (1, &[("billing", 1, 1)], true),
+            (1, &[("web", 1, 1), ("web", 1, 0)], true),
+        ] {
+            let connections = Arc::<OpenConnections>::default();
+            let connect = |(name, host, serial): (&str, u8, u8)| {
+                let not_after = END + i64::from(serial) * days * 86_400;
+                let chain = PresentedChain {
+                    fingerprint: [serial; _],
+                    common_name: name.to_owned(),
+                    lifetime: Some(Lifetime { not_after, not_before: not_after - days * 86_400 }),
+                    ids: Vec::new(),
+                    is_revoked: AtomicBool::new(false),
+                };
+                connections.register(chain, Some([10, 0, 0, host].into())).unwrap()
+            };
+            let open = connect(("web", 1, 0));
+            for &handshake in handshakes {
+                connect(handshake);
+            }
+            connections.update_expiring_clients(END - 60);
+            let expected = is_reported.then(|| ("web".to_owned(), END));
+            assert_eq!(
+                connections.expiring_clients(),
+                expected.as_slice(),
+                "{days} {handshakes:?}"
+            );
+            drop(open);
+            assert!(connections.lock().clients.is_empty());
+        }
     }
 }

@@ -273,7 +273,7 @@ impl Dialer {
         };
         let config = tokio::task::spawn_blocking(current).await?;
         let connected = TlsConnector::from(config).connect(name, io).await;
-        self.metrics.connections.track(connected.map_err(with_reason)?.into())
+        self.metrics.connections.track(connected.map_err(with_reason)?.into(), None)
     }
 }
 

@@ -9,6 +9,9 @@ pub(super) const DAY_SECONDS: i64 = 86_400;
 const WARNING_SECONDS_MAX: i64 = 30 * DAY_SECONDS - 2 * 3600;
 /// The time that an operator needs at least.
 const WARNING_SECONDS_MIN: i64 = 14 * DAY_SECONDS;
+/// The longest lifetime of a certificate that is assumed to be renewed automatically. cert-manager's
+/// default is 90 days.
+const SHORT_LIVED_SECONDS_MAX: i64 = 100 * DAY_SECONDS;
 /// A client's certificate counts as in use for this long after its last connection.
 const IN_USE_SECONDS: i64 = 15 * 60;
 /// The number of clients whose certificates are reported.
@@ -31,6 +34,11 @@ impl Lifetime {
             not_after: validity.not_after.timestamp(),
             not_before: validity.not_before.timestamp(),
         }
+    }
+
+    /// Whether the lifetime is so short that a program, not an operator, is likely to renew it.
+    pub(super) fn is_short(self) -> bool {
+        self.not_after - self.not_before <= SHORT_LIVED_SECONDS_MAX
     }
 
     /// Returns when an automatic renewal is overdue. By default, cert-manager renews when a third of
