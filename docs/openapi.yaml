@@ -337,6 +337,26 @@ paths:
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
+  /clients/certificates:
+    get:
+      operationId: getClientCertificates
+      summary: The users that have presented a certificate to this member since its start, by CA. Needs root.
+      responses:
+        "200":
+          description: All users with open connections, and at least the latest 2,048 others.
+          content:
+            application/json:
+              schema:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    user: { type: string }
+                    ca_key_id: { type: string, description: "The authority key identifier in hexadecimal, if the certificate has one." }
+                    last_login_millis: { type: integer, format: int64, description: "The Unix time of the latest handshake, or 0." }
+                    connections: { type: integer }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
   /usage:
     get:
       operationId: getUsage

@@ -39,6 +39,7 @@ const SEND_TIME: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug)]
 enum Report {
     Clients,
+    Certificates,
     Usage,
     Watchers,
 }
@@ -61,9 +62,12 @@ impl From<RpcError> for ReportError {
 }
 
 pub fn routes(config: &mut ServiceConfig) {
-    for (path, report) in
-        [("/clients", Report::Clients), ("/usage", Report::Usage), ("/watchers", Report::Watchers)]
-    {
+    for (path, report) in [
+        ("/clients", Report::Clients),
+        ("/clients/certificates", Report::Certificates),
+        ("/usage", Report::Usage),
+        ("/watchers", Report::Watchers),
+    ] {
         config.service(get_only(path, move |api, request, caller| {
             handle(api, request, caller, report)
         }));
@@ -100,12 +104,20 @@ async fn respond(
     let _permit = JOBS.reports.enter(api.connection()).await.map_err(RpcError::from)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
+        Report::Certificates => certificates(api),
         Report::Usage => prefixes(api, query).await?,
         Report::Watchers => watchers(api, query).await?,
     };
     body.push(b'\n');
     let body = track_response(api, body.into()).map_err(RpcError::from)?;
     Ok(response::json(StatusCode::OK, body))
+}
+
+/// Lists the users that have presented a certificate to this member.
+fn certificates(api: &ConnectionContext) -> Vec<u8> {
+    let port = api.monitoring.certificates.iter().find(|(of, _)| *of == "client");
+    let logins = port.map(|(_, metrics)| metrics.connections.logins()).unwrap_or_default();
+    serde_json::to_vec(&logins).expect("the logins are plain data")
 }
 
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since

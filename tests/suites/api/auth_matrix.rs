@@ -314,6 +314,7 @@ const ROUTES: [(&str, &str, &str, Access); 68] = [
     ("GET", "/ui/", "", Access::Anyone),
     ("GET", "/cluster", "", Access::Root), // with `metrics-auth`
     ("GET", "/clients", "", Access::Root),
+    ("GET", "/clients/certificates", "", Access::Root),
     ("GET", "/usage", "", Access::Root),
     ("GET", "/watchers?prefix=/in/", "", Access::Root),
     ("GET", "/services", "", Access::Root),

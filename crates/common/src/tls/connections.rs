@@ -29,7 +29,9 @@ use super::{
     error::with_reason,
     expiry::{ExpiringClients, Lifetime},
     identity_of,
+    logins::{CertificateLogin, LoginKey, Logins},
     revocation::{CertificateId, RevocationList},
+    summary::authority_key_id,
 };
 
 /// The longest common name that X.509 permits.
@@ -53,6 +55,7 @@ struct Registry {
     clients: BTreeMap<ClientKey, (Arc<PresentedChain>, usize)>,
     last_id: u64,
     expiring: ExpiringClients,
+    logins: Logins,
 }
 
 /// Identifies the connections that are assumed to use the same certificate file.
@@ -70,6 +73,7 @@ enum ClientKey {
 struct PresentedChain {
     fingerprint: Fingerprint,
     common_name: String,
+    ca_key_id: String,
     lifetime: Option<Lifetime>,
     ids: Vec<CertificateId>,
     is_revoked: AtomicBool,
@@ -88,6 +92,7 @@ impl PresentedChain {
         PresentedChain {
             fingerprint,
             common_name: name.unwrap_or_default().chars().take(NAME_CHARS_MAX).collect(),
+            ca_key_id: parsed.first().and_then(authority_key_id).unwrap_or_default(),
             lifetime: parsed.first().map(Lifetime::of),
             ids: parsed.iter().map(CertificateId::of).collect(),
             is_revoked: AtomicBool::new(false),
@@ -100,6 +105,10 @@ impl PresentedChain {
         } else {
             ClientKey::LongLived(self.fingerprint)
         }
+    }
+
+    fn login_key(&self) -> LoginKey {
+        (self.common_name.clone(), self.ca_key_id.clone())
     }
 
     fn record_use(&self, expiring: &mut ExpiringClients, now: i64) {
@@ -140,7 +149,9 @@ impl OpenConnections {
         if chain.is_listed_in(&registry.crls) {
             return Err(revoked());
         }
-        chain.record_use(&mut registry.expiring, Timestamp::now().as_second());
+        let now = Timestamp::now();
+        chain.record_use(&mut registry.expiring, now.as_second());
+        registry.logins.record(chain.login_key(), now.as_millisecond());
         registry.last_id += 1;
         let (id, reader) = (registry.last_id, Arc::default());
         let entry = registry.chains.entry(chain.fingerprint);
@@ -157,6 +168,14 @@ impl OpenConnections {
     /// Returns the common names and expiry times of the certificates in use that expire soon.
     pub fn expiring_clients(&self) -> Vec<(String, i64)> {
         self.lock().expiring.list()
+    }
+
+    /// Returns the users that have presented a certificate since the start, by CA.
+    pub fn logins(&self) -> Vec<CertificateLogin> {
+        let registry = self.lock();
+        registry.logins.list(
+            registry.chains.values().map(|(chain, readers)| (chain.login_key(), readers.len())),
+        )
     }
 
     /// Checks the certificates of open connections, whose handshakes may have been months ago.

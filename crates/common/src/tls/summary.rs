@@ -58,6 +58,14 @@ impl CertificateSummary {
         self.parsed().verify_signature(Some(ca.parsed().public_key())).is_ok()
     }
 
+    /// Returns the identifier of a CA's key in hexadecimal, which its certificates repeat.
+    pub fn key_id(&self) -> Option<String> {
+        self.parsed().extensions().iter().find_map(|it| match it.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(hexadecimal(id.0)),
+            _ => None,
+        })
+    }
+
     /// Returns whether the PEM text has this certificate's private key.
     pub fn has_key(&self, text: &str) -> bool {
         let key = pem::private_key(text.as_bytes()).ok();
@@ -78,6 +86,18 @@ impl CertificateSummary {
     }
 }
 
+/// Returns the [`CertificateSummary::key_id`] of a certificate's CA, unless it is missing or too long.
+pub(super) fn authority_key_id(certificate: &X509Certificate<'_>) -> Option<String> {
+    certificate.extensions().iter().find_map(|it| match it.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(authority) => authority
+            .key_identifier
+            .as_ref()
+            .filter(|id| id.0.len() <= 64)
+            .map(|id| hexadecimal(id.0)),
+        _ => None,
+    })
+}
+
 /// Parses the revocation lists in PEM text. Returns `None` if there is none, or one is malformed.
 pub fn parse_revocations(text: &str) -> Option<Revocations> {
     let mut revocations = Revocations::new();
@@ -88,6 +108,16 @@ pub fn parse_revocations(text: &str) -> Option<Revocations> {
         }
     }
     Some(revocations)
+}
+
+/// Returns whether each revocation list in PEM text is signed by one of the `cas`.
+pub fn are_revocations_signed(text: &str, cas: &[CertificateSummary]) -> bool {
+    let is_signed = |der: &[u8]| {
+        parse_x509_crl(der).is_ok_and(|(_, list)| {
+            cas.iter().any(|ca| list.verify_signature(ca.parsed().public_key()).is_ok())
+        })
+    };
+    pem::revocation_lists(text.into()).is_ok_and(|lists| lists.iter().all(|der| is_signed(der)))
 }
 
 /// Formats bytes as lowercase hexadecimal digits.
