@@ -4,7 +4,7 @@ use std::{
     cell::{Cell, OnceCell},
     ffi::OsStr,
     fmt::{self, Write as _},
-    io::{self, BufRead as _, IsTerminal as _, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     mem,
     path::PathBuf,
     time::Duration,
@@ -227,12 +227,7 @@ impl Context {
 
     /// Asks a yes/no question.
     pub fn ask(&self, question: &str) -> Result<bool, CommandError> {
-        let failed = |error: io::Error| CommandError::io("the terminal", &error);
-        let mut stderr = io::stderr();
-        write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush()).map_err(failed)?;
-        let mut answer = String::new();
-        io::stdin().lock().read_line(&mut answer).map_err(failed)?;
-        Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+        crate::input::ask_yes_or_no(question)
     }
 
     /// Returns the configured endpoints, or those discovered through a domain's DNS records.

@@ -8,13 +8,19 @@ use callboard_client::{
     rpc::{RpcError, api::Rpc, client::Client, server_error::ServerErrorKind},
     settings::GlobalArgs,
 };
+use callboard_common::http1::HttpClient;
 use clap::Parser;
+use futures_util::future::join_all;
 use tokio::{
     runtime::{Builder, Runtime},
     time::{Instant, sleep},
 };
 
 use super::directory::ClusterDir;
+use crate::{
+    storage::mvcc::auth::ROOT,
+    tls::{Dialer, FileSetting, TlsConfig},
+};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is repeated. Members that have just started need an election, and accept a
@@ -31,6 +37,40 @@ struct DefaultOptions {
 pub(super) fn runtime() -> Result<Runtime, CommandError> {
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| CommandError::io("cannot start", &error))
+}
+
+/// Requests a path from each endpoint as `root`, and returns the bodies of the successful responses.
+pub(super) fn fetch_from_each(
+    dir: &ClusterDir,
+    endpoints: &[String],
+    path: &str,
+) -> Vec<Result<String, CommandError>> {
+    let fetch = async |endpoint: &String| {
+        let context = dir.context(ROOT, Vec::new())?;
+        let file = |name, path: Option<_>| path.map(|path| FileSetting { name, path });
+        let tls = TlsConfig {
+            cert_file: file("cert", context.cert),
+            key_file: file("key", context.key),
+            ca_file: file("cacert", context.cacert),
+            ..TlsConfig::default()
+        };
+        let dialer = Dialer::new(tls, None).map_err(|it| CommandError::failure(it.to_string()))?;
+        let url =
+            if endpoint.contains("://") { endpoint.clone() } else { format!("https://{endpoint}") };
+        let response =
+            HttpClient::new(dialer, CALL_TIMEOUT).fetch(&url, path, None, CALL_TIMEOUT).await;
+        let response = response.map_err(|error| CommandError::failure(error.to_string()))?;
+        if !response.status().is_success() {
+            return Err(CommandError::failure(format!("status {}", response.status())));
+        }
+        Ok(String::from_utf8_lossy(response.body()).into_owned())
+    };
+    match runtime() {
+        Ok(runtime) => runtime.block_on(join_all(endpoints.iter().map(fetch))),
+        Err(error) => {
+            endpoints.iter().map(|_| Err(CommandError::failure(&error.message))).collect()
+        }
+    }
 }
 
 /// A blocking gRPC client that acts as one of the users in the directory.

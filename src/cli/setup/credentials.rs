@@ -40,7 +40,8 @@ pub(super) struct PreparedUser {
     pub root: Connection,
     /// Whether the user had its credentials before this command.
     pub is_repeated: bool,
-    password: String,
+    /// `None` for a user from a lost directory, who has kept an unknown password.
+    password: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -62,15 +63,16 @@ impl PreparedUser {
         let was_issued = dir.authority(Port::Client).has_issued_to(&Owner::User(name.clone()));
         let is_valid =
             exists || args.keep_credentials || dir.state.unfinished_users.contains(&name);
-        let (kept, mut warnings) = (dir.password(&name)?.filter(|_| is_valid), Vec::new());
-        let is_repeated = kept.is_some();
-        let password = if let Some(password) = kept {
+        let (kept, has_files) = (dir.password(&name)?, dir.users()?.contains(&name));
+        let is_repeated = is_valid && (kept.is_some() || (exists && has_files));
+        let mut warnings = Vec::new();
+        let password = if is_repeated {
             if let days @ Some(_) = args.validity.days {
                 dir.refresh_user(&name, Renewal::Now { days });
                 dir.check(|subdir| subdir == user_dir(&name))?;
                 warnings.push("Renewed its certificate because of --days.".to_owned());
             }
-            password
+            kept
         } else {
             // The new credentials would get the permissions that go with the name.
             let has_role = root.call(AuthRoleListRequest {})?.roles.contains(&name);
@@ -86,6 +88,19 @@ impl PreparedUser {
                     "the directory has no credentials of {name} to keep"
                 )));
             }
+            // `user delete` leaves the role. A restore removes both, unless it is from after a revocation.
+            let is_deleted = has_role && !dir.state.revoked_passwords.contains_key(&name);
+            if has_files && !is_deleted {
+                let flag = if dir.state.uses_ssh { "" } else { " --no-ssh" };
+                return Err(CommandError::failure(format!(
+                    "the cluster has no user {name}, but {} has its credentials",
+                    dir.files.shown(&user_dir(&name))
+                ))
+                .with_hint("after a restore, repeat the command with --keep-credentials")
+                .with_hint(format!(
+                    "to replace them, first run `callboard setup revoke {name}{flag}`"
+                )));
+            }
             if was_issued {
                 warnings = withdraw_earlier(&mut dir, &name)?;
             }
@@ -94,7 +109,7 @@ impl PreparedUser {
             }));
             warnings.extend(dir.unrecorded_warning(Port::Client));
             dir.state.unfinished_users.insert(name.clone());
-            dir.write_user(&name, args.validity.days)?
+            Some(dir.write_user(&name, args.validity.days)?)
         };
         if dir.state.phase < Phase::Founded || (was_issued && !is_repeated) {
             dir.state.phase = dir.state.phase.max(Phase::Founded);
@@ -106,8 +121,13 @@ impl PreparedUser {
 
     /// Creates the user in the cluster, unless it exists, and grants it `role`.
     pub fn create(&mut self, role: &str, console: &mut Console<'_>) -> Result<(), CommandError> {
-        let (name, password) = (self.name.clone(), self.password.clone());
-        unless_exists(self.root.call(AuthUserAddRequest { name, password, ..Default::default() }))?;
+        if let (name, Some(password)) = (self.name.clone(), self.password.clone()) {
+            unless_exists(self.root.call(AuthUserAddRequest {
+                name,
+                password,
+                ..Default::default()
+            }))?;
+        }
         self.root
             .call(AuthUserGrantRoleRequest { user: self.name.clone(), role: role.to_owned() })?;
         self.dir.state.unfinished_users.remove(&self.name);
@@ -118,14 +138,12 @@ impl PreparedUser {
     pub fn print_credentials(&self, console: &mut Console<'_>) -> Result<(), CommandError> {
         let (name, password) = (self.name.clone(), self.password.clone());
         let verb = if self.is_repeated { "Kept" } else { "Wrote" };
-        console.print(format!(
-            "{verb} its certificate and password in {}.",
-            self.dir.files.shown(&user_dir(&name))
-        ));
+        let what = if password.is_some() { "certificate and password" } else { "certificate" };
+        console.print(format!("{verb} its {what} in {}.", self.dir.files.shown(&user_dir(&name))));
         console.print_all(&self.warnings);
         if !self.root.call(AuthStatusRequest {})?.enabled {
             console.print("Warning: authentication is disabled; run `callboard auth enable`.");
-        } else if self.is_repeated
+        } else if let Some(password) = password.filter(|_| self.is_repeated)
             && self.root.call(AuthenticateRequest { name, password }).is_err()
         {
             console.print("Warning: the cluster no longer accepts that password.");

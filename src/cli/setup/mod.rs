@@ -13,6 +13,7 @@ mod credentials;
 mod directory;
 mod files;
 mod host;
+mod logins;
 mod member;
 mod member_files;
 mod names;
@@ -23,6 +24,7 @@ mod replace_ca;
 mod revoke;
 mod rollout;
 mod running_cluster;
+mod take_over;
 mod users;
 
 use callboard_client::settings::Environment;
@@ -52,6 +54,7 @@ enum SetupCommand {
     Renew(renew::RenewArgs),
     Revoke(revoke::RevokeArgs),
     ReplaceCa(replace_ca::ReplaceCaArgs),
+    TakeOver(take_over::TakeOverArgs),
     Host(host::HostArgs),
     /// Carry out one request of `setup apply` on a host
     #[command(hide = true)]
@@ -73,6 +76,7 @@ pub(super) fn run(
         SetupCommand::Renew(args) => renew::run(&args, console),
         SetupCommand::Revoke(args) => revoke::run(&args, console),
         SetupCommand::ReplaceCa(args) => replace_ca::run(&args, console),
+        SetupCommand::TakeOver(args) => take_over::run(&args, console),
         SetupCommand::Host(args) => host::run(&args, console),
         SetupCommand::Agent => host::agent::run(console),
     };

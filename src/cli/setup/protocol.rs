@@ -2,11 +2,25 @@
 //!
 //! Each is one line of JSON. The two sides can be of different releases, so a new field needs a default.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_client::error::CommandError;
 use serde::{Deserialize, Serialize};
 
 use super::member_files::MemberFiles;
+
+/// The start of the agent's first line, which it prints before it reads the request.
+pub(super) const GREETING: &str = "callboard setup agent is ready";
+/// The error for a request that is missing or malformed. Release 0.7.0 has no other greeting.
+pub(super) const UNKNOWN_REQUEST: &str =
+    "unknown request; install the workstation's release on this host";
+/// Part of the error for files that lack some of the host's revocations.
+pub(super) const LACKS_REVOCATIONS: &str = "revokes more certificates";
+/// Part of the error for a host that is new to a member, and has other data.
+pub(super) const HAS_OTHER_DATA: &str = "has the data of";
+/// The way to keep the data of a cluster whose directory is lost.
+pub(super) const TAKE_OVER_HINT: &str = "if the directory of that cluster is lost, `callboard setup \
+                                         take-over` keeps its data and users";
 
 /// A request. The response is a `Result` of the named type and an error message.
 #[derive(Serialize, Deserialize)]
@@ -96,6 +110,58 @@ pub(super) struct Plan {
     pub local_options: BTreeSet<String>,
     /// The flags and variables of the service that the new configuration begins to override.
     pub overridden: Vec<String>,
+    /// The options whose paths the service cannot use, each with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unusable_paths: BTreeMap<String, String>,
+    /// The host's version of the directory, if the files are from a copy that lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown_version: Option<String>,
+    /// What the installation would replace. Release 0.7.0 does not report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Previous>,
+}
+
+/// The parts of a host that an installation replaces.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(super) struct Previous {
+    pub config: String,
+    /// The other files that change, with `None` for those that the host lacks.
+    pub files: BTreeMap<String, Option<String>>,
+    /// The version of the directory that the host has.
+    pub version: Option<String>,
+}
+
+impl Plan {
+    /// Returns the names of the options and files that an installation would change.
+    pub fn changed_names(&self) -> impl Iterator<Item = &str> {
+        self.changes.iter().filter_map(|line| Some(line.split_once(": ")?.0))
+    }
+
+    /// Fails if the host's checks forbid an action.
+    pub fn check(&self, action: Action) -> Result<(), CommandError> {
+        let has_changes = match action {
+            Action::Certificates => !self.changed_tls_files.is_empty(),
+            Action::Reload | Action::Start => !self.changes.is_empty(),
+        };
+        if has_changes && self.unknown_version.is_some() {
+            let message = "these files are outdated: the host has been updated from a later copy";
+            return Err(CommandError::failure(message).with_hint(
+                "use the latest copy of the cluster's directory; if that is lost, pass --overwrite",
+            ));
+        }
+        let paths = self.unusable_paths.iter().map(|(option, why)| format!("{option}: {why}"));
+        if action == Action::Start && !self.unusable_paths.is_empty() {
+            return Err(CommandError::failure(paths.collect::<Vec<_>>().join("\n"))
+                .with_hint("correct the option, or prepare the path on the host"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the entry of [`Plan::restart_for`] for a process that is not of the `installed` release.
+pub(super) fn release_reason(installed: &str) -> String {
+    format!("the installed release {installed}")
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! `callboard setup replace-ca`: replaces one of the CAs in steps that keep the cluster serving.
 
-use callboard_client::error::CommandError;
+use std::io::{self, IsTerminal as _};
+
+use callboard_client::{error::CommandError, input::ask_yes_or_no};
 
 use super::{
-    console::Console,
+    console::{Console, listed},
     directory::{ClusterDir, DirectoryArgs, ReplacementStep},
+    logins,
     member_files::Port,
     rollout::{Rollout, RolloutArgs},
 };
@@ -22,7 +25,7 @@ pub(super) struct ReplaceCaArgs {
     /// The CA to replace
     #[arg(ignore_case = true)]
     ca: Port,
-    /// Retire the old client CA. Clients that do not have their new files lose their access
+    /// Retire the old client CA, after naming the users that still log in with it. They lose their access
     #[arg(long)]
     finish: bool,
     #[command(flatten)]
@@ -32,7 +35,7 @@ pub(super) struct ReplaceCaArgs {
 }
 
 pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    use ReplacementStep::{Members, Retirement, Trust, Users};
+    use ReplacementStep::Users;
     let mut dir = ClusterDir::find(&args.directory, console.environment)?;
     let (port, name) = (args.ca, args.ca.name());
     let first = dir.authority(port).replacement();
@@ -42,14 +45,51 @@ pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(),
         ))
         .with_hint("to begin or continue one, run the command without --finish"));
     }
-    let mut rollout = Rollout::new(&args.rollout)?;
-    rollout.policy.prefers_certificates_only = true;
-    rollout.policy.required_files = port.file_names().to_vec();
-    let is_paused = |step| step == Some(Users) && !args.finish;
+    if args.finish && first == Some(Users) && warn_of_old_logins(&dir, console) {
+        // A script proceeds, because the old CA's key may have leaked.
+        let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if is_interactive && !ask_yes_or_no("Retire the old CA nevertheless?")? {
+            return Err(CommandError::failure("nothing was changed"));
+        }
+    }
+    let mut rollout = Rollout::new(&args.rollout.ssh, !args.rollout.no_ssh)?;
     // Without ssh, the user's repetition of the command says that the hosts have the last step.
-    if first.is_none() || (args.rollout.no_ssh && !is_paused(first)) {
+    if first.is_none() || (args.rollout.no_ssh && (args.finish || first != Some(Users))) {
         dir.authority_mut(port).advance_replacement()?;
     }
+    proceed(&mut dir, &mut rollout, port, args.finish, console)?;
+    match dir.authority(port).replacement() {
+        None => console
+            .print(format!("Replaced the {name} CA. Back up {} again.", dir.files.path.display())),
+        Some(Users) => {
+            // At the beginning, all users have the old CA.
+            if first == Some(Users) {
+                warn_of_old_logins(&dir, console);
+            }
+            console.print(format!(
+                "\n{}\nWhen all of them have loaded the new files, repeat this command with --finish.",
+                handover_instructions(&dir)
+            ));
+        }
+        Some(_) => {
+            console.print("When all hosts have these files, and not before, repeat this command.")
+        }
+    }
+    Ok(())
+}
+
+/// Rolls out the steps of a replacement until it has ended, or the user has to act. `finishes` is
+/// whether the applications have their new files.
+pub(super) fn proceed(
+    dir: &mut ClusterDir,
+    rollout: &mut Rollout,
+    port: Port,
+    finishes: bool,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    use ReplacementStep::{Members, Retirement, Trust, Users};
+    rollout.policy.prefers_certificates_only = true;
+    rollout.policy.required_files = port.file_names().to_vec();
     while let Some(step) = dir.authority(port).replacement() {
         let title = match step {
             Trust => "Trusting both the old and the new CA.",
@@ -57,26 +97,37 @@ pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(),
             Members => "Giving the members certificates from the new CA.",
             Retirement => "Retiring the old CA.",
         };
-        if step != Users || !args.finish {
+        if step != Users || !finishes {
             console.print(title);
-            rollout.run(&mut dir, console)?;
+            rollout.run(dir, console)?;
         }
-        if is_paused(Some(step)) {
-            console.print(format!(
-                "\nGive each application its directory from {}, and every other client the file {}.\n\
-                 When all of them have loaded the new files, repeat this command with --finish.",
-                dir.files.shown("users"),
-                dir.files.shown("admin/ca.crt"),
-            ));
-            return Ok(());
-        }
-        if args.rollout.no_ssh {
-            console.print("When all hosts have these files, and not before, repeat this command.");
+        if (step == Users && !finishes) || rollout.hosts.is_none() {
             return Ok(());
         }
         dir.authority_mut(port).advance_replacement()?;
     }
-    dir.save(console)?;
-    console.print(format!("Replaced the {name} CA. Back up {} again.", dir.files.path.display()));
-    Ok(())
+    dir.save(console)
+}
+
+/// Says which files the clients need before the old client CA is retired.
+pub(super) fn handover_instructions(dir: &ClusterDir) -> String {
+    format!(
+        "Give each application its directory from {}, and every other client the file {}.",
+        dir.files.shown("users"),
+        dir.files.shown("admin/ca.crt"),
+    )
+}
+
+/// Names the users that still log in with the old client CA. Returns whether there may be any.
+fn warn_of_old_logins(dir: &ClusterDir, console: &mut Console<'_>) -> bool {
+    let logins::OldLogins { users, silent_members } = logins::find(dir);
+    if !users.is_empty() {
+        let names = listed(users.iter().map(|name| name.escape_debug()));
+        console.print(format!("Warning: these users still log in with the old CA: {names}."));
+    }
+    if !silent_members.is_empty() {
+        let names = listed(&silent_members);
+        console.print(format!("Warning: the logins on {names} are unknown. They need a running member of 0.8.0 or later."));
+    }
+    !users.is_empty() || !silent_members.is_empty()
 }

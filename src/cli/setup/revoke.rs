@@ -35,7 +35,7 @@ pub(super) struct RevokeArgs {
 pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
     let mut dir = ClusterDir::find(&args.directory, console.environment)?;
     let owner = find_owner(&dir, &args.name)?;
-    let mut rollout = Rollout::new(&args.rollout)?;
+    let mut rollout = Rollout::new(&args.rollout.ssh, !args.rollout.no_ssh)?;
     let cluster = RunningCluster::require(&mut dir, console.environment)?;
     let ports: &[Port] = match &owner {
         Owner::User(name) => {

@@ -37,6 +37,12 @@ pub(super) enum Observation {
     NoQuorum(CommandError),
 }
 
+impl Observation {
+    pub fn cluster(&self) -> Option<&RunningCluster> {
+        if let Observation::Running(cluster) = self { Some(cluster) } else { None }
+    }
+}
+
 pub(super) fn is_replica(member: &Member) -> bool {
     replica::is_replica(member.id, member.is_learner)
 }
@@ -182,6 +188,7 @@ impl RunningCluster {
         dir.state.founding.take_if(|_| is_established);
         dir.state.cluster_id = id;
         dir.state.awaiting_revocations.retain(|name| known.contains_key(name));
+        dir.state.attempts.retain(|name, _| known.contains_key(name));
         dir.set_known_members(known);
     }
 }

@@ -257,6 +257,11 @@ fn files_that_do_not_fit_together_are_not_written() {
         ("cp other/n1/server.* prod/n1", "is from another CA"),
         ("rm prod/n2/callboard.toml; mkdir prod/n2/callboard.toml", "cannot update prod/n2"),
         ("mkdir prod/n2/server.crt.new", "n2/server.crt"),
+        ("sed -i '/^.options.$/a name = \"a\"' prod/cluster.toml", "name identifies a member"),
+        (
+            "sed -i \"/^.options.$/a listen-client-urls = 'https://$NET.21:1'\" prod/cluster.toml",
+            "listen-client-urls identifies a member",
+        ),
         ("sed -i '/^.options.$/a election-timeout = 1' prod/cluster.toml", "election-timeout"),
     ] {
         station.ok(&format!("{mistake}; cp -r prod before"));
@@ -312,9 +317,13 @@ fn withdrawn_credentials_stay_invalid() {
             station.eventually(&new);
         }
     }
-    station.ok(&format!(
-        "cp -r prod/users/web kept; callboard user delete web; {create} --keep-credentials"
-    ));
+    // This is also what a restore leaves.
+    station.ok("cp -r prod/users/web kept; callboard user delete web; callboard role delete web");
+    station.fails(
+        create,
+        "--keep-credentials\n  to replace them, first run `callboard setup revoke web",
+    );
+    station.ok(&format!("diff -r kept prod/users/web && {create} --keep-credentials"));
     station.eventually(&logins("web", "kept").join(" && "));
     station.fails("callboard setup admin web", "an application's user");
     station.fails("callboard setup revoke n1 --no-ssh", "is a member of the cluster");
@@ -335,4 +344,46 @@ fn apply_renews_an_expired_certificate() {
     station.ok("callboard setup apply --no-ssh");
     station.eventually("callboard put a b");
     assert_eq!(station.certificate("n1/peer.crt"), peer);
+}
+
+#[test]
+fn the_users_of_the_old_ca_are_named_before_it_is_retired() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.61 --dir prod");
+    let _member = station.serve("n1");
+    station.ok("for user in late moved; do callboard setup client $user --read /app/; done");
+    let replace = "callboard setup replace-ca client --no-ssh";
+    station.ok(&format!("{replace} && {replace}"));
+    let moved = "--cert prod/users/moved/client.crt --key prod/users/moved/client.key";
+    station.eventually(&status_is(404, 61, "/kv/app/a", moved));
+    let warning = "Warning: these users still log in with the old CA: late.";
+    station.eventually(&format!("{replace} | grep -x '{warning}'"));
+    station.fails(
+        &format!("echo n | script -qec '{replace} --finish' /dev/null"),
+        "nothing was changed",
+    );
+    assert!(station.ok(&format!("{replace} --finish")).starts_with(warning));
+}
+
+#[test]
+fn a_failure_of_ssh_is_shown_and_limited_in_time() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.71 n2=$NET.72 --dir prod");
+    let ssh = "#!/bin/sh\necho \"$*\" >> calls\ncase $* in\n\
+               -G*) echo connecttimeout 60; echo serveraliveinterval 0 ;;\n\
+               *.71*) echo Host key verification failed. >&2; exit 255 ;;\n\
+               *) exec sleep 600 ;;\nesac\n";
+    fs::write(station.0.path().join("ssh"), ssh).unwrap();
+    let (is_success, report) =
+        station.run("chmod +x ssh; PATH=$PWD:$PATH callboard setup apply --wait 1s");
+    assert!(!is_success && !report.contains("downtime"), "{report}");
+    assert!(
+        report.contains("Host key verification failed") && report.contains("no response within"),
+        "{report}"
+    );
+    let calls = station.read("calls");
+    assert!(
+        !calls.contains("ConnectTimeout") && calls.matches("ServerAliveInterval").count() == 2,
+        "{calls}"
+    );
 }

@@ -18,6 +18,15 @@ pub use portable::*;
 /// Whether the fallbacks are in use.
 pub const IS_PORTABLE: bool = cfg!(any(feature = "portable", not(target_os = "linux")));
 
+/// The IDs under which a process runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    pub user: u32,
+    pub group: u32,
+    /// The supplementary groups.
+    pub groups: Vec<u32>,
+}
+
 /// The machine's current run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Boot {
@@ -70,7 +79,7 @@ mod tests {
     }
 
     same_signatures! {
-        abstract_socket_address allocate become_subreaper boot can_give_files_away descriptor_path
+        abstract_socket_address allocate as_user become_subreaper boot can_give_files_away descriptor_path
         direct_io_flag drop_cached_pages fatal_memory_limit give_socket_away has_huge_pages
         ignored_signals invocation_of is_descriptor_directory is_in_unit limit_unsent_bytes lower_thread_priority
         memory_limit mount_table namespace_pids open_file_count own_executable process_name

@@ -137,6 +137,14 @@ pub fn mount_table() -> io::Result<Vec<u8>> {
     Ok(Vec::new())
 }
 
+/// The check then has the permissions of this process.
+pub fn as_user(
+    _account: &super::Account,
+    check: &(dyn Fn() -> io::Result<()> + Sync),
+) -> io::Result<()> {
+    check()
+}
+
 /// The files of a run as root then belong to root.
 pub fn can_give_files_away() -> bool {
     false

@@ -15,7 +15,7 @@ use crate::{
     tls::{
         SETUP_MEMBER_PREFIX,
         ca::{self, APPLE_DAYS_MAX, CaError, CertificateAndKey, DAYS_MAX, Validity},
-        summary::{CertificateSummary, Revocations, parse_revocations},
+        summary::{CertificateSummary, Revocations, are_revocations_signed, parse_revocations},
     },
 };
 
@@ -46,11 +46,19 @@ pub enum Owner {
     FormerMember(String),
 }
 
+impl Owner {
+    pub fn name(&self) -> &str {
+        let (Owner::User(name) | Owner::Member(name) | Owner::FormerMember(name)) = self;
+        name
+    }
+}
+
 /// The contents of `issued.toml`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct Records {
-    /// Until this Unix time, certificates from release 0.6.0 can be valid that are not on record.
+    /// Until this Unix time, certificates can be valid that are not on record. They are from release
+    /// 0.6.0, or from a lost directory.
     unrecorded_until: Option<i64>,
     replacement: Option<ReplacementStep>,
     /// The certificates, by serial number.
@@ -65,7 +73,7 @@ struct Issued {
     ca: String,
 }
 
-/// A CA's certificate and key.
+/// A CA's certificate and key. The key is empty if it is lost.
 #[derive(Clone)]
 struct Signer {
     pair: CertificateAndKey,
@@ -78,11 +86,19 @@ impl Signer {
         Ok(Signer { summary: summary_of(&pair), pair })
     }
 
-    fn read(files: &StagedDir, dir: &str) -> Result<Signer, CommandError> {
+    fn has_key(&self) -> bool {
+        !self.pair.key.is_empty()
+    }
+
+    fn read(files: &StagedDir, dir: &str, needs_key: bool) -> Result<Signer, CommandError> {
         let [certificate, key] = ["crt", "key"].map(|it| files.require(&format!("{dir}/ca.{it}")));
-        let pair = CertificateAndKey { certificate: certificate?, key: key? };
-        let summary =
-            CertificateSummary::parse(&pair.certificate).filter(|it| it.has_key(&pair.key));
+        let is_lost = !needs_key && !files.has(&format!("{dir}/ca.key"));
+        let pair = CertificateAndKey {
+            certificate: certificate?,
+            key: if is_lost { String::new() } else { key? },
+        };
+        let summary = CertificateSummary::parse(&pair.certificate)
+            .filter(|it| is_lost || it.has_key(&pair.key));
         let invalid =
             || CommandError::input(format!("{}: {}", files.shown(dir), CaError::KeyMismatch));
         Ok(Signer { summary: summary.ok_or_else(invalid)?, pair })
@@ -90,7 +106,11 @@ impl Signer {
 
     fn write(&self, files: &mut StagedDir, dir: &str) {
         files.write(&format!("{dir}/ca.crt"), &self.pair.certificate, PUBLIC);
-        files.write(&format!("{dir}/ca.key"), &self.pair.key, PRIVATE);
+        if self.has_key() {
+            files.write(&format!("{dir}/ca.key"), &self.pair.key, PRIVATE);
+        } else {
+            files.remove(&format!("{dir}/ca.key"));
+        }
     }
 }
 
@@ -129,8 +149,9 @@ impl Authority {
         let revocations = crl.as_deref().map_or(Some(Revocations::new()), parse_revocations);
         let revocations = revocations.ok_or_else(|| malformed("revoked.crl"))?;
         let has_next = records.replacement.is_some_and(|step| step < ReplacementStep::Retirement);
-        let next = has_next.then(|| Signer::read(files, &format!("{dir}/next"))).transpose()?;
-        let current = Signer::read(files, &dir)?;
+        let next =
+            has_next.then(|| Signer::read(files, &format!("{dir}/next"), true)).transpose()?;
+        let current = Signer::read(files, &dir, !has_next)?;
         let mut authority = Authority { port, current, next, records, revocations, crl };
 
         // `callboard cert` leaves what it issues next to the CA.
@@ -179,10 +200,24 @@ impl Authority {
         &self.current.summary
     }
 
+    /// Returns whether a CA is the current one or its successor.
+    pub fn has(&self, ca: &CertificateSummary) -> bool {
+        self.signers().any(|it| it.summary == *ca)
+    }
+
+    /// Returns whether the directory has the key of the current CA.
+    pub fn has_key(&self) -> bool {
+        self.current.has_key()
+    }
+
+    pub fn can_issue_to(&self, owner: &Owner) -> bool {
+        self.signer_for(owner).has_key()
+    }
+
     /// Returns the CAs to trust instead of those in `trusted`, which may include the user's own.
     /// Returns `None` if none of those is from this directory.
     pub fn update_trust(&self, trusted: &[CertificateSummary]) -> Option<Vec<CertificateSummary>> {
-        let is_known = |ca| self.certificate() == ca || self.is_revoked(ca);
+        let is_known = |ca| self.has(ca) || self.is_revoked(ca);
         if !trusted.is_empty() && !trusted.iter().any(is_known) {
             return None;
         }
@@ -217,8 +252,12 @@ impl Authority {
     ) -> Result<CertificateAndKey, CommandError> {
         let (ca, validity) =
             (&self.signer_for(owner).pair, from_now(self.validity_days(owner, days)));
+        let port = self.port.name();
+        if !self.can_issue_to(owner) {
+            return Err(CommandError::failure(format!("the key of the {port} CA is lost"))
+                .with_hint("first complete `callboard setup take-over` and `setup replace-ca client --finish`"));
+        }
         if validity.days == 0 {
-            let port = self.port.name();
             return Err(CommandError::failure(format!("the {port} CA has less than a day left"))
                 .with_hint(format!("run `callboard setup replace-ca {port}`")));
         }
@@ -298,16 +337,60 @@ impl Authority {
         self.revocations.len() - before
     }
 
+    /// Adds the revocations in a host's lists. Returns the owners on record of those that are new, or
+    /// `None` if none is.
+    pub fn merge_revocations(&mut self, text: &str) -> Result<Option<Vec<Owner>>, CommandError> {
+        let listed = parse_revocations(text).unwrap_or_default();
+        let mut new = listed.clone();
+        new.retain(|serial, _| !self.revocations.contains_key(serial));
+        if new.is_empty() {
+            return Ok(None);
+        }
+        let cas: Vec<_> = self.signers().map(|it| it.summary.clone()).collect();
+        // The successor of a lost CA cannot know which CAs that has had.
+        if self.has_key() && !are_revocations_signed(text, &cas) {
+            return Err(CommandError::failure(format!("its {} CA is not that of this directory", self.port.name()))
+                .with_hint("use the latest copy of the cluster's directory; if that is lost, follow lost-directory.md"));
+        }
+        let mut owners = Vec::new();
+        for issued in new.keys().filter_map(|serial| self.records.certificates.get(serial)) {
+            owners.extend(Some(issued.owner.clone()).filter(|it| !owners.contains(it)));
+        }
+        self.revocations.extend(new);
+        if self.revocations.len() == listed.len() {
+            self.crl = Some(text.to_owned()); // the hosts then need no new file
+        } else {
+            self.sign_crl()?;
+        }
+        Ok(Some(owners))
+    }
+
     /// Signs the revocation lists. They only grow, which lets a host recognize outdated files.
     pub fn sign_crl(&mut self) -> Result<(), CommandError> {
         let sign =
             |it: &Signer| ca::revocation_list(&it.pair, &self.revocations, unix_seconds() as u64);
-        self.crl = Some(self.signers().map(sign).collect::<Result<_, _>>().map_err(not_signed)?);
+        // All CAs have the same name, so the list of a successor also applies to the certificates of a lost CA.
+        let signers = self.signers().filter(|it| it.has_key());
+        self.crl = Some(signers.map(sign).collect::<Result<_, _>>().map_err(not_signed)?);
         Ok(())
     }
 
     pub fn replacement(&self) -> Option<ReplacementStep> {
         self.records.replacement
+    }
+
+    /// Makes this new CA the successor of one whose key is lost. `has_expired` is whether a member's
+    /// certificate has, so that no step could succeed with it.
+    pub fn succeed(&mut self, lost: &CertificateSummary, has_expired: bool) {
+        let pair = CertificateAndKey { certificate: lost.to_pem(), key: String::new() };
+        self.next =
+            Some(std::mem::replace(&mut self.current, Signer { pair, summary: lost.clone() }));
+        self.records.unrecorded_until = Some(lost.not_after);
+        self.records.replacement = Some(match self.port {
+            _ if has_expired => ReplacementStep::Members,
+            Port::Client => ReplacementStep::Users,
+            Port::Peer => ReplacementStep::Trust,
+        });
     }
 
     /// Begins the replacement of the CA or its next step, or ends it after the last step.

@@ -146,9 +146,10 @@ impl ClusterDir {
                     return Err(CommandError::failure(reason));
                 }
             } else if renewal == Renewal::IfNeeded
-                && !authority.is_due(&old, owner)
-                && old.has_key(&key)
-                && old.hosts.into_iter().collect::<BTreeSet<_>>() == *hosts
+                && (!authority.can_issue_to(owner)
+                    || (!authority.is_due(&old, owner)
+                        && old.has_key(&key)
+                        && old.hosts.into_iter().collect::<BTreeSet<_>>() == *hosts))
             {
                 return Ok(false);
             }
@@ -212,8 +213,10 @@ impl ClusterDir {
     pub fn unrecorded_warning(&self, port: Port) -> Option<String> {
         let until =
             self.authority(port).unrecorded_until().filter(|until| *until > unix_seconds())?;
+        let source =
+            if self.authority(port).has_key() { "release 0.6.0" } else { "the lost directory" };
         Some(format!(
-            "Warning: if release 0.6.0 has issued an earlier certificate for this name, that can \
+            "Warning: if {source} has issued an earlier certificate for this name, that can \
              be valid until {}. Only `callboard setup replace-ca {}` withdraws it.",
             date(until),
             port.name()

@@ -167,6 +167,7 @@ impl ClusterDir {
         renewal: Renewal,
     ) -> Result<(), CommandError> {
         let path = |file: &str| format!("{}/{file}", member.name);
+        self.check_shared_options(member)?;
         let file = self.member_config(&member.name)?.unwrap_or_else(|| TEMPLATE.clone());
         let described = self.described_options(member);
         let mut options = file.options.clone();
@@ -206,6 +207,26 @@ impl ClusterDir {
         self.write_versions(member);
         self.state.written.insert(member.name.clone(), described);
         Ok(())
+    }
+
+    /// Fails if a member would get another member's name or address from the options for all.
+    fn check_shared_options(&self, member: &MemberAddress) -> Result<(), CommandError> {
+        let (mut shared, members) = (self.description.options(None), self.description.members());
+        let own = self.description.options(Some(&member.name));
+        shared.retain(|name, value| is_set(value) && !own.contains_key(name) && members.len() > 1);
+        let is_identifying = |name: &&String| {
+            let is_of_member =
+                |url: &Url| members.iter().any(|it| it.host == normalized_host(url.host()));
+            shared.contains_key(*name)
+                && (!name.starts_with("listen-") || urls(&shared, name).iter().any(is_of_member))
+        };
+        match address_options(member).keys().find(is_identifying) {
+            Some(name) => Err(CommandError::input(format!(
+                "{name} identifies a member, so it cannot be in [options]"
+            ))
+            .with_hint("move it to [members.NAME.options]")),
+            None => Ok(()),
+        }
     }
 
     /// Sets the options, and writes the files, with which a member starts if it has no data.
@@ -280,7 +301,10 @@ impl ClusterDir {
         let mut contents: String = self.authority(Port::Client).serials().collect();
         for member in members {
             let MemberFiles { config, others, .. } = self.member_files(&member.name)?;
-            contents.extend(others.into_values().chain([config]));
+            // Two copies with the same options have the same checksum, whatever their order.
+            let options = OptionsFile::parse(Path::new(CONFIG), &config)?.options;
+            contents.extend(others.into_values());
+            contents.extend(options.iter().map(|(name, value)| format!("{name} = {value}\n")));
         }
         let (sum, versions) = (&checksum(&contents)[..8], &mut self.state.versions);
         if !versions.last().is_some_and(|last| last.ends_with(sum)) {
@@ -290,6 +314,15 @@ impl ClusterDir {
             self.write_versions(member);
         }
         Ok(())
+    }
+
+    /// Continues from a host's version if another copy has arrived at the same contents.
+    pub fn adopt_version(&mut self, version: &str) {
+        let sum = |version: &str| version.split_once('-').map(|(_, sum)| sum.to_owned());
+        let versions = &mut self.state.versions;
+        if versions.last().is_some_and(|last| last != version && sum(last) == sum(version)) {
+            versions.push(version.to_owned());
+        }
     }
 
     fn write_versions(&mut self, member: &MemberAddress) {
@@ -317,6 +350,7 @@ impl ClusterDir {
             authority.mark_replaced(&member.name);
         }
         let known = self.as_known(member);
+        self.state.attempts.remove(&member.name);
         self.state.members.retain(|_, other| other.peer_urls != known.peer_urls);
         self.state.members.insert(member.name.clone(), known);
         (self.state.phase, self.state.founding) = (Phase::Established, None);

@@ -14,6 +14,7 @@ mod contexts;
 mod description;
 mod edits;
 mod members;
+mod recovery;
 mod staged;
 mod state;
 
@@ -31,7 +32,7 @@ pub(super) use self::{
     authority::{DAY_SECONDS, Owner, ReplacementStep},
     certificates::{Renewal, ValidityArgs, random_word, user_dir},
     contexts::DirectoryArgs,
-    state::{Founding, KnownMember, Phase},
+    state::{Attempt, Fault, Founding, KnownMember, Phase},
 };
 use super::{
     console::{Console, explained},
@@ -79,7 +80,7 @@ impl ClusterDir {
     fn open(path: &Path) -> Result<ClusterDir, CommandError> {
         let files = StagedDir::new(path);
         let hint = "--dir must name the directory that `setup cluster` has written";
-        files.require("client-ca/ca.key").map_err(|error| error.with_hint(hint))?;
+        files.require("client-ca/ca.crt").map_err(|error| error.with_hint(hint))?;
         let lock = files::lock(path)?;
         let [client, peer] = Port::ALL.map(|port| Authority::read(&files, port));
         let mut dir = ClusterDir::load(files, [client?, peer?], lock)?;

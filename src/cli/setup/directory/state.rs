@@ -39,8 +39,9 @@ pub struct State {
     pub versions: Vec<String>,
     /// The members whose hosts may lack the latest revocations.
     pub awaiting_revocations: BTreeSet<String>,
-    /// The members that have stopped serving this machine after an update.
-    pub locked_out_of: BTreeSet<String>,
+    /// How release 0.7.0 records the members that have stopped serving this machine after an update.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    locked_out_of: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.
     pub unfinished_users: BTreeSet<String>,
     /// The replicas that the cluster no longer lists.
@@ -50,6 +51,9 @@ pub struct State {
     pub founding: Option<Founding>,
     /// The members as the cluster has last listed them, or else the founders.
     pub members: BTreeMap<String, KnownMember>,
+    /// The members whose last update has not succeeded.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub attempts: BTreeMap<String, Attempt>,
     /// Each user's revoked passwords, which a restore can bring back.
     pub revoked_passwords: BTreeMap<String, BTreeSet<String>>,
     /// The serial number of each member's `server.crt`, whose names the description has accounted for.
@@ -64,6 +68,31 @@ pub struct State {
 pub struct Founding {
     pub token: String,
     pub root_password_hash: String,
+}
+
+/// Something that is wrong with a member or its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    /// The member is stopped, or has not caught up with a quorum.
+    Unready,
+    /// The member does not serve a new client on this machine.
+    Unserved,
+    NoWrites,
+    NoSpaceAlarm,
+    CorruptAlarm,
+    Backup,
+}
+
+/// An update of a member that has begun. It is recorded first, so that it outlasts an interruption.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Attempt {
+    /// The faults from before the update. Any other may be its result.
+    pub earlier_faults: BTreeSet<Fault>,
+    pub has_new_certificates: bool,
+    /// Whether the member has gone back, and works as before.
+    pub is_undone: bool,
 }
 
 /// A member of the cluster.
@@ -81,7 +110,9 @@ impl State {
         let hint = "restore the file from a backup, or use the release that has written it";
         let invalid =
             |reason: &str| CommandError::input(format!("{path}: {reason}")).with_hint(hint);
-        let state: State = toml::from_str(text).map_err(|error| invalid(error.message()))?;
+        let mut state: State = toml::from_str(text).map_err(|error| invalid(error.message()))?;
+        let locked_out = std::mem::take(&mut state.locked_out_of).into_iter();
+        state.attempts.extend(locked_out.map(|name| (name, Attempt::default())));
         if state.format == FORMAT { Ok(state) } else { Err(invalid("unknown format")) }
     }
 
@@ -101,5 +132,6 @@ mod tests {
         let text = include_str!("../../../../tests/golden/formats/setup-v1/state.toml");
         let parsed: State = toml::from_str(text).unwrap();
         assert_eq!(toml::to_string(&parsed).unwrap(), text);
+        assert_eq!(State::parse(FILE, text).unwrap().attempts["n1"], Attempt::default());
     }
 }

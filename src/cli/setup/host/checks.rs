@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, io, net::TcpListener, path::Path, sync::Arc
 use callboard_client::error::CommandError;
 
 use super::{
-    installed::{INSTALLED_DIR, installed_path},
+    installed::{CONFIG_COPY, INSTALLED_DIR, installed_path},
     service::Service,
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
             files::{self, failed, quoted},
             member_files::{CONFIG, ENVIRONMENT, MemberFiles, Port},
             options::{self, OptionsFile},
-            protocol::{DataIds, StoredData},
+            protocol::{DataIds, HAS_OTHER_DATA, StoredData, TAKE_OVER_HINT},
         },
         unit_environment::assignments,
     },
@@ -193,8 +193,17 @@ pub(super) fn check_data(
         (StoredData::Of(_), None) | (StoredData::Empty, _) => return Ok(()),
         (StoredData::Unreadable, _) => "an unknown cluster".to_owned(),
     };
-    Err(CommandError::failure(format!("{} has the data of {owner}", config.data_dir.display()))
-        .with_hint(format!("to move it aside, run as root on the host: {}", set_aside(config)))
+    let keeping = match other_member {
+        Some(_) => "to keep that member, give this one another host in cluster.toml",
+        None if installed_path(CONFIG_COPY).exists() => TAKE_OVER_HINT,
+        None => "to keep that data, add members to its cluster, as cluster-by-hand.md describes",
+    };
+    Err(CommandError::failure(format!("{} {HAS_OTHER_DATA} {owner}", config.data_dir.display()))
+        .with_hint(keeping)
+        .with_hint(format!(
+            "otherwise, to move it aside, run as root on the host: {}",
+            set_aside(config)
+        ))
         .with_hint("if you have restored it for this member, move it back after this command"))
 }
 

@@ -15,6 +15,7 @@ use super::{
         CONFIG_COPY, ConfigChange, INSTALLED_DIR, RECORD, Record, check_revocations,
         installed_path, read_installed,
     },
+    paths, probe,
     service::{self, Service, systemctl},
 };
 use crate::{
@@ -25,8 +26,8 @@ use crate::{
             CLUSTER_ID, ENVIRONMENT, FOUNDED, MemberFiles, ROOT_HASH, checksum, is_generated,
             is_plain_name, is_tls_file,
         },
-        options::{self, OptionsFile, relative_files},
-        protocol::{Action, Plan, ServiceState, StoredData},
+        options::{self, Options, OptionsFile, relative_files},
+        protocol::{Action, Plan, Previous, ServiceState, StoredData, release_reason},
     },
     config::{self, Config, PACKAGED_FILE},
     tls::summary::{CertificateSummary, parse_revocations},
@@ -72,7 +73,6 @@ impl<'a> Installation<'a> {
         let current = files::read_if_exists(path)?;
         let config_change =
             ConfigChange::merge(&config_copy, current.as_deref(), installed.as_deref(), overwrite)?;
-        let changed_files = record.changed_files(files, overwrite)?;
         let new = checks::rehearse(&service, &config_change.text, files)?;
         let (config, mut overridden) = (new.config, new.overridden);
 
@@ -81,6 +81,7 @@ impl<'a> Installation<'a> {
         let is_same_cluster = read_installed(CLUSTER_ID)?
             .is_some_and(|id| id.trim() == files.cluster_id())
             || matches!(data, StoredData::Of(ids) if format!("{:x}", ids.cluster) == files.cluster_id());
+        let changed_files = record.changed_files(files, is_same_cluster, overwrite)?;
         let name_in = |text: &str| Some(config::load_text(path, text).ok()?.config.name);
         let installed_name = installed.as_deref().and_then(name_in).filter(|_| is_same_cluster);
         let is_installed = installed_name.is_some() && installed_name == name_in(&config_copy);
@@ -89,12 +90,11 @@ impl<'a> Installation<'a> {
         let is_packaged = |name: &str| ["ETCD_CORS", "ETCD_DATA_DIR"].contains(&name);
         overridden.retain(|name| !is_packaged(name) || local_variables.contains(name));
         local_variables.retain(|name| !overridden.contains(name));
-        if is_installed {
-            if let Ok(old) = checks::load(&service, path) {
-                checks::check_data_location(&old.config, &config)?;
-                overridden.retain(|name| !old.overridden.contains(name));
-            }
-        } else {
+        let old = checks::load(&service, path).ok().filter(|_| is_installed);
+        if let Some(old) = &old {
+            checks::check_data_location(&old.config, &config)?;
+            overridden.retain(|name| !old.overridden.contains(name));
+        } else if !is_installed {
             checks::check_data(&config, data, files.cluster_id(), installed_name.as_deref())?;
             if !overridden.is_empty() {
                 let names = overridden.join(", ");
@@ -114,9 +114,6 @@ impl<'a> Installation<'a> {
         }
         if is_same_cluster {
             check_revocations(files)?;
-            if !overwrite {
-                record.check_version(files)?;
-            }
         }
         checks::check_unit(&service, files)?;
         checks::check_addresses(&config, service.state() != ServiceState::Stopped)?;
@@ -131,7 +128,27 @@ impl<'a> Installation<'a> {
                     .map(|_| name),
             );
         }
+        let options = OptionsFile::parse(path, &config_change.text)?.options;
+        // A member starts without its backup, so an outage of that must not prevent a restart.
+        let is_new_backup = old.as_ref().is_none_or(|old| old.config.backup_to != config.backup_to);
+        let mut previous = Previous {
+            config: current.unwrap_or_default(),
+            version: record.version.clone(),
+            ..Previous::default()
+        };
+        for name in changed_files.iter().map(String::as_str).chain(removed_files.iter().copied()) {
+            previous.files.insert(name.to_owned(), read_installed(name)?);
+        }
+        let is_unknown =
+            |it: &String| is_same_cluster && !overwrite && !files.versions.contains(it);
         let plan = Plan {
+            unusable_paths: paths::find_unusable(&service, &config, &options, is_new_backup)?,
+            unknown_version: record.version.clone().filter(is_unknown),
+            previous: is_installed.then_some(previous),
+            restart_for: old
+                .and_then(|old| other_release(&service, &old.config))
+                .into_iter()
+                .collect(),
             service: service.state(),
             data,
             set_aside: checks::set_aside(&config),
@@ -154,11 +171,11 @@ impl<'a> Installation<'a> {
             service,
             _lock: lock,
         }
-        .with_differences()
+        .with_differences(&options)
     }
 
     /// Adds the differences and their consequences to the plan.
-    fn with_differences(mut self) -> Result<Self, CommandError> {
+    fn with_differences(mut self, options: &Options) -> Result<Self, CommandError> {
         let Installation {
             plan,
             config_change,
@@ -189,13 +206,11 @@ impl<'a> Installation<'a> {
         }
         plan.changed_tls_files =
             changed_files.iter().filter(|it| is_tls_file(it)).cloned().collect();
-        let options = OptionsFile::parse(Path::new(PACKAGED_FILE), &config_change.text)?.options;
-        let is_used = |name| {
-            options::paths(&options).any(|(_, path)| Path::new(path) == installed_path(name))
-        };
+        let is_used =
+            |name| options::paths(options).any(|(_, path)| Path::new(path) == installed_path(name));
         plan.unused_tls_files =
             files.others.keys().filter(|it| is_tls_file(it) && !is_used(it)).cloned().collect();
-        plan.restart_for.clone_from(&config_change.restart_for);
+        plan.restart_for.extend(config_change.restart_for.iter().cloned());
         if plan.service.is_running() {
             let names =
                 changed_files.iter().map(String::as_str).chain(removed_files.iter().copied());
@@ -209,6 +224,7 @@ impl<'a> Installation<'a> {
 
     /// Installs the files. Does not wait for a member that it starts.
     pub fn run(&self, action: Action) -> Result<(), CommandError> {
+        self.plan.check(action)?;
         self.write_files(action)?;
         if action == Action::Start || (action == Action::Reload && self.plan.service.is_running()) {
             systemctl(&["enable"])?;
@@ -229,7 +245,7 @@ impl<'a> Installation<'a> {
 
     /// Writes the files that have changed, and corrects the modes of the others.
     fn write_files(&self, action: Action) -> Result<(), CommandError> {
-        let (is_complete, group) = (action != Action::Certificates, self.service.group_id()?);
+        let (is_complete, group) = (action != Action::Certificates, self.service.account()?.group);
         let set_access = |path: &Path, mode| {
             chown(path, Some(0), Some(group)).map_err(failed(path))?;
             fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed(path))
@@ -250,10 +266,6 @@ impl<'a> Installation<'a> {
             files::write_all(&[public_file(&installed_path(RECORD), &record_text(&record))])?;
         }
         let mut new_files = Vec::new();
-        for name in [CLUSTER_ID, ROOT_HASH] {
-            let text = read_installed(name)?.filter(|text| self.record.is_unchanged(name, text));
-            record.checksums.extend(text.map(|text| (name.to_owned(), checksum(&text))));
-        }
         for (name, text) in
             self.files.others.iter().filter(|(it, _)| is_complete || is_tls_file(it))
         {
@@ -277,13 +289,21 @@ impl<'a> Installation<'a> {
             new_files.extend(is_new.then(|| public_file(Path::new(PACKAGED_FILE), text)));
             new_files.push(public_file(&installed_path(CONFIG_COPY), &self.config_copy));
         }
-        record.version = self.files.versions.last().cloned();
+        // A copy that has changed nothing does not displace the latest one.
+        record.version = self.plan.unknown_version.as_ref().or(self.files.versions.last()).cloned();
         let record = record_text(&record);
         new_files.push(public_file(&installed_path(RECORD), &record));
         files::write_all(&new_files)?;
         let mut removed = self.removed_files.iter().filter(|_| is_complete);
         removed.try_for_each(|name| files::remove(&installed_path(name)))
     }
+}
+
+/// Returns the reason for a restart if the member runs another release than its next start would.
+fn other_release(service: &Service, config: &Config) -> Option<String> {
+    let running =
+        (service.state() == ServiceState::Active).then(|| probe::running_release(config))??;
+    service.installed_release().filter(|it| *it != running).map(|it| release_reason(&it))
 }
 
 fn public_file<'a>(path: &Path, text: &'a str) -> NewFile<'a> {

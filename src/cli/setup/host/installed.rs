@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -13,25 +12,31 @@ use crate::{
     cli::setup::{
         console::explained,
         files,
-        member_files::{FOUNDED, MemberFiles, Port, checksum},
+        member_files::{
+            CLUSTER_ID, FOUNDED, MemberFiles, Port, ROOT_HASH, TlsFiles, checksum, is_generated,
+        },
         options::{
             self, Options, OptionsFile, differences, is_for_bootstrap, needs_restart, shown,
         },
+        protocol::LACKS_REVOCATIONS,
     },
     config::{self, PACKAGED_FILE},
-    tls::summary::parse_revocations,
+    tls::{
+        SETUP_MEMBER_PREFIX,
+        summary::{CertificateSummary, parse_revocations},
+    },
 };
 
 /// The directory for all files but the configuration. The service's group may read them.
-pub(super) const INSTALLED_DIR: &str = "/etc/callboard/setup";
+pub const INSTALLED_DIR: &str = "/etc/callboard/setup";
 /// A copy of the configuration as it came from the directory, which shows what has been edited.
-pub(super) const CONFIG_COPY: &str = "callboard.toml.installed";
-pub(super) const RECORD: &str = "installed.toml";
+pub const CONFIG_COPY: &str = "callboard.toml.installed";
+pub const RECORD: &str = "installed.toml";
 
 const OVERWRITE_HINT: &str =
     "make the same change in the cluster's directory, or pass --overwrite to discard it";
 
-pub(super) fn installed_path(name: &str) -> PathBuf {
+pub fn installed_path(name: &str) -> PathBuf {
     Path::new(INSTALLED_DIR).join(name)
 }
 
@@ -42,7 +47,7 @@ pub(super) fn read_installed(name: &str) -> Result<Option<String>, CommandError>
 /// The contents of [`RECORD`]. Release 0.6.0 has written none.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(super) struct Record {
+pub struct Record {
     /// The version of the directory that the files are from.
     pub version: Option<String>,
     /// The run of the service that has not applied `restart_for`.
@@ -54,50 +59,42 @@ pub(super) struct Record {
 
 impl Record {
     pub fn read() -> Result<Record, CommandError> {
-        toml::from_str(&read_installed(RECORD)?.unwrap_or_default()).map_err(|_| {
+        Record::parse(&read_installed(RECORD)?.unwrap_or_default())
+    }
+
+    pub fn parse(text: &str) -> Result<Record, CommandError> {
+        toml::from_str(text).map_err(|_| {
             CommandError::failure(format!("{INSTALLED_DIR}/{RECORD} is malformed; delete it"))
         })
     }
 
-    /// Fails if the files are from a copy of the directory that has missed a change.
-    pub fn check_version(&self, files: &MemberFiles) -> Result<(), CommandError> {
-        if self.version.as_ref().is_none_or(|version| files.versions.contains(version)) {
-            return Ok(());
-        }
-        Err(CommandError::failure(
-            "these files are outdated: the host has been updated from a later copy",
-        )
-        .with_hint(
-            "use the latest copy of the cluster's directory; if that is lost, pass --overwrite",
-        ))
-    }
-
     /// Returns whether an installed file with this text is as `setup` has written it.
     pub fn is_unchanged(&self, name: &str, text: &str) -> bool {
-        if !self.checksums.is_empty() {
-            return self.checksums.get(name) == Some(&checksum(text));
-        }
-        // Release 0.6.0 writes the copy last.
-        let [file, copy] = [name, CONFIG_COPY].map(|name| installed_path(name).metadata().ok());
-        file.zip(copy).is_some_and(|(file, copy)| {
-            (file.ctime(), file.ctime_nsec()) <= (copy.mtime(), copy.mtime_nsec())
-        })
+        let is_never_edited = [CLUSTER_ID, ROOT_HASH].contains(&name);
+        self.checksums.get(name).map_or(is_never_edited, |sum| *sum == checksum(text))
     }
 
     /// Returns the files that differ from the installed ones. Fails if one was changed on the host.
     pub fn changed_files(
         &self,
         files: &MemberFiles,
+        is_same_cluster: bool,
         overwrite: bool,
     ) -> Result<Vec<String>, CommandError> {
+        let is_unrecorded = self.checksums.is_empty() && installed_path(CONFIG_COPY).exists();
+        let read = |name: &str| read_installed(name).ok().flatten();
+        let is_from_setup = |name: &str, text: &str| {
+            self.is_unchanged(name, text)
+                || (is_unrecorded
+                    && is_generated(name)
+                    && (!is_same_cluster || is_superseded(name, read, files)))
+        };
         let (mut changed, mut edited) = (Vec::new(), Vec::new());
         for (name, text) in files.others.iter().filter(|(name, _)| *name != FOUNDED) {
             let current = read_installed(name)?;
             if current.as_ref() != Some(text) {
                 changed.push(name.clone());
-                edited.extend(
-                    current.filter(|it| !self.is_unchanged(name, it)).map(|_| name.as_str()),
-                );
+                edited.extend(current.filter(|it| !is_from_setup(name, it)).map(|_| name.as_str()));
             }
         }
         if overwrite || edited.is_empty() {
@@ -111,6 +108,36 @@ impl Record {
     }
 }
 
+/// Returns whether an installed TLS file without a checksum is an earlier one from the same directory,
+/// so that replacing it undoes nothing that was done on the host. `read` returns the installed files.
+fn is_superseded(name: &str, read: impl Fn(&str) -> Option<String>, files: &MemberFiles) -> bool {
+    let Some(port) = Port::ALL.into_iter().find(|port| port.file_names().contains(&name)) else {
+        return false;
+    };
+    let TlsFiles { ca, key, certificate, crl } = port.files();
+    let parse = |text: Option<String>| CertificateSummary::parse_all(&text?);
+    let versions = |name| parse(read(name)).zip(parse(files.others.get(name).cloned()));
+    let Some(((old_cas, new_cas), (old, new))) = versions(ca).zip(versions(certificate)) else {
+        return false;
+    };
+    let revoked = files.others.get(crl).and_then(|it| parse_revocations(it)).unwrap_or_default();
+    let is_known =
+        |ca: &CertificateSummary| new_cas.contains(ca) || revoked.contains_key(&ca.serial);
+    if name == ca {
+        // A CA that the host lacks is a successor, unless it is older and was retired there.
+        let is_successor =
+            |ca: &CertificateSummary| old_cas.iter().all(|old| old.not_before <= ca.not_before);
+        return old_cas.iter().all(is_known)
+            && new_cas.iter().all(|ca| old_cas.contains(ca) || is_successor(ca));
+    }
+    let (old, new) = (&old[0], &new[0]);
+    name != crl
+        && old_cas.iter().any(|ca| is_known(ca) && old.is_signed_by(ca))
+        && read(key).is_some_and(|key| old.has_key(&key))
+        && (old.common_name.starts_with(SETUP_MEMBER_PREFIX)
+            || old.hosts.iter().all(|host| new.hosts.contains(host)))
+}
+
 /// Fails if the files would bring back a certificate or a CA that has been revoked.
 pub(super) fn check_revocations(files: &MemberFiles) -> Result<(), CommandError> {
     for name in Port::ALL.map(|port| port.files().crl) {
@@ -119,11 +146,11 @@ pub(super) fn check_revocations(files: &MemberFiles) -> Result<(), CommandError>
             texts.map(|text| parse_revocations(&text.unwrap_or_default()).unwrap_or_default());
         if installed.keys().any(|serial| !new.contains_key(serial)) {
             let message =
-                format!("these files are outdated: the host's {name} revokes more certificates");
-            return Err(CommandError::failure(message).with_hint(format!(
-                "use the latest copy of the cluster's directory; if that is lost, delete \
-                 {INSTALLED_DIR}/{name}, and repeat the revocations"
-            )));
+                format!("these files are outdated: the host's {name} {LACKS_REVOCATIONS}");
+            return Err(CommandError::failure(message).with_hint(
+                "use the latest copy of the cluster's directory; if that is lost, `callboard setup \
+                 apply` adds the hosts' revocations to an older copy",
+            ));
         }
     }
     Ok(())
@@ -235,6 +262,41 @@ mod tests {
             };
             assert_eq!(text(false).as_deref(), expected, "{current:?} {installed:?}");
             assert_eq!(text(true).as_deref(), Some(new));
+        }
+    }
+
+    #[test]
+    fn files_without_checksums_are_judged_by_their_contents() {
+        use crate::tls::ca;
+        let since = |now| ca::Validity { now, days: 100 };
+        let [retired, own, other] = [1, 2, 3].map(|day| ca::create(since(day * 86_400)).unwrap());
+        let host = |trusted: &[&ca::CertificateAndKey], name: &str, hosts: &[&str]| {
+            let hosts: Vec<_> = hosts.iter().map(|it| (*it).to_owned()).collect();
+            let pair = ca::issue_member(trusted[0], name, &hosts, since(0)).unwrap();
+            let cas = trusted.iter().map(|it| it.certificate.as_str()).collect::<String>();
+            let files =
+                Port::Client.file_names().into_iter().zip([cas, pair.key, pair.certificate]);
+            files.map(|(name, text)| (name.to_owned(), text)).collect::<BTreeMap<_, _>>()
+        };
+        let standard = |trusted| host(trusted, "member n1", &["a"]);
+        for (case, installed, new, expected) in [
+            ("renewed", standard(&[&own]), standard(&[&own]), [true, true]),
+            ("CA being replaced", standard(&[&own]), standard(&[&own, &other]), [true, true]),
+            ("CA replaced here", standard(&[&other]), standard(&[&own]), [false, false]),
+            ("CA added here", standard(&[&own, &other]), standard(&[&own]), [false, true]),
+            ("CA retired here", standard(&[&own]), standard(&[&own, &retired]), [false, true]),
+            ("issued by hand", host(&[&own], "n1", &["a"]), standard(&[&own]), [true, true]),
+            (
+                "name added here",
+                host(&[&own], "n1", &["a", "lb"]),
+                standard(&[&own]),
+                [true, false],
+            ),
+        ] {
+            let files = MemberFiles { config: String::new(), others: new, versions: Vec::new() };
+            let judge = |name| is_superseded(name, |it| installed.get(it).cloned(), &files);
+            assert_eq!(["client-ca.crt", "server.crt"].map(judge), expected, "{case}");
+            assert_eq!(judge("server.key"), expected[1], "{case}");
         }
     }
 

@@ -8,13 +8,16 @@ pub(super) mod agent;
 mod checks;
 mod installation;
 mod installed;
+mod paths;
+mod probe;
 mod service;
 
 use std::path::PathBuf;
 
 use callboard_client::error::CommandError;
 
-use self::{installation::Installation, installed::INSTALLED_DIR, service::Progress};
+pub(super) use self::installed::{CONFIG_COPY, INSTALLED_DIR, RECORD, Record, installed_path};
+use self::{installation::Installation, service::Progress};
 use super::{
     console::{Console, listed},
     files,
@@ -47,7 +50,9 @@ pub(super) fn run(args: &HostArgs, console: &mut Console<'_>) -> Result<(), Comm
     let has_changes = !plan.changes.is_empty();
     let keeps_running = plan.is_installed
         && (plan.service == ServiceState::Active || (plan.service.is_running() && !has_changes));
-    installation.run(if keeps_running { Action::Reload } else { Action::Start })?;
+    let action = if keeps_running { Action::Reload } else { Action::Start };
+    plan.check(action).map_err(|error| error.with_hint("nothing was changed"))?;
+    installation.run(action)?;
 
     let has_edits = !config_change.kept.is_empty();
     if config_change.is_new {

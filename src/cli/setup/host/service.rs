@@ -11,6 +11,7 @@ use std::{
 };
 
 use callboard_client::error::CommandError;
+use callboard_common::platform::Account;
 
 use crate::{
     cli::{
@@ -40,7 +41,9 @@ impl Service {
     /// Fails unless systemd is running and has the unit.
     pub fn inspect() -> Result<Service, CommandError> {
         let properties = "--property=LoadState,ActiveState,SubState,Job,InvocationID,User,Group,\
-                          WorkingDirectory,Environment,EnvironmentFiles";
+                          SupplementaryGroups,WorkingDirectory,Environment,EnvironmentFiles,\
+                          ExecStart,ProtectSystem,ReadWritePaths,StateDirectory,LogsDirectory,\
+                          RuntimeDirectory,CacheDirectory";
         let shown = systemctl(&["show", properties])?;
         let lines = shown.lines().filter_map(|line| line.split_once('='));
         let service = Service(lines.map(|(name, value)| (name.into(), value.into())).collect());
@@ -102,20 +105,58 @@ impl Service {
         Path::new("/").join(self.value("WorkingDirectory").trim_start_matches('!'))
     }
 
-    /// Returns the ID of the group under which the member runs.
-    pub fn group_id(&self) -> Result<u32, CommandError> {
-        let id = match (self.value("Group"), self.value("User")) {
-            ("", "") => return Ok(0),
-            ("", user) => output_of("id", &["--group", user])?,
-            (group, _) => {
-                let entry = output_of("getent", &["group", group]).map_err(|error| {
-                    error.with_hint(format!("the service needs the user and the group {group}"))
-                })?;
-                entry.split(':').nth(2).unwrap_or_default().to_owned()
-            }
+    /// Returns the IDs under which the member runs.
+    pub fn account(&self) -> Result<Account, CommandError> {
+        let user = Some(self.value("User")).filter(|user| !user.is_empty());
+        let ids = |flag| {
+            let text = user.map_or(Ok("0".to_owned()), |user| output_of("id", &[flag, user]))?;
+            text.split_whitespace().map(parse_id).collect::<Result<Vec<_>, _>>()
         };
-        let invalid = |_| CommandError::failure(format!("the group of {UNIT} has no ID"));
-        id.trim().parse().map_err(invalid)
+        let named = self.words("Group").chain(self.words("SupplementaryGroups"));
+        let mut groups = named.map(group_id).collect::<Result<Vec<_>, _>>()?;
+        let own = ids("--groups")?;
+        // The first group is the primary one.
+        let at = if self.value("Group").is_empty() { 0 } else { groups.len() };
+        groups.splice(at..at, own);
+        let first = |ids: &[u32]| ids.first().copied().unwrap_or_default();
+        Ok(Account { user: first(&ids("--user")?), group: first(&groups), groups })
+    }
+
+    fn words(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.values(name).flat_map(str::split_whitespace)
+    }
+
+    /// Returns the directories that systemd creates for the service.
+    pub fn managed_directories(&self) -> Vec<PathBuf> {
+        let kinds = [
+            ("StateDirectory", "/var/lib"),
+            ("LogsDirectory", "/var/log"),
+            ("RuntimeDirectory", "/run"),
+            ("CacheDirectory", "/var/cache"),
+        ];
+        let dirs = |(name, base)| self.words(name).map(move |dir| Path::new(base).join(dir));
+        kinds.into_iter().flat_map(dirs).collect()
+    }
+
+    /// Returns whether the unit's sandbox keeps the member from writing a path.
+    pub fn is_read_only(&self, path: &Path) -> bool {
+        let protected: &[&str] = match self.value("ProtectSystem") {
+            "yes" => &["/usr", "/boot"],
+            "full" | "strict" => &["/usr", "/boot", "/etc"],
+            _ => &[],
+        };
+        let mut writable = self.words("ReadWritePaths").map(|it| it.trim_start_matches(['-', '+']));
+        protected.iter().any(|dir| path.starts_with(dir))
+            && !writable.any(|it| path.starts_with(it))
+    }
+
+    /// Returns the release that the next start would run. `None` if the unit starts another program.
+    pub fn installed_release(&self) -> Option<String> {
+        let mut words = self.words("ExecStart");
+        let binary = words.find_map(|it| it.strip_prefix("path="))?;
+        let version =
+            binary.ends_with("/callboard").then(|| output_of(binary, &["version"]))?.ok()?;
+        version.lines().find_map(|line| Some(line.strip_prefix("Callboard Version: ")?.to_owned()))
     }
 
     /// Returns the flags and variables of the member's next start, with `extra` after the flags.
@@ -130,6 +171,17 @@ impl Service {
         }
         unit_environment::inputs(variables, extra)
     }
+}
+
+fn group_id(name: &str) -> Result<u32, CommandError> {
+    let entry = output_of("getent", &["group", name]).map_err(|error| {
+        error.with_hint(format!("the service needs the user and the group {name}"))
+    })?;
+    parse_id(entry.split(':').nth(2).unwrap_or_default())
+}
+
+fn parse_id(text: &str) -> Result<u32, CommandError> {
+    text.parse().map_err(|_| CommandError::failure(format!("a user or group of {UNIT} has no ID")))
 }
 
 /// Waits until a member that is being started serves clients, or waits for its peers at `peer_url`.

@@ -1,13 +1,60 @@
-//! Decides what happens on one host, without I/O.
+//! Decides what a host may get, without I/O.
+
+use std::time::Duration;
 
 use callboard_client::error::CommandError;
 use callboard_common::replica::is_replica;
 
 use crate::cli::setup::{
     console::listed,
+    member_files::is_generated,
     names::MemberAddress,
+    options::is_for_bootstrap,
     protocol::{Action, DataIds, Plan, ServiceState, StoredData},
 };
+
+/// What a command may do on the hosts, and what it needs from them.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub struct Policy {
+    pub is_dry_run: bool,
+    pub is_certificates_only: bool,
+    /// Whether a host gets more than its TLS files only if it cannot use them otherwise.
+    pub prefers_certificates_only: bool,
+    pub overwrite: bool,
+    pub allow_downtime: bool,
+    pub wait: Duration,
+    /// The TLS files that every member must use for the command to have its effect.
+    pub required_files: Vec<&'static str>,
+    /// The members to update. Empty selects all.
+    pub only: Vec<String>,
+}
+
+impl Policy {
+    pub fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|it| it == name)
+    }
+
+    /// Restricts an action to what the flags allow.
+    pub(super) fn restrict(&self, action: Action, plan: &Plan) -> Result<Action, CommandError> {
+        let lacks_lists = plan.restart_for.iter().any(|name| name.ends_with("-crl-file"));
+        let wants_certificates =
+            self.is_certificates_only || (self.prefers_certificates_only && !lacks_lists);
+        if wants_certificates && certificates_fit(plan) {
+            return Ok(Action::Certificates);
+        }
+        if self.is_certificates_only {
+            let message = "the host needs `callboard setup apply` without --certificates-only";
+            return Err(CommandError::failure(message));
+        }
+        if !plan.overridden.is_empty() && !self.overwrite {
+            let message = format!("the service has other values for {}", listed(&plan.overridden));
+            return Err(CommandError::failure(message)
+                .with_hint("remove them from /etc/default/callboard, or pass --overwrite"));
+        }
+        Ok(action)
+    }
+}
 
 /// A member's status in the cluster, as far as a quorum confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +115,8 @@ fn check_data(
             )))
         }
         _ => Err(CommandError::failure("the host has the data of a former member")
-            .with_hint(format!("to move it aside, run as root on the host: {}", plan.set_aside))),
+            .with_hint("if the running cluster is not the one to keep, follow recovery.md on this host")
+            .with_hint(format!("otherwise, to move it aside, run as root on the host: {}", plan.set_aside))),
     }
 }
 
@@ -78,10 +126,28 @@ pub(super) fn certificates_fit(plan: &Plan) -> bool {
     plan.is_installed && !addresses.iter().any(|option| plan.restart_for.contains(*option))
 }
 
-/// Fails unless a quorum of the `voters` remains without one of them, and without the `unready` others.
-pub(super) fn check_quorum(voters: usize, unready: &[String]) -> Result<(), CommandError> {
-    if 2 * (voters - 1 - unready.len()) > voters {
+/// Returns whether a plan changes an option or a file of the user, which a running member would notice.
+pub(super) fn changes_options(plan: &Plan) -> bool {
+    !plan.is_installed
+        || plan.changed_names().any(|name| !is_for_bootstrap(name) && !is_generated(name))
+}
+
+/// Fails unless a quorum of the `voters` remains without one of them. Of the others, some are `unready`,
+/// and the hosts of the `unreachable` ones have not responded, for the given reasons.
+pub(super) fn check_quorum(
+    voters: usize,
+    unready: &[String],
+    unreachable: &[(String, String)],
+) -> Result<(), CommandError> {
+    if 2 * (voters - 1 - unready.len() - unreachable.len()) > voters {
         return Ok(());
+    }
+    if !unreachable.is_empty() {
+        let names = listed(unreachable.iter().map(|(name, _)| name));
+        let error = CommandError::failure(format!(
+            "not restarted, because the state of {names} is unknown"
+        ));
+        return Err(unreachable.iter().fold(error, |error, (_, reason)| error.with_hint(reason)));
     }
     Err(CommandError::failure("a restart would lose the quorum").with_hint(match unready {
         [] => "with fewer than three voters, every restart does; pass --allow-downtime".to_owned(),
@@ -137,7 +203,16 @@ mod tests {
             (5, 1, true),
             (5, 2, false),
         ] {
-            assert_eq!(check_quorum(voters, &vec![String::new(); unready]).is_ok(), is_safe);
+            assert_eq!(check_quorum(voters, &vec![String::new(); unready], &[]).is_ok(), is_safe);
+            let unreachable = vec![("n2".to_owned(), "Connection refused".to_owned()); unready];
+            let error = check_quorum(voters, &[], &unreachable).err().and_then(|it| it.explanation);
+            assert_eq!(error.is_none(), is_safe);
+            if let Some(text) = error.filter(|_| unready > 0) {
+                assert!(
+                    text.contains("Connection refused") && !text.contains("downtime"),
+                    "{text}"
+                );
+            }
         }
     }
 }

@@ -4,16 +4,21 @@ use std::{
     fs, io,
     os::fd::{AsRawFd as _, BorrowedFd},
     path::{Path, PathBuf},
+    thread,
 };
 
 use rustix::{
     fs::{
-        Advice, AtFlags, FallocateFlags, FileType, Mode, OFlags, Uid, chownat, fadvise, fallocate,
-        fstat, open,
+        Advice, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fadvise,
+        fallocate, fstat, open,
     },
     io::Errno,
-    thread::{CapabilitySet, capabilities},
+    thread::{
+        CapabilitySet, capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+    },
 };
+
+use crate::platform::Account;
 
 /// Allocates the first `len` bytes of a file, and extends it if necessary. Fails with `OPNOTSUPP` or
 /// `NOSYS` where that is not supported.
@@ -55,6 +60,22 @@ pub fn open_file_count() -> Option<usize> {
 /// Returns the mounts in the format of `/etc/fstab`.
 pub fn mount_table() -> io::Result<Vec<u8>> {
     fs::read("/proc/self/mounts")
+}
+
+/// Runs `check` on a thread that has only the permissions of `account`. The process must be root.
+pub fn as_user(account: &Account, check: &(dyn Fn() -> io::Result<()> + Sync)) -> io::Result<()> {
+    let run = || {
+        if account.user != 0 {
+            let (user, group) = (Uid::from_raw(account.user), Gid::from_raw(account.group));
+            set_thread_groups(
+                &account.groups.iter().map(|it| Gid::from_raw(*it)).collect::<Vec<_>>(),
+            )?;
+            set_thread_res_gid(group, group, group)?;
+            set_thread_res_uid(user, user, user)?;
+        }
+        check()
+    };
+    thread::scope(|scope| scope.spawn(run).join().expect("a check does not panic"))
 }
 
 /// Returns whether this process can change the owner of a file, and still open it afterward.

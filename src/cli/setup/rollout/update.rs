@@ -1,0 +1,283 @@
+//! Carries out the steps of the [`Procedure`] on one host.
+
+use std::{thread, time::Duration};
+
+use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
+
+use super::{
+    decision::{Standing, check_quorum},
+    hosts::HostError,
+    previous::files_for_going_back,
+    probe,
+    procedure::{Change, Event, Faults, Procedure, Situation, Step},
+    visit::{Host, SHORT_WAIT, Visit},
+};
+use crate::cli::setup::{
+    console::{Console, explained, listed},
+    directory::{ClusterDir, Fault},
+    member_files::{ENVIRONMENT, MemberFiles, Port},
+    protocol::{Action, DataIds, Plan, Request, ServiceState},
+    running_cluster::{RunningCluster, is_replica},
+};
+
+/// How long a member gets to apply a reload, which it does not confirm.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// How long a member gets to try a new backup destination, including its retries.
+const BACKUP_SETTLE_TIME: Duration = Duration::from_secs(5);
+/// How long a member may take to show that it was ready before its update.
+const OBSERVATION_WAIT: Duration = Duration::from_secs(3);
+
+/// The update of one host.
+pub(super) struct Update<'a, 'v, 'c> {
+    pub visit: &'a mut Visit<'v>,
+    pub host: &'a Host,
+    pub dir: &'a mut ClusterDir,
+    pub cluster: Option<&'a RunningCluster>,
+    pub console: &'a mut Console<'c>,
+}
+
+impl Update<'_, '_, '_> {
+    /// Runs the procedure, for the package if the host needs that, and otherwise for its files.
+    pub fn run(&mut self) -> Result<(), CommandError> {
+        let Host { member, plan, standing, files, upload, objection, .. } = self.host;
+        let (previous, halt) = (files_for_going_back(files, plan), self.visit.halt.clone());
+        let situation = Situation {
+            member,
+            standing: *standing,
+            plan,
+            policy: self.visit.policy,
+            needs_package: upload.is_some(),
+            objection: objection.as_deref(),
+            can_go_back: previous.is_some(),
+            halt: halt.as_ref(),
+        };
+        let attempt = self.dir.state.attempts.get(&member.name).cloned();
+        let (mut procedure, mut step) = Procedure::begin(situation, attempt);
+        let (mut action, mut has_gone_back) = (Action::Certificates, false);
+        loop {
+            if procedure.attempt.as_ref() != self.dir.state.attempts.get(&member.name) {
+                self.dir.state.attempts.remove(&member.name);
+                self.dir
+                    .state
+                    .attempts
+                    .extend(procedure.attempt.clone().map(|it| (member.name.clone(), it)));
+                if !self.visit.policy.is_dry_run {
+                    self.dir.save(self.console)?;
+                }
+            }
+            let event = match step {
+                Step::AskOtherVoters => self.ask_other_voters().map(|()| Event::Done),
+                Step::Observe => self.observe().map(Event::Found),
+                Step::Change(Change::Package) => {
+                    action = Action::Start;
+                    self.install_package().map(|()| Event::Done)
+                }
+                Step::Change(Change::Files(chosen)) => {
+                    action = chosen;
+                    self.install_files(action).map(|()| Event::Done)
+                }
+                Step::AwaitReady => self.await_ready(self.wait_after(action)).map(Event::Found),
+                Step::Verify => self.verify(action, has_gone_back).map(Event::Found),
+                Step::GoBack => {
+                    has_gone_back = true;
+                    self.go_back(previous.clone().expect("it can go back"), action)
+                        .map(|()| Event::Done)
+                }
+                Step::Finish { result, halt } => {
+                    halt.into_iter().for_each(|halt| self.visit.stop(halt));
+                    return result;
+                }
+            };
+            step = procedure.handle(event.unwrap_or_else(Event::Failed));
+        }
+    }
+
+    /// Fails unless the cluster keeps its quorum without this member.
+    fn ask_other_voters(&mut self) -> Result<(), HostError> {
+        let (Some(cluster), Standing::Listed { ids, .. }) = (self.cluster, self.host.standing)
+        else {
+            unreachable!("only a member of a quorum is checked");
+        };
+        let (dir, Visit { hosts, policy, ready, .. }) = (&*self.dir, &mut *self.visit);
+        let described = |entry: &Member| {
+            dir.description.members().into_iter().find(|it| cluster.entry(dir, it) == Some(entry))
+        };
+        let was_ready =
+            |entry: &Member| described(entry).is_some_and(|it| ready.contains(&it.name));
+        // A learner that has become ready during this command has been promoted.
+        let voters = cluster
+            .members
+            .iter()
+            .filter(|it| !is_replica(it) && (!it.is_learner || was_ready(it)));
+        let (own, others): (Vec<_>, Vec<_>) = voters.partition(|it| it.id == ids.member);
+        if own.is_empty() {
+            return Ok(());
+        }
+        let (mut unready, mut unreachable) = (Vec::new(), Vec::new());
+        for entry in others.iter().filter(|entry| !(policy.is_dry_run && was_ready(entry))) {
+            let request = Request::AwaitReady { seconds: SHORT_WAIT.as_secs() };
+            let ask = |it| hosts.send::<DataIds>(&dir.description.ssh_destination(&it), &request);
+            match described(entry).map(ask) {
+                Some(Ok(found)) if found == (DataIds { member: entry.id, ..ids }) => {}
+                Some(Err(HostError::Unreachable(error))) => {
+                    unreachable.push((entry.name.clone(), explained(error)))
+                }
+                _ => unready.push(entry.name.clone()),
+            }
+        }
+        check_quorum(others.len() + 1, &unready, &unreachable).map_err(HostError::Rejected)
+    }
+
+    fn observe(&mut self) -> Result<Faults, HostError> {
+        let is_active = self.host.plan.service == ServiceState::Active && self.cluster.is_some();
+        let mut faults =
+            self.await_ready(if is_active { OBSERVATION_WAIT } else { Duration::ZERO })?;
+        let own = self.responding_urls();
+        faults.extend(own.is_empty().then(|| (Fault::Unserved, String::new())));
+        faults.extend(self.find_cluster_faults(&own));
+        Ok(faults)
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "a fault takes time to appear")]
+    fn verify(&mut self, action: Action, has_gone_back: bool) -> Result<Faults, HostError> {
+        let Host { member, plan, standing, .. } = self.host;
+        let is_for_backup = |name: &str| name.starts_with("backup-") || name == ENVIRONMENT;
+        let tries_backup = action == Action::Start && plan.changed_names().any(is_for_backup);
+        let mut faults = self.await_ready(self.wait_after(action))?;
+        if faults.is_empty() {
+            thread::sleep(if tries_backup { BACKUP_SETTLE_TIME } else { SETTLE_TIME });
+            faults = self.await_ready(SHORT_WAIT)?;
+        }
+        let Some(cluster) = self.cluster else { return Ok(faults) };
+        let earlier = self.dir.state.attempts.get(&member.name).map(|it| &it.earlier_faults);
+        let is_new = |fault| earlier.is_some_and(|earlier| !earlier.contains(&fault));
+        // A restarted member does not clear the alarm that it has raised with the harmful option.
+        if let Standing::Listed { ids, .. } = standing
+            && has_gone_back
+            && is_new(Fault::NoSpaceAlarm)
+        {
+            _ = probe::disarm(self.dir, &cluster.endpoints, ids.member); // the alarms are listed below
+        }
+        if !faults.is_empty() {
+            return Ok(faults);
+        }
+        let mut own = self.responding_urls();
+        if !own.is_empty() || is_new(Fault::Unserved) {
+            if own.is_empty()
+                || (!has_gone_back && action != Action::Certificates && self.host.upload.is_none())
+            {
+                own = self.dir.client_urls(member);
+            }
+            if let Err(error) = probe::check_access(self.dir, &own) {
+                return Ok([(Fault::Unserved, explained(error))].into());
+            }
+        }
+        Ok(self.find_cluster_faults(&own))
+    }
+
+    /// Returns the member's client URLs at which it has served this machine when the command began.
+    fn responding_urls(&self) -> Vec<String> {
+        let Some(cluster) = self.cluster else { return Vec::new() };
+        let (member, mut urls) = (&self.host.member, cluster.endpoints.clone());
+        let advertised = cluster.entry(self.dir, member).map_or(&[][..], |it| &it.client_ur_ls);
+        urls.retain(|url| advertised.contains(url) || self.dir.client_urls(member).contains(url));
+        urls
+    }
+
+    /// Tries a write, if possible through the member's `own` URLs, and checks the alarms and the backup.
+    fn find_cluster_faults(&self, own: &[String]) -> Faults {
+        let Some(cluster) = self.cluster else { return Faults::new() };
+        let mut faults = probe::find_write_faults(
+            self.dir,
+            if own.is_empty() { &cluster.endpoints } else { own },
+        );
+        let mut all = cluster.endpoints.clone();
+        all.extend(own.iter().filter(|url| !cluster.endpoints.contains(url)).cloned());
+        faults.extend(probe::find_backup_failure(self.dir, &all).map(|it| (Fault::Backup, it)));
+        faults
+    }
+
+    fn wait_after(&self, action: Action) -> Duration {
+        let is_starting =
+            action == Action::Start || self.host.plan.service == ServiceState::Starting;
+        if is_starting && !self.visit.policy.is_dry_run {
+            self.visit.policy.wait
+        } else {
+            SHORT_WAIT
+        }
+    }
+
+    fn await_ready(&mut self, wait: Duration) -> Result<Faults, HostError> {
+        match self.visit.await_ready(self.host, wait) {
+            Ok(()) => Ok(Faults::new()),
+            Err(HostError::Rejected(error)) => Ok([(Fault::Unready, explained(error))].into()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn install_package(&mut self) -> Result<(), HostError> {
+        let Host { member, destination, upload, .. } = self.host;
+        let upload = upload.as_ref().expect("the host needs it");
+        if !self.announce(Some(("install", format!(" the package {}", upload.version)))) {
+            return Ok(());
+        }
+        self.visit.uploads.insert(member.name.clone(), None);
+        upload.install(self.visit.hosts, destination)
+    }
+
+    fn install_files(&mut self, action: Action) -> Result<(), HostError> {
+        let Host { member, plan, files, .. } = self.host;
+        let reasons = if plan.is_installed { listed(&plan.restart_for) } else { String::new() };
+        let step = match action {
+            Action::Certificates if plan.changed_tls_files.is_empty() => None,
+            Action::Certificates => Some(("install", " only the certificates".to_owned())),
+            Action::Reload if plan.changes.is_empty() => None,
+            Action::Reload if plan.service.is_running() => Some(("reload", String::new())),
+            Action::Reload => Some(("install", String::new())),
+            Action::Start if !plan.service.is_running() => Some(("start", String::new())),
+            Action::Start if reasons.is_empty() => Some(("restart", String::new())),
+            Action::Start => Some(("restart", format!(" for {reasons}"))),
+        };
+        if !self.announce(step) {
+            self.visit.ready.extend((action == Action::Start).then(|| member.name.clone()));
+            return Ok(());
+        }
+        self.install(files.clone(), self.visit.policy.overwrite, plan, action)?;
+        let has_loaded = action == Action::Start || !plan.restart_for.contains("client-crl-file");
+        if has_loaded && !plan.unused_tls_files.contains(Port::Client.files().crl) {
+            self.dir.state.awaiting_revocations.remove(&member.name);
+        }
+        Ok(())
+    }
+
+    /// Installs the `files` from before an update that was made with `action`.
+    fn go_back(&mut self, files: MemberFiles, action: Action) -> Result<(), HostError> {
+        self.console.print("  going back");
+        let request = Request::Plan { files: files.clone(), overwrite: false };
+        let plan: Plan = self.visit.hosts.send(&self.host.destination, &request)?;
+        let is_untouched = plan.service == ServiceState::Active && plan.restart_for.is_empty();
+        let action = if action == Action::Start && is_untouched { Action::Reload } else { action };
+        self.install(files, false, &plan, action)
+    }
+
+    fn install(
+        &mut self,
+        files: MemberFiles,
+        overwrite: bool,
+        plan: &Plan,
+        action: Action,
+    ) -> Result<(), HostError> {
+        let request = Request::Install { files, overwrite, changes: plan.changes.clone(), action };
+        self.visit.hosts.send(&self.host.destination, &request)
+    }
+
+    /// Prints a step's verb and the rest of its line. Returns false in a dry run.
+    fn announce(&mut self, step: Option<(&str, String)>) -> bool {
+        let is_dry_run = self.visit.policy.is_dry_run;
+        let line = step.filter(|_| !self.visit.is_quiet).map(|(verb, rest)| {
+            if is_dry_run { format!("  would {verb}{rest}") } else { format!("  {verb}ing{rest}") }
+        });
+        self.console.print_all(line);
+        !is_dry_run
+    }
+}
