@@ -33,7 +33,7 @@ own_cgroups() {
     sed -n 's|^[0-9]*:name=systemd:|/sys/fs/cgroup/systemd|p' /proc/self/cgroup
 }
 
-# Boots hosts with new disks, and installs a package: new_hosts PACKAGE N...
+# Boots hosts with new disks, and installs a package unless it is `none`: new_hosts PACKAGE N...
 new_hosts() {
     local package=$1 n disk group
     shift
@@ -69,7 +69,7 @@ new_hosts() {
     done
     for n; do
         eventually "on $n true"
-        on "$n" "dpkg --install /packages/$package/*.deb" > /dev/null
+        [ "$package" = none ] || on "$n" "dpkg --install /packages/$package/*.deb" > /dev/null
     done
 }
 
