@@ -32,7 +32,7 @@ fn a_directory_without_a_description_keeps_its_edits() {
     };
     let read = |file: &str| fs::read_to_string(home.path().join("prod").join(file)).unwrap();
     let hosts =
-        |name| CertificateSummary::parse(&read(&format!("{name}/server.crt"))).unwrap().hosts;
+        |name: &str| CertificateSummary::parse(&read(&format!("{name}/server.crt"))).unwrap().hosts;
 
     run(r#""$OLD" setup cluster n1=$NET.11 n2=$NET.12 --dir prod
         for n in 1 2; do
