@@ -2,7 +2,9 @@
 # Runs and times the steps of ./check and tests/scripts/long-runs, and prints the summary. The
 # directory $results keeps the output of each step.
 
-is_background=false has_failed=false background_jobs=()
+is_background=false has_failed=false
+# The process of each background job, by the name of its function.
+declare -A background_jobs=()
 
 # Each background job has a process group, so that all of its processes end with this script.
 trap 'for job in $(jobs -p); do kill -- "-$job" 2> /dev/null; done' EXIT
@@ -31,6 +33,7 @@ step() {
 # skip NAME REASON
 skip() { echo "skipped: $1 $2" >> "$results/skipped"; }
 
+# in_background [at_low_priority] FUNCTION
 # Runs a function that has steps, until `wait_for_background` or `finish`.
 in_background() {
     set -m
@@ -38,14 +41,17 @@ in_background() {
         is_background=true "$@"
         ! $has_failed
     } < /dev/null &
-    background_jobs+=($!)
+    background_jobs[${*: -1}]=$!
     set +m
 }
 
+# wait_for_background [FUNCTION]: waits for one background job, or for all.
 wait_for_background() {
-    local job
-    for job in "${background_jobs[@]}"; do wait "$job" || has_failed=true; done
-    background_jobs=()
+    local name
+    for name in ${1:-${!background_jobs[@]}}; do
+        wait "${background_jobs[$name]}" || has_failed=true
+        unset "background_jobs[$name]"
+    done
 }
 
 # Limits the current background job to the CPU time that the other steps leave.
