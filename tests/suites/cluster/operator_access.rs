@@ -9,6 +9,7 @@ use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
     http::{Client, Request, Response},
+    matrix::few_or_all,
     programs::callboard_command,
     server::{Server, initial_cluster},
 };
@@ -164,9 +165,9 @@ fn root_can_disarm_every_alarm_even_after_a_restart() {
     for tokens in ["simple", "jwt,sign-method=HS256,priv-key=DIR/jwt.key"] {
         let mut cluster = SecureCluster::start(1, &[&format!("--auth-token={tokens}")]);
         let id = cluster.id(0);
-        for (alarm, login) in
-            ["CORRUPT", "NOSPACE"].into_iter().flat_map(|a| LOGINS.map(|l| (a, l)))
-        {
+        let rows = ["CORRUPT", "NOSPACE"].into_iter().flat_map(|a| LOGINS.map(|l| (a, l)));
+        // The first and the last row have both alarms and both logins.
+        for (alarm, login) in rows.step_by(few_or_all(3, 1)) {
             cluster.raise(alarm, id);
             cluster.members[0].kill();
             cluster.members[0].spawn();

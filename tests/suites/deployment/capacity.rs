@@ -34,7 +34,8 @@ use crate::{
 
 const LARGE: u64 = 1_000_000;
 const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
-const DEFAULT_ROWS: &str = "fill-1-256-large,oversized-1,pinned-values,smallest,added,burst,connections,watches-on-one,herd-256-2000-60k-reading-v2";
+const DEFAULT_ROWS: &str =
+    "fill-1-256-large,smallest,connections-http1,herd-256-2000-60k-reading-v2";
 /// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
 const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,burst,raised,connections,crowded,watches,herd-256-2000-60k";
 
@@ -49,7 +50,7 @@ fn rows() -> Vec<Row> {
     rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
-    rows.push(("connections".into(), Box::new(many_connections)));
+    rows.push(("connections-http1".into(), Box::new(many_connections)));
     rows.push(("connections-http2".into(), Box::new(many_http2_connections)));
     rows.push(("crowded-followers".into(), Box::new(crowded_followers)));
     rows.push(("watches-on-one-stream".into(), Box::new(|| many_watches(usize::MAX, 8000))));

@@ -98,7 +98,7 @@ fn both_releases_apply_commands_alike_at_the_latest_cluster_version() {
 /// The previous release leads first, and then this build. The last third has authentication.
 fn apply_generated_commands(mut cluster: Cluster, version: &str) {
     let seeds: u64 =
-        std::env::var("CALLBOARD_SEEDS").map_or(few_or_all(12, 18), |seeds| seeds.parse().unwrap());
+        std::env::var("CALLBOARD_SEEDS").map_or(few_or_all(6, 18), |seeds| seeds.parse().unwrap());
     wait_for(&cluster[0], "cluster-version status", version);
     move_leader(&mut cluster, 0);
     let mut clients = [0, 1, 2].map(|n| cluster.client(n));

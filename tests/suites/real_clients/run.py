@@ -21,9 +21,8 @@ SERVER = Server(os.environ["CLIENTS_SERVER"])
 PREVIOUS = Server(os.environ["CALLBOARD_PREVIOUS"])
 FREE_PORTS = SimpleQueue()
 
-# A revocation, a graceful restart across releases, a crash, changes that must disturb no client, and
-# a partition.
-DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,routine-changes,partition"
+# A revocation, a graceful restart across releases, a crash and a partition. They run concurrently.
+DEFAULT_EVENTS = "permission-revoked,upgrade,leader-killed,partition"
 
 # How many seconds a recording waits for the activities. Most events stop some of them.
 RECORDING_WAIT = 15

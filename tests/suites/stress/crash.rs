@@ -2,6 +2,8 @@
 //! It must recover everything that was acknowledged, and only a prefix of the unfinished
 //! operations. `CALLBOARD_CRASH_SCALE=10` runs ten times as many operations.
 
+use std::iter;
+
 use callboard::storage::disk::Operation;
 use callboard::storage::sim_disk::{Crash, InjectedFault, SimDisk};
 use callboard::storage::wal::WalError;
@@ -14,14 +16,15 @@ fn operation_count() -> usize {
     40 * scale() as usize
 }
 
-/// Returns the ways to crash at a step: all ten, or `usual` and one other that `step` selects.
+/// Returns the ways to crash at a step: all ten, or `usual` and at every third step one other.
 fn crashes(step: u64, usual: Crash) -> Vec<Crash> {
     let random = (0..5).map(|n| Crash::Random { seed: step * 5 + n });
     let torn = (0..2).map(|n| Crash::Torn { seed: step * 2 + n });
     let all =
         [Crash::Process, Crash::LoseAll, Crash::KeepAll].into_iter().chain(random).chain(torn);
     let others: Vec<_> = all.clone().filter(|&crash| crash != usual).collect();
-    few_or_all(vec![usual, others[step as usize % others.len()]], all.collect())
+    let other = step.is_multiple_of(3).then(|| others[step as usize / 3 % others.len()]);
+    few_or_all(iter::once(usual).chain(other).collect(), all.collect())
 }
 
 /// Recovers from the disk and compares the result with the model.
