@@ -217,6 +217,8 @@ impl Proposals {
 pub(super) struct ForwardDedup {
     term: Term,
     seen: BTreeMap<(MemberId, u64), SeenProposals>,
+    /// The number of messages taken so far.
+    messages: u64,
 }
 
 #[derive(Debug, Default)]
@@ -225,9 +227,12 @@ struct SeenProposals {
     oldest: ProposalId,
     /// The later IDs that have been seen.
     ids: BTreeSet<ProposalId>,
+    /// The number of this run's latest message.
+    last_message: u64,
 }
 
-/// The maximum number of runs of one member that are tracked per term.
+/// The maximum number of runs of one member that are tracked. A run is forgotten only after this
+/// many later ones have connected, when none of its messages can still be in flight.
 const BOOTS_MAX: usize = 8;
 
 impl ForwardDedup {
@@ -244,11 +249,16 @@ impl ForwardDedup {
         }
         let Forward { oldest, proposals, .. } = forward;
         let boot = oldest.boot();
-        let of_member = self.seen.range((from, 0)..=(from, u64::MAX)).count();
-        if of_member >= BOOTS_MAX && !self.seen.contains_key(&(from, boot)) {
-            return Vec::new();
+        let runs = self.seen.range((from, 0)..=(from, u64::MAX));
+        if runs.clone().count() >= BOOTS_MAX
+            && !self.seen.contains_key(&(from, boot))
+            && let Some((&earliest, _)) = runs.min_by_key(|(_, seen)| seen.last_message)
+        {
+            self.seen.remove(&earliest);
         }
+        self.messages += 1;
         let seen = self.seen.entry((from, boot)).or_default();
+        seen.last_message = self.messages;
         seen.oldest = seen.oldest.max(oldest);
         seen.ids = seen.ids.split_off(&seen.oldest);
         let mut new = Vec::with_capacity(proposals.len());

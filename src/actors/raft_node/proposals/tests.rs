@@ -144,4 +144,9 @@ fn a_leader_accepts_each_forwarded_proposal_once_in_its_term() {
     let other_start = ProposalId::first_of(1).0;
     assert_eq!(take(7, forward(3, other_start, &[other_start])), [other_start]);
     assert_eq!(take(7, forward(3, 1, &[2])), NONE, "the earlier start is still known");
+    for boot in (2..100).rev() {
+        let [id, previous] = [boot, boot + 1].map(|boot| ProposalId::first_of(boot).0);
+        assert_eq!(take(7, forward(3, id, &[id])), [id], "however often it restarts");
+        assert!(boot == 99 || take(7, forward(3, previous, &[previous])).is_empty());
+    }
 }
