@@ -12,9 +12,10 @@ use super::{
 
 /// Bring the hosts up to date with cluster.toml, through ssh
 ///
-/// The command renews the certificates that are due, checks all hosts, and then reloads or restarts one
-/// member at a time. If a change harms a member, that member goes back to its previous options, and the
-/// others keep theirs. If the command cannot finish a host, it exits with status 1, and you can repeat it.
+/// The command renews the certificates that are due, checks all hosts, and then reloads or restarts
+/// one member at a time. If a change harms a member, that member goes back to its previous options,
+/// and the others keep theirs. If the command cannot finish a host, it exits with status 1, and you
+/// can repeat it.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   callboard setup apply --dry-run

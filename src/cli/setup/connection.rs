@@ -39,7 +39,8 @@ pub(super) fn runtime() -> Result<Runtime, CommandError> {
     runtime.map_err(|error| CommandError::io("cannot start", &error))
 }
 
-/// Requests a path from each endpoint as `root`, and returns the bodies of the successful responses.
+/// Requests a path from each endpoint as `root`, and returns the bodies of the successful
+/// responses.
 pub(super) fn fetch_from_each(
     dir: &ClusterDir,
     endpoints: &[String],

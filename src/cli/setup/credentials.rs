@@ -88,7 +88,8 @@ impl PreparedUser {
                     "the directory has no credentials of {name} to keep"
                 )));
             }
-            // `user delete` leaves the role. A restore removes both, unless it is from after a revocation.
+            // `user delete` leaves the role. A restore removes both, unless it is from after a
+            // revocation.
             let is_deleted = has_role && !dir.state.revoked_passwords.contains_key(&name);
             if has_files && !is_deleted {
                 let flag = if dir.state.uses_ssh { "" } else { " --no-ssh" };

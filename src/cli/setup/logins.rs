@@ -2,9 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_client::rpc::api::etcdserverpb::AuthUserListRequest;
 use callboard_common::tls::{CertificateLogin, SETUP_MEMBER_PREFIX};
 
-use super::{connection::fetch_from_each, directory::ClusterDir, member_files::Port};
+use super::{
+    connection::{Connection, fetch_from_each},
+    directory::ClusterDir,
+    member_files::Port,
+};
+use crate::storage::mvcc::auth::ROOT;
 
 /// What the members know about logins with the old CA.
 pub(super) struct OldLogins {
@@ -26,11 +32,17 @@ pub(super) fn find(dir: &ClusterDir) -> OldLogins {
             None => silent_members.push(name),
         }
     }
+    // A user that has been deleted has no access to lose.
+    let root = Connection::new(dir, ROOT, &dir.voter_endpoints()).ok();
+    let users =
+        root.and_then(|root| root.call_once(AuthUserListRequest {}).ok()).unwrap_or_default().users;
+    logins.retain(|login| users.is_empty() || users.contains(&login.user));
     let old_ca = dir.authority(Port::Client).certificate().key_id().unwrap_or_default();
     OldLogins { users: dependent_users(&logins, &old_ca), silent_members }
 }
 
-/// Returns the users that are connected with a certificate of `old_ca`, or have last logged in with one.
+/// Returns the users that are connected with a certificate of `old_ca`, or have last logged in with
+/// one.
 fn dependent_users(logins: &[CertificateLogin], old_ca: &str) -> BTreeSet<String> {
     let mut latest = BTreeMap::new();
     for login in logins.iter().filter(|it| !it.user.starts_with(SETUP_MEMBER_PREFIX)) {

@@ -128,6 +128,14 @@ impl MemberFiles {
         Ok(MemberFiles { config, others, versions })
     }
 
+    /// Returns a checksum of the configuration and of the user's files.
+    pub fn options_checksum(&self) -> String {
+        let files = self.others.iter().filter(|(name, _)| !is_generated(name));
+        checksum(
+            &files.map(|(_, text)| text.as_str()).chain([self.config.as_str()]).collect::<String>(),
+        )
+    }
+
     pub fn cluster_id(&self) -> &str {
         self.others.get(CLUSTER_ID).map_or("", |text| text.trim())
     }

@@ -170,8 +170,12 @@ mod tests {
 
     #[test]
     fn the_released_format_is_kept() {
-        let text = include_str!("../../../tests/golden/formats/setup-v1/plan.json");
-        let parsed: Plan = serde_json::from_str(text).unwrap();
-        assert_eq!(serde_json::to_string(&parsed).unwrap(), text.trim());
+        for text in [
+            include_str!("../../../tests/golden/formats/setup-v1/plan.json"),
+            include_str!("../../../tests/golden/formats/setup-v1/plan-previous.json"),
+        ] {
+            let parsed: Plan = serde_json::from_str(text).unwrap();
+            assert_eq!(serde_json::to_string(&parsed).unwrap(), text.trim());
+        }
     }
 }

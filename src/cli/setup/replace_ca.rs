@@ -25,7 +25,8 @@ pub(super) struct ReplaceCaArgs {
     /// The CA to replace
     #[arg(ignore_case = true)]
     ca: Port,
-    /// Retire the old client CA, after naming the users that still log in with it. They lose their access
+    /// Retire the old client CA, after naming the users that still log in with it. They lose their
+    /// access
     #[arg(long)]
     finish: bool,
     #[command(flatten)]
@@ -38,6 +39,10 @@ pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(),
     use ReplacementStep::Users;
     let mut dir = ClusterDir::find(&args.directory, console.environment)?;
     let (port, name) = (args.ca, args.ca.name());
+    if dir.is_taking_over() {
+        return Err(CommandError::failure("the takeover of the cluster is unfinished")
+            .with_hint("repeat `callboard setup take-over`"));
+    }
     let first = dir.authority(port).replacement();
     if args.finish && first < Some(Users) {
         return Err(CommandError::failure(format!(
@@ -72,7 +77,7 @@ pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(),
             ));
         }
         Some(_) => {
-            console.print("When all hosts have these files, and not before, repeat this command.")
+            console.print("When all hosts have these files, and not before, repeat this command.");
         }
     }
     Ok(())
@@ -127,7 +132,10 @@ fn warn_of_old_logins(dir: &ClusterDir, console: &mut Console<'_>) -> bool {
     }
     if !silent_members.is_empty() {
         let names = listed(&silent_members);
-        console.print(format!("Warning: the logins on {names} are unknown. They need a running member of 0.8.0 or later."));
+        console.print(format!(
+            "Warning: the logins on {names} are unknown. They need a running \
+                        member of 0.8.0 or later."
+        ));
     }
     !users.is_empty() || !silent_members.is_empty()
 }

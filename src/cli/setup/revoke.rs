@@ -55,6 +55,8 @@ pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), Co
     rollout.run(&mut dir, console)?;
     console.print(if args.rollout.no_ssh {
         "A member accepts the revoked certificates until it has loaded these files."
+    } else if !dir.authority(Port::Client).has_key() {
+        "Certificates from the lost CA work until `callboard setup replace-ca client --finish`."
     } else {
         "All members reject the revoked certificates."
     });

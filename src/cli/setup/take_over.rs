@@ -1,7 +1,8 @@
-//! `callboard setup take-over`: gives a new directory the running cluster whose own directory is lost.
+//! `callboard setup take-over`: gives a new directory the running cluster whose own directory is
+//! lost.
 //!
-//! The hosts supply everything but the keys of the CAs. The new directory's CAs therefore become their
-//! successors, and the rest is an ordinary replacement.
+//! The hosts supply everything but the keys of the CAs. The new directory's CAs therefore become
+//! their successors, and the rest is an ordinary replacement.
 
 use std::{cell::RefCell, path::Path};
 
@@ -28,8 +29,8 @@ use crate::storage::mvcc::auth::ROOT;
 /// Take over a running cluster whose directory is lost, and keep its data and users
 ///
 /// First write a new directory for the same members with `setup cluster`. This command reads the
-/// options from the hosts, replaces the peer CA, and gives root a new password. The applications keep
-/// their access until `setup replace-ca client --finish`. If the command fails, repeat it.
+/// options from the hosts, replaces the peer CA, and gives root a new password. The applications
+/// keep their access until `setup replace-ca client --finish`. If the command fails, repeat it.
 #[derive(clap::Args)]
 #[command(after_help = "Example:
   callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod
@@ -131,7 +132,8 @@ fn take_over_users(dir: &mut ClusterDir, console: &mut Console<'_>) -> Result<()
             skipped.push(format!("{name:?}"));
         } else if !known.contains(&name) {
             dir.refresh_user(&name, Renewal::IfNeeded);
-            // This file marks an application, which `setup admin` then does not make an administrator.
+            // This file marks an application, which `setup admin` then does not make an
+            // administrator.
             if !root
                 .call(AuthUserGetRequest { name: name.clone() })?
                 .roles

@@ -263,7 +263,7 @@ fn every_rpc_over_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 68] = [
+const ROUTES: [(&str, &str, &str, Access); 69] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),

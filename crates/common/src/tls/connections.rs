@@ -359,6 +359,7 @@ mod tests {
                 let chain = PresentedChain {
                     fingerprint: [serial; _],
                     common_name: name.to_owned(),
+                    ca_key_id: String::new(),
                     lifetime: Some(Lifetime { not_after, not_before: not_after - days * 86_400 }),
                     ids: Vec::new(),
                     is_revoked: AtomicBool::new(false),

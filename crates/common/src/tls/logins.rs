@@ -1,4 +1,5 @@
-//! Remembers which users have presented certificates of which CAs, so that a CA is not retired too early.
+//! Remembers which users have presented certificates of which CAs, so that a CA is not retired too
+//! early.
 
 use std::collections::BTreeMap;
 

@@ -86,7 +86,8 @@ impl CertificateSummary {
     }
 }
 
-/// Returns the [`CertificateSummary::key_id`] of a certificate's CA, unless it is missing or too long.
+/// Returns the [`CertificateSummary::key_id`] of a certificate's CA, unless it is missing or too
+/// long.
 pub(super) fn authority_key_id(certificate: &X509Certificate<'_>) -> Option<String> {
     certificate.extensions().iter().find_map(|it| match it.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(authority) => authority

@@ -57,8 +57,8 @@ impl Owner {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct Records {
-    /// Until this Unix time, certificates can be valid that are not on record. They are from release
-    /// 0.6.0, or from a lost directory.
+    /// Until this Unix time, certificates can be valid that are not on record. They are from
+    /// release 0.6.0, or from a lost directory.
     unrecorded_until: Option<i64>,
     replacement: Option<ReplacementStep>,
     /// The certificates, by serial number.
@@ -255,7 +255,7 @@ impl Authority {
         let port = self.port.name();
         if !self.can_issue_to(owner) {
             return Err(CommandError::failure(format!("the key of the {port} CA is lost"))
-                .with_hint("first complete `callboard setup take-over` and `setup replace-ca client --finish`"));
+                .with_hint("first complete the takeover, as lost-directory.md describes"));
         }
         if validity.days == 0 {
             return Err(CommandError::failure(format!("the {port} CA has less than a day left"))
@@ -337,8 +337,8 @@ impl Authority {
         self.revocations.len() - before
     }
 
-    /// Adds the revocations in a host's lists. Returns the owners on record of those that are new, or
-    /// `None` if none is.
+    /// Adds the revocations in a host's lists. Returns the owners on record of those that are new,
+    /// or `None` if none is.
     pub fn merge_revocations(&mut self, text: &str) -> Result<Option<Vec<Owner>>, CommandError> {
         let listed = parse_revocations(text).unwrap_or_default();
         let mut new = listed.clone();
@@ -349,8 +349,14 @@ impl Authority {
         let cas: Vec<_> = self.signers().map(|it| it.summary.clone()).collect();
         // The successor of a lost CA cannot know which CAs that has had.
         if self.has_key() && !are_revocations_signed(text, &cas) {
-            return Err(CommandError::failure(format!("its {} CA is not that of this directory", self.port.name()))
-                .with_hint("use the latest copy of the cluster's directory; if that is lost, follow lost-directory.md"));
+            return Err(CommandError::failure(format!(
+                "its {} CA is not that of this directory",
+                self.port.name()
+            ))
+            .with_hint(
+                "use the latest copy of the cluster's directory; if that is lost, \
+                        follow lost-directory.md",
+            ));
         }
         let mut owners = Vec::new();
         for issued in new.keys().filter_map(|serial| self.records.certificates.get(serial)) {
@@ -369,7 +375,8 @@ impl Authority {
     pub fn sign_crl(&mut self) -> Result<(), CommandError> {
         let sign =
             |it: &Signer| ca::revocation_list(&it.pair, &self.revocations, unix_seconds() as u64);
-        // All CAs have the same name, so the list of a successor also applies to the certificates of a lost CA.
+        // All CAs have the same name, so the list of a successor also applies to the certificates
+        // of a lost CA.
         let signers = self.signers().filter(|it| it.has_key());
         self.crl = Some(signers.map(sign).collect::<Result<_, _>>().map_err(not_signed)?);
         Ok(())
@@ -379,8 +386,8 @@ impl Authority {
         self.records.replacement
     }
 
-    /// Makes this new CA the successor of one whose key is lost. `has_expired` is whether a member's
-    /// certificate has, so that no step could succeed with it.
+    /// Makes this new CA the successor of one whose key is lost. `has_expired` is whether a
+    /// member's certificate has, so that no step could succeed with it.
     pub fn succeed(&mut self, lost: &CertificateSummary, has_expired: bool) {
         let pair = CertificateAndKey { certificate: lost.to_pem(), key: String::new() };
         self.next =

@@ -299,15 +299,20 @@ impl ClusterDir {
     pub fn record_version(&mut self, members: &[MemberAddress]) -> Result<(), CommandError> {
         // A user's new certificate counts too, because only this copy can revoke it.
         let mut contents: String = self.authority(Port::Client).serials().collect();
+        let mut verbatim = contents.clone();
         for member in members {
             let MemberFiles { config, others, .. } = self.member_files(&member.name)?;
             // Two copies with the same options have the same checksum, whatever their order.
             let options = OptionsFile::parse(Path::new(CONFIG), &config)?.options;
+            verbatim.extend(others.values().chain([&config]).map(String::as_str));
             contents.extend(others.into_values());
             contents.extend(options.iter().map(|(name, value)| format!("{name} = {value}\n")));
         }
         let (sum, versions) = (&checksum(&contents)[..8], &mut self.state.versions);
-        if !versions.last().is_some_and(|last| last.ends_with(sum)) {
+        // Release 0.7.0 takes the checksum of the configuration's text.
+        let is_current =
+            |last: &String| last.ends_with(sum) || last.ends_with(&checksum(&verbatim)[..8]);
+        if !versions.last().is_some_and(is_current) {
             versions.push(format!("{}-{sum}", versions.len() + 1));
         }
         for member in members {

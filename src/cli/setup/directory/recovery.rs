@@ -1,5 +1,5 @@
-//! Completes a directory with what only the hosts know: the revocations that an older copy has missed,
-//! or the files of a cluster whose directory is lost.
+//! Completes a directory with what only the hosts know: the revocations that an older copy has
+//! missed, or the files of a cluster whose directory is lost.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,8 @@ use crate::{
 };
 
 impl ClusterDir {
-    /// Adds the revocations in a host's list, and withdraws what this copy has of their owners. Returns
-    /// whether any was new.
+    /// Adds the revocations in a host's list, and withdraws what this copy has of their owners.
+    /// Returns whether any was new.
     pub fn merge_revocations(&mut self, port: Port, text: &str) -> Result<bool, CommandError> {
         let Some(owners) = self.authority_mut(port).merge_revocations(text)? else {
             return Ok(false);
@@ -49,6 +49,11 @@ impl ClusterDir {
         }
         self.state.awaiting_revocations = self.state.members.keys().cloned().collect();
         Ok(true)
+    }
+
+    /// Returns whether `setup take-over` has begun, and has not come to its last step.
+    pub fn is_taking_over(&self) -> bool {
+        !self.authority(Port::Peer).has_key()
     }
 
     /// Makes the files from the members' hosts those of this directory. In a new directory, the CAs
@@ -126,7 +131,10 @@ impl ClusterDir {
             others.retain(|ca| !self.authority(port).has(ca));
             if !others.is_empty() {
                 let file = self.files.shown(&format!("{name}/{}", port.files().ca));
-                self.notes.push(format!("Warning: {file} has further CAs, which stay trusted. Remove any that you do not know."));
+                self.notes.push(format!(
+                    "Warning: {file} has further CAs, which stay trusted. \
+                        Remove any that you do not know."
+                ));
             }
         }
         Ok(())

@@ -39,7 +39,8 @@ pub struct State {
     pub versions: Vec<String>,
     /// The members whose hosts may lack the latest revocations.
     pub awaiting_revocations: BTreeSet<String>,
-    /// How release 0.7.0 records the members that have stopped serving this machine after an update.
+    /// How release 0.7.0 records the members that have stopped serving this machine after an
+    /// update.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     locked_out_of: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.
@@ -84,10 +85,19 @@ pub enum Fault {
     Backup,
 }
 
+impl Fault {
+    /// Returns whether any member can be the cause.
+    pub fn is_shared(self) -> bool {
+        !matches!(self, Fault::Unready | Fault::Unserved)
+    }
+}
+
 /// An update of a member that has begun. It is recorded first, so that it outlasts an interruption.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Attempt {
+    /// The checksum of the options that the member was to get.
+    pub options: String,
     /// The faults from before the update. Any other may be its result.
     pub earlier_faults: BTreeSet<Fault>,
     pub has_new_certificates: bool,
@@ -133,5 +143,9 @@ mod tests {
         let parsed: State = toml::from_str(text).unwrap();
         assert_eq!(toml::to_string(&parsed).unwrap(), text);
         assert_eq!(State::parse(FILE, text).unwrap().attempts["n1"], Attempt::default());
+
+        let text = include_str!("../../../../tests/golden/formats/setup-v1/state-attempts.toml");
+        let parsed: BTreeMap<String, Attempt> = toml::from_str(text).unwrap();
+        assert_eq!(toml::to_string(&parsed).unwrap(), text);
     }
 }

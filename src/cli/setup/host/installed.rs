@@ -108,8 +108,9 @@ impl Record {
     }
 }
 
-/// Returns whether an installed TLS file without a checksum is an earlier one from the same directory,
-/// so that replacing it undoes nothing that was done on the host. `read` returns the installed files.
+/// Returns whether an installed TLS file without a checksum is an earlier one from the same
+/// directory, so that replacing it undoes nothing that was done on the host. `read` returns the
+/// installed files.
 fn is_superseded(name: &str, read: impl Fn(&str) -> Option<String>, files: &MemberFiles) -> bool {
     let Some(port) = Port::ALL.into_iter().find(|port| port.file_names().contains(&name)) else {
         return false;

@@ -150,7 +150,8 @@ impl Service {
             && !writable.any(|it| path.starts_with(it))
     }
 
-    /// Returns the release that the next start would run. `None` if the unit starts another program.
+    /// Returns the release that the next start would run. `None` if the unit starts another
+    /// program.
     pub fn installed_release(&self) -> Option<String> {
         let mut words = self.words("ExecStart");
         let binary = words.find_map(|it| it.strip_prefix("path="))?;

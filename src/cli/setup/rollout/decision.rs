@@ -126,14 +126,15 @@ pub(super) fn certificates_fit(plan: &Plan) -> bool {
     plan.is_installed && !addresses.iter().any(|option| plan.restart_for.contains(*option))
 }
 
-/// Returns whether a plan changes an option or a file of the user, which a running member would notice.
+/// Returns whether a plan changes an option or a file of the user, which a running member would
+/// notice.
 pub(super) fn changes_options(plan: &Plan) -> bool {
     !plan.is_installed
         || plan.changed_names().any(|name| !is_for_bootstrap(name) && !is_generated(name))
 }
 
-/// Fails unless a quorum of the `voters` remains without one of them. Of the others, some are `unready`,
-/// and the hosts of the `unreachable` ones have not responded, for the given reasons.
+/// Fails unless a quorum of the `voters` remains without one of them. Of the others, some are
+/// `unready`, and the hosts of the `unreachable` ones have not responded, for the given reasons.
 pub(super) fn check_quorum(
     voters: usize,
     unready: &[String],

@@ -1,7 +1,7 @@
 //! Runs `setup agent` and other commands as root on the hosts, with one connection to each.
 //!
-//! `sudo` would take whatever follows a wrong password for further passwords. So the password is tried
-//! alone, and a request is sent only after the agent has announced itself.
+//! `sudo` would take whatever follows a wrong password for further passwords. So the password is
+//! tried alone, and a request is sent only after the agent has announced itself.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -34,7 +34,8 @@ const READY: &str = "callboard-setup-ready";
 /// Why a step on a host has failed.
 #[derive(Debug)]
 pub(super) enum HostError {
-    /// `ssh` or `sudo` has failed. That says nothing about the member, and the step's outcome is unknown.
+    /// `ssh` or `sudo` has failed. That says nothing about the member, and the step's outcome is
+    /// unknown.
     Unreachable(CommandError),
     /// The host has reported the failure.
     Rejected(CommandError),
@@ -59,8 +60,8 @@ enum Sudo {
 struct Session {
     shell: Shell,
     is_root: bool,
-    /// Each program that has announced itself, with its way to root and its first output. `sudoers` can
-    /// treat the programs differently.
+    /// Each program that has announced itself, with its way to root and its first output. `sudoers`
+    /// can treat the programs differently.
     programs: BTreeMap<&'static str, (Sudo, String)>,
 }
 
@@ -70,7 +71,8 @@ pub struct Hosts {
     step_timeout: Duration,
     /// An error is that of a failed login, which is not repeated. A lost connection is.
     sessions: BTreeMap<String, Result<Session, String>>,
-    /// The error from the host that has rejected the password. No other host then gets the password.
+    /// The error from the host that has rejected the password. No other host then gets the
+    /// password.
     password_error: Option<String>,
 }
 
@@ -143,7 +145,8 @@ impl Hosts {
         let (sudo, _) = self.start(host, "sh", &format!("-c 'echo {READY}'"), &[READY])?;
         // With its output in a variable, the script is completed even if the connection is lost.
         let script = format!(
-            "echo {READY}; text=$({{ {script}\n}} 2>&1 < /dev/null); status=$?; printf %s \"$text\"; exit $status"
+            "echo {READY}; text=$({{ {script}\n}} 2>&1 < /dev/null); status=$?; printf %s \
+             \"$text\"; exit $status"
         );
         let script = self.pipeline(sudo, &format!("sh -c {}", shell_quoted(&script)), "");
         let limit = self.step_timeout + extra;
@@ -169,7 +172,8 @@ impl Hosts {
         text.strip_prefix(':').map(decode).transpose()
     }
 
-    /// Writes a temporary file, which lasts as long as the connection. Returns its path for the shell.
+    /// Writes a temporary file, which lasts as long as the connection. Returns its path for the
+    /// shell.
     pub(super) fn upload(
         &mut self,
         host: &str,
@@ -301,7 +305,8 @@ impl Hosts {
             // Login scripts may have printed something before.
             let user = shell.run("echo; id -u", limit).map_err(|error| {
                 error.with_hint(format!(
-                    "check that `ssh {host}` works; a member's `ssh` in cluster.toml sets another destination"
+                    "check that `ssh {host}` works; a member's `ssh` in cluster.toml sets \
+                     another destination"
                 ))
             })?;
             let is_root = user.text.lines().next_back() == Some("0");
@@ -325,7 +330,8 @@ fn start_hint(program: &str, text: &str) -> String {
             "allow this user to run {name} with sudo; --ask-sudo-password prompts for a password"
         )
     } else {
-        "the host needs sudo, and Callboard 0.7.0 or later; `setup apply --package` installs it on a new host"
+        "the host needs sudo, and Callboard 0.7.0 or later; `setup apply --package` installs it \
+         on a new host"
             .to_owned()
     }
 }

@@ -64,10 +64,19 @@ impl Visit<'_> {
             let url = known.peer_urls.first().and_then(|url| Url::parse(url).ok());
             let host = url.as_ref().map_or("HOST", Url::host).to_owned();
             let flag = if known.is_replica { " --replica" } else { "" };
-            let error = CommandError::failure(format!("the member is missing from {}", dir.description_path()))
-                .with_hint(format!(
-                    "run `callboard setup member {name}={host}{flag}`, or `callboard member remove {name}`"
-                ));
+            let path = dir.description_path();
+            let error = CommandError::failure(format!("the member is missing from {path}"));
+            let error = error.with_hint(if dir.is_taking_over() {
+                format!(
+                    "add [members.{name}] with host = \"{host}\" to that file, or run \
+                        `callboard member remove {name}`"
+                )
+            } else {
+                format!(
+                    "run `callboard setup member {name}={host}{flag}`, or `callboard member \
+                        remove {name}`"
+                )
+            });
             inspections.push((MemberAddress { name: name.clone(), host }, Err(error)));
         }
         Ok(inspections)
@@ -177,7 +186,8 @@ impl Visit<'_> {
         Ok(plan)
     }
 
-    /// Adds the revocations that only the hosts know to the directory. Returns whether there were any.
+    /// Adds the revocations that only the hosts know to the directory. Returns whether there were
+    /// any.
     pub fn merge_revocations(
         &mut self,
         inspections: &mut Inspections,

@@ -14,8 +14,8 @@ struct Limit {
     describe: fn(u64) -> String,
 }
 
-/// Fails if a changed option lowers a limit to what is already in use. `own` has the member's metrics,
-/// and `any` those of a member with the same data.
+/// Fails if a changed option lowers a limit to what is already in use. `own` has the member's
+/// metrics, and `any` those of a member with the same data.
 pub(super) fn check(
     (old, new): (&Config, &Config),
     is_changed: impl Fn(&str) -> bool,
@@ -31,25 +31,25 @@ pub(super) fn check(
             option: "max-connections",
             of: |config| Some(config.max_connections as u64),
             held: own.and_then(|it| it.value("callboard_connections")),
-            describe: |count| format!("{count} open connections"),
+            describe: |count| format!("open connections ({count})"),
         },
         Limit {
             option: "max-requests-held",
             of: |config| Some(config.max_requests_held as u64),
             held: own.and_then(|it| it.labelled("callboard_requests_under_way", "class", "held")),
-            describe: |count| format!("{count} open long polls and streams"),
+            describe: |count| format!("open long polls and streams ({count})"),
         },
         Limit {
             option: "quota-backend-bytes",
             of: |config| config.quota_backend_bytes,
             held: data("etcd_mvcc_db_total_size_in_bytes"),
-            describe: |bytes| format!("{} of data", format_size(bytes)),
+            describe: |bytes| format!("data ({})", format_size(bytes)),
         },
         Limit {
             option: "memory-limit",
             of: |config| config.memory_limit.map(|bytes| capacity(bytes as u64)),
             held: data("callboard_memory_data_bytes"),
-            describe: |bytes| format!("data that takes {} of memory", format_size(bytes)),
+            describe: |bytes| format!("data ({} in memory)", format_size(bytes)),
         },
     ];
     for Limit { option, of, held, describe } in
@@ -57,7 +57,7 @@ pub(super) fn check(
     {
         let [old, new] = [old, new].map(|config| of(config).unwrap_or(u64::MAX));
         if let Some(held) = held.map(|held| held as u64).filter(|held| new < old && new <= *held) {
-            let message = format!("{option} is too low: the member has {}", describe(held));
+            let message = format!("{option} is too low for the member's {}", describe(held));
             return Err(CommandError::failure(message)
                 .with_hint("raise the limit, or first reduce what the member holds"));
         }

@@ -1,7 +1,7 @@
 //! Brings the directory up to date, and then the hosts. Every command that changes hosts uses this.
 //!
-//! [`inspection`] checks all hosts first. [`pass`] then takes one at a time through the [`procedure`],
-//! whose steps [`update`] carries out.
+//! [`inspection`] checks all hosts first. [`pass`] then takes one at a time through the
+//! [`procedure`], whose steps [`update`] carries out.
 
 mod decision;
 mod hosts;
@@ -126,7 +126,7 @@ impl Rollout {
         }
         match observation {
             Observation::NoQuorum(error) if dir.state.phase >= Phase::Founded => {
-                failures.push(explained(error))
+                failures.push(explained(error));
             }
             Observation::NoQuorum(_) => {}
             Observation::Running(cluster) => {

@@ -72,7 +72,8 @@ impl Package {
         Ok(Package { format: format.ok_or_else(unknown)?, contents })
     }
 
-    /// Copies the package to a host, and checks it there. Returns `None` if its version is installed.
+    /// Copies the package to a host, and checks it there. Returns `None` if its version is
+    /// installed.
     pub(super) fn upload(
         &self,
         hosts: &mut Hosts,

@@ -38,8 +38,8 @@ impl Visit<'_> {
                 host.standing = Standing::Founder;
             }
         }
-        // Members that are down come first, because the others' restarts may need them. A repetition
-        // continues with the member on which the command has failed.
+        // Members that are down come first, because the others' restarts may need them. A
+        // repetition continues with the member on which the command has failed.
         hosts.sort_by_key(|Host { member, plan, .. }| {
             let is_attempted = dir.state.attempts.contains_key(&member.name);
             (plan.service.is_running(), !is_attempted, plan.service == ServiceState::Active)

@@ -11,8 +11,8 @@ use crate::{
     tls::summary::{CertificateSummary, parse_revocations},
 };
 
-/// The options that follow the member's data and its entry in the cluster. With a former `data-dir`, a
-/// member could vote from an outdated copy.
+/// The options that follow the member's data and its entry in the cluster. With a former
+/// `data-dir`, a member could vote from an outdated copy.
 const IRREVERSIBLE: [&str; 3] = ["data-dir", "wal-dir", "initial-advertise-peer-urls"];
 
 /// Returns the `new` files with the host's previous options. `None` if those are unknown.
@@ -58,7 +58,8 @@ pub(super) fn files_for_going_back(new: &MemberFiles, plan: &Plan) -> Option<Mem
     Some(files)
 }
 
-/// Returns whether a certificate is from a CA that the `new` files trust, and is not revoked by them.
+/// Returns whether a certificate is from a CA that the `new` files trust, and is not revoked by
+/// them.
 fn is_still_valid(text: &str, port: Port, new: &MemberFiles) -> bool {
     let file = |name| new.others.get(name).map_or("", String::as_str);
     let trusted = CertificateSummary::parse_all(file(port.files().ca)).unwrap_or_default();

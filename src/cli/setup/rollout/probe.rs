@@ -1,10 +1,15 @@
 //! Looks for faults from the workstation, as a new client of the cluster.
 
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
 use callboard_client::{
     error::CommandError,
     rpc::api::etcdserverpb::{
-        AlarmMember, AlarmRequest, AlarmType, Compare, MemberListRequest, PutRequest, RequestOp,
-        TxnRequest,
+        AlarmMember, AlarmRequest, AlarmType, Compare, MemberListRequest, MoveLeaderRequest,
+        PutRequest, RequestOp, TxnRequest,
         alarm_request::AlarmAction,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
@@ -18,6 +23,7 @@ use crate::{
         connection::{Connection, fetch_from_each},
         console::{explained, listed},
         directory::{ClusterDir, Fault},
+        running_cluster::RunningCluster,
     },
     storage::mvcc::auth::ROOT,
 };
@@ -25,6 +31,8 @@ use crate::{
 /// The problems that stop the backup. The others can appear while the members' options differ.
 const BACKUP_FAILURES: [&str; 6] =
     ["destination", "upload", "full_backup", "verification", "unrelated", "key_file"];
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fails unless a member serves a linearizable request on a new connection.
 pub(super) fn check_access(dir: &ClusterDir, urls: &[String]) -> Result<(), CommandError> {
@@ -113,7 +121,10 @@ pub(super) fn read_metrics(dir: &ClusterDir, endpoints: &[String]) -> Vec<(Strin
 
 /// Describes a failure of the backup that a voter among `endpoints` reports.
 pub(super) fn find_backup_failure(dir: &ClusterDir, endpoints: &[String]) -> Option<String> {
-    let all = read_metrics(dir, endpoints);
+    backup_failure_in(&read_metrics(dir, endpoints))
+}
+
+fn backup_failure_in(all: &[(String, Metrics)]) -> Option<String> {
     let mut voters =
         all.iter().filter(|(_, metrics)| metrics.value("etcd_server_is_learner") != Some(1.0));
     voters.find_map(|(url, metrics)| {
@@ -122,4 +133,48 @@ pub(super) fn find_backup_failure(dir: &ClusterDir, endpoints: &[String]) -> Opt
             problems.find(|(reason, value)| *value > 0.0 && BACKUP_FAILURES.contains(reason))?;
         Some(format!("the backup is failing at {url} ({reason}); that member's log has the cause"))
     })
+}
+
+/// Returns whether the member at `urls` reports that it has a backup destination.
+pub(super) fn has_backup(dir: &ClusterDir, urls: &[String]) -> bool {
+    read_metrics(dir, urls).iter().any(|(_, it)| it.value("callboard_backup_enabled") == Some(1.0))
+}
+
+/// Makes a restarted member the leader. Fails unless it then stores a file, or finds the backup
+/// current.
+#[allow(clippy::disallowed_methods, reason = "the metrics report no events")]
+pub(super) fn await_backup(
+    dir: &ClusterDir,
+    cluster: &RunningCluster,
+    member_id: u64,
+    urls: &[String],
+    wait: Duration,
+) -> Result<(), CommandError> {
+    let (started, mut polls_since_upload) = (Instant::now(), 0);
+    loop {
+        let own = read_metrics(dir, urls);
+        let is_positive = |name| own.iter().any(|(_, it)| it.value(name) > Some(0.0));
+        if let Some(failure) = backup_failure_in(&own) {
+            return Err(CommandError::failure(failure));
+        }
+        // A failed upload counts too, so its error gets time to appear. Waiting for the
+        // verification of a full backup could take minutes.
+        polls_since_upload += u32::from(is_positive("callboard_backup_bytes_total"));
+        if polls_since_upload > 4 || is_positive("callboard_backup_last_success_seconds") {
+            return Ok(());
+        }
+        if started.elapsed() >= wait {
+            let message =
+                format!("the member has not written to the backup within {}s", wait.as_secs());
+            return Err(CommandError::failure(message).with_hint("--wait raises the time limit"));
+        }
+        for endpoint in
+            cluster.endpoints.chunks(1).filter(|_| !is_positive("etcd_server_is_leader"))
+        {
+            // Only the leader accepts this.
+            _ = Connection::new(dir, ROOT, endpoint)?
+                .call_once(MoveLeaderRequest { target_id: member_id });
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }

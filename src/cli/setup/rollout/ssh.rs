@@ -1,7 +1,7 @@
 //! A shell on a host, behind one connection of the user's `ssh`.
 //!
-//! Commands, and the secrets in them, travel only on its standard input, and one at a time. This needs
-//! nothing of Callboard on the host.
+//! Commands, and the secrets in them, travel only on its standard input, and one at a time. This
+//! needs nothing of Callboard on the host.
 
 use std::{
     io::{BufRead as _, BufReader, Read, Write as _},

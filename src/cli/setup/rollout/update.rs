@@ -22,8 +22,6 @@ use crate::cli::setup::{
 
 /// How long a member gets to apply a reload, which it does not confirm.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// How long a member gets to try a new backup destination, including its retries.
-const BACKUP_SETTLE_TIME: Duration = Duration::from_secs(5);
 /// How long a member may take to show that it was ready before its update.
 const OBSERVATION_WAIT: Duration = Duration::from_secs(3);
 
@@ -46,6 +44,7 @@ impl Update<'_, '_, '_> {
             standing: *standing,
             plan,
             policy: self.visit.policy,
+            options: &files.options_checksum(),
             needs_package: upload.is_some(),
             objection: objection.as_deref(),
             can_go_back: previous.is_some(),
@@ -84,7 +83,9 @@ impl Update<'_, '_, '_> {
                         .map(|()| Event::Done)
                 }
                 Step::Finish { result, halt } => {
-                    halt.into_iter().for_each(|halt| self.visit.stop(halt));
+                    if let Some(halt) = halt {
+                        self.visit.stop(halt);
+                    }
                     return result;
                 }
             };
@@ -120,7 +121,7 @@ impl Update<'_, '_, '_> {
             match described(entry).map(ask) {
                 Some(Ok(found)) if found == (DataIds { member: entry.id, ..ids }) => {}
                 Some(Err(HostError::Unreachable(error))) => {
-                    unreachable.push((entry.name.clone(), explained(error)))
+                    unreachable.push((entry.name.clone(), explained(error)));
                 }
                 _ => unready.push(entry.name.clone()),
             }
@@ -141,11 +142,9 @@ impl Update<'_, '_, '_> {
     #[allow(clippy::disallowed_methods, reason = "a fault takes time to appear")]
     fn verify(&mut self, action: Action, has_gone_back: bool) -> Result<Faults, HostError> {
         let Host { member, plan, standing, .. } = self.host;
-        let is_for_backup = |name: &str| name.starts_with("backup-") || name == ENVIRONMENT;
-        let tries_backup = action == Action::Start && plan.changed_names().any(is_for_backup);
         let mut faults = self.await_ready(self.wait_after(action))?;
         if faults.is_empty() {
-            thread::sleep(if tries_backup { BACKUP_SETTLE_TIME } else { SETTLE_TIME });
+            thread::sleep(SETTLE_TIME);
             faults = self.await_ready(SHORT_WAIT)?;
         }
         let Some(cluster) = self.cluster else { return Ok(faults) };
@@ -172,7 +171,26 @@ impl Update<'_, '_, '_> {
                 return Ok([(Fault::Unserved, explained(error))].into());
             }
         }
-        Ok(self.find_cluster_faults(&own))
+        let is_for_backup = |name: &str| name.starts_with("backup") || name == ENVIRONMENT;
+        if action == Action::Start && !has_gone_back && plan.changed_names().any(is_for_backup) {
+            faults.extend(self.try_backup(cluster, &own).map(|it| (Fault::Backup, it)));
+        }
+        faults.extend(self.find_cluster_faults(&own));
+        Ok(faults)
+    }
+
+    /// Makes the member use its new backup options, and describes a failure. Only the leader writes
+    /// the backup, so the member takes over. The voters after it need no second transfer.
+    fn try_backup(&mut self, cluster: &RunningCluster, own: &[String]) -> Option<String> {
+        let entry = cluster.entry(self.dir, &self.host.member).filter(|it| !it.is_learner)?;
+        if !self.visit.has_tried_backup && probe::has_backup(self.dir, own) {
+            self.console.print("  transferring leadership to try the backup");
+            self.visit.has_tried_backup = true;
+            return probe::await_backup(self.dir, cluster, entry.id, own, self.visit.policy.wait)
+                .err()
+                .map(explained);
+        }
+        None
     }
 
     /// Returns the member's client URLs at which it has served this machine when the command began.
@@ -184,7 +202,8 @@ impl Update<'_, '_, '_> {
         urls
     }
 
-    /// Tries a write, if possible through the member's `own` URLs, and checks the alarms and the backup.
+    /// Tries a write, if possible through the member's `own` URLs, and checks the alarms and the
+    /// backup.
     fn find_cluster_faults(&self, own: &[String]) -> Faults {
         let Some(cluster) = self.cluster else { return Faults::new() };
         let mut faults = probe::find_write_faults(

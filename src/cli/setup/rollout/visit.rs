@@ -38,13 +38,16 @@ pub(super) struct Visit<'a> {
     pub hosts: &'a mut Hosts,
     pub policy: &'a Policy,
     pub package: Option<&'a Package>,
-    /// The result of each host's check of the package, by member. `None` once the host has the package.
+    /// The result of each host's check of the package, by member. `None` once the host has the
+    /// package.
     pub uploads: BTreeMap<String, Option<Upload>>,
     /// The members that could not be finished, by name, each as the report shows it.
     pub unfinished: BTreeMap<String, String>,
     /// The members that are ready or, in a dry run, would have been started.
     pub ready: Vec<String>,
     pub halt: Option<Halt>,
+    /// Whether a member with the new backup options has been made the leader.
+    pub has_tried_backup: bool,
     /// Whether only errors are reported, as when the founders lose their options for the founding.
     pub is_quiet: bool,
 }
@@ -67,6 +70,7 @@ impl<'a> Visit<'a> {
             unfinished: BTreeMap::new(),
             ready: Vec::new(),
             halt: None,
+            has_tried_backup: false,
             is_quiet: false,
         }
     }

@@ -1,5 +1,5 @@
-//! The procedure for one host, as a state machine without I/O: check, change, verify, and otherwise go
-//! back and stop. It is the same for a reload, a restart and a package.
+//! The procedure for one host, as a state machine without I/O: check, change, verify, and otherwise
+//! go back and stop. It is the same for a reload, a restart and a package.
 //!
 //! Only a fault that is new counts as harm, so a cluster that is already unhealthy can be repaired.
 
@@ -46,6 +46,8 @@ pub(super) struct Situation<'a> {
     pub standing: Standing,
     pub plan: &'a Plan,
     pub policy: &'a Policy,
+    /// The checksum of the member's new options, which tells a repetition from a correction.
+    pub options: &'a str,
     pub needs_package: bool,
     /// Why the host has failed the checks of its new limits or its package.
     pub objection: Option<&'a str>,
@@ -107,7 +109,8 @@ pub(super) struct Procedure<'a> {
 }
 
 impl<'a> Procedure<'a> {
-    /// Returns the procedure and its first step. `attempt` is the member's record from earlier runs.
+    /// Returns the procedure and its first step. `attempt` is the member's record from earlier
+    /// runs.
     pub fn begin(situation: Situation<'a>, attempt: Option<Attempt>) -> (Procedure<'a>, Step) {
         let mut procedure = Procedure {
             situation,
@@ -123,7 +126,11 @@ impl<'a> Procedure<'a> {
 
     /// Takes the result of the last step, and returns the next.
     pub fn handle(&mut self, event: Event) -> Step {
-        use {Event::*, HostError::Rejected, Phase::*};
+        use {
+            Event::{Done, Failed, Found},
+            HostError::Rejected,
+            Phase::{Changing, Checking, GoingBack, Observing, Verifying, VerifyingReturn},
+        };
         match (self.phase, event) {
             (Checking, Done) => self.prepare(),
             (Checking, Failed(error)) => self.refuse(error.into()),
@@ -221,11 +228,26 @@ impl<'a> Procedure<'a> {
             // A package cannot be taken back, so only a member that works lets it spread.
             faults.remove(&Fault::Unready);
         }
-        let has_new_certificates = self.changes_certificates();
-        self.attempt.take_if(|attempt| attempt.is_undone);
-        let attempt =
-            self.attempt.get_or_insert(Attempt { earlier_faults: faults, ..Attempt::default() });
-        attempt.has_new_certificates |= has_new_certificates;
+        let mut attempt = Attempt {
+            options: self.situation.options.to_owned(),
+            has_new_certificates: self.changes_certificates(),
+            ..Attempt::default()
+        };
+        if let Some(open) = self.open_attempt() {
+            faults.retain(|fault| !self.is_blamed_on_earlier(*fault));
+            faults.extend(&open.earlier_faults);
+            attempt.has_new_certificates |= open.has_new_certificates;
+        }
+        self.attempt = Some(Attempt { earlier_faults: faults, ..attempt });
+    }
+
+    /// Returns whether a fault counts against an open attempt. A fault of the whole cluster does so
+    /// only in a repetition, because a correction may have to reach other members.
+    fn is_blamed_on_earlier(&self, fault: Fault) -> bool {
+        self.open_attempt().is_some_and(|attempt| {
+            let is_repetition = attempt.options == self.situation.options;
+            !attempt.earlier_faults.contains(&fault) && (is_repetition || !fault.is_shared())
+        })
     }
 
     fn verify(&mut self) -> Step {
@@ -289,16 +311,15 @@ impl<'a> Procedure<'a> {
         Step::Finish { result: self.result(), halt }
     }
 
-    /// Adds the faults that fail the update to the errors. Returns whether an update may have caused one.
+    /// Adds the faults that fail the update to the errors. Returns whether an update may have
+    /// caused one.
     fn report(&mut self, faults: Faults) -> bool {
         let mut is_harmed = false;
         for (fault, description) in faults {
             // The user can accept that a member no longer serves this machine.
             let is_accepted = fault == Fault::Unserved && self.situation.policy.allow_downtime;
             let is_new = self.before.as_ref().is_some_and(|before| !before.contains(&fault))
-                || self
-                    .open_attempt()
-                    .is_some_and(|it| !it.earlier_faults.contains(&fault) && !is_accepted);
+                || (self.is_blamed_on_earlier(fault) && !is_accepted);
             is_harmed |= is_new;
             self.errors.extend((is_new || fault == Fault::Unready).then_some(description));
         }

@@ -7,8 +7,8 @@ const IDS: DataIds = DataIds { cluster: 1, member: 1 };
 
 /// Runs the procedure, and returns its outcome in words.
 ///
-/// `facts` are words that describe the host and the command. `script` has the expected steps, each with
-/// an optional result after a colon: the faults, or `rejected` or `lost` for a failure.
+/// `facts` are words that describe the host and the command. `script` has the expected steps, each
+/// with an optional result after a colon: the faults, or `rejected` or `lost` for a failure.
 fn run(facts: &str, script: &str) -> String {
     let has = |word| facts.split(' ').any(|it| it == word);
     let named = |word, name: &str| has(word).then(|| name.to_owned());
@@ -50,6 +50,7 @@ fn run(facts: &str, script: &str) -> String {
         },
         plan: &plan,
         policy: &policy,
+        options: if has("corrected") { "other" } else { "" },
         needs_package: has("package"),
         objection: has("bad-limit").then_some("too low"),
         can_go_back: !has("no-way-back"),
@@ -230,6 +231,14 @@ fn an_unhealthy_cluster_can_be_repaired() {
         ("reloadable", "observe:unready reload verify:unready", "error"),
         ("option failed", "observe:unready start verify:unready", "error"),
         ("option stopped", "observe:unready start verify:unready back verify:unready", "error"),
+        ("open", "reload verify:backup", "error halted open"),
+        ("open corrected", "reload verify:backup", "ok"),
+        ("open corrected option", "ask observe:backup start verify:backup", "ok"),
+        (
+            "open corrected option",
+            "ask observe:unserved start verify:unserved",
+            "error halted open",
+        ),
         ("option failed no-quorum", "start", "ok"),
         ("option no-quorum downtime", "observe:unready start", "ok"),
     ]);
