@@ -80,6 +80,7 @@ fn is_pure(path: &str) -> bool {
     match top_module(path) {
         Some("types" | "command" | "wire" | "freshness") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
+        Some("cli") => path.starts_with("src/cli/setup/rollout/procedure/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
         Some("actors" | "memory" | "service") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");

@@ -211,7 +211,10 @@ impl Update<'_, '_, '_> {
             if own.is_empty() { &cluster.endpoints } else { own },
         );
         let mut all = cluster.endpoints.clone();
-        all.extend(own.iter().filter(|url| !cluster.endpoints.contains(url)).cloned());
+        // A new host has served nobody yet, but it may lack the backup destination.
+        let Host { member, plan, .. } = self.host;
+        let own = if plan.is_installed { own.to_vec() } else { self.dir.client_urls(member) };
+        all.extend(own.into_iter().filter(|url| !cluster.endpoints.contains(url)));
         faults.extend(probe::find_backup_failure(self.dir, &all).map(|it| (Fault::Backup, it)));
         faults
     }

@@ -24,7 +24,7 @@ use crate::cli::setup::{
 /// The faults that have been found, each with its description.
 pub(super) type Faults = BTreeMap<Fault, String>;
 
-/// What is installed on a host.
+/// The change that a host gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// The package, which restarts a running member.
@@ -40,7 +40,7 @@ pub(super) struct Halt {
     pub includes_certificates: bool,
 }
 
-/// What is known when the procedure begins.
+/// The facts with which the procedure begins.
 pub(super) struct Situation<'a> {
     pub member: &'a MemberAddress,
     pub standing: Standing,
