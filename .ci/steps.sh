@@ -89,6 +89,10 @@ finish() {
     printf '%-26s %8s\n\n' total "$(minutes $SECONDS)"
 
     [ ! -e "$results/skipped" ] || cat "$results/skipped"
+    # CI services often keep only the end of the output.
+    for name in "${failed[@]}"; do
+        printf '=== the end of %s\n%s\n\n' "$name" "$(tail -n 40 "$results/$name.log")"
+    done
     for name in "${failed[@]}"; do echo "FAILED: $name; see $results/$name.log"; done
     if $has_failed; then
         echo "a check failed or did not finish"
