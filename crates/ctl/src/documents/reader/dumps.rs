@@ -19,9 +19,7 @@ pub fn read(root: &Node, problems: &mut Problems<'_>) -> Option<Document> {
         (_, Some(_), Some(Node::List(items))) => read_etcd(root, items, problems),
         // An export has a string here.
         (_, Some(Node::Literal(_)), None) => read_etcd(root, &[], problems),
-        (Node::List(items), ..) if items.iter().all(|item| is_consul_entry(item)) => {
-            read_consul(items, problems)
-        }
+        (Node::List(items), ..) if is_consul_dump(items) => read_consul(items, problems),
         _ if matches!(v2_nodes, Some(Node::List(_))) => {
             problems.file_error("this is a response of etcd's v2 API; use `callboard migrate-v2`");
             BTreeMap::new()
@@ -61,8 +59,10 @@ fn read_etcd(
     entries
 }
 
-fn is_consul_entry(item: &Node) -> bool {
-    ["key", "flags", "value"].iter().all(|name| item.field(name).is_some())
+/// Consul requires only the keys, but a list without any value is probably something else.
+fn is_consul_dump(items: &[Rc<Node>]) -> bool {
+    items.iter().all(|item| item.field("key").is_some())
+        && (items.is_empty() || items.iter().any(|item| item.field("value").is_some()))
 }
 
 fn read_consul(items: &[Rc<Node>], problems: &mut Problems<'_>) -> BTreeMap<Bytes, Bytes> {

@@ -258,6 +258,7 @@ fn dumps_of_other_tools_are_recognized() {
                 r#"[{"key":"a/","flags":0,"value":""},{"key":"a/b","flags":0,"value":"MQ=="}]"#,
                 "a/b=1",
             ),
+            (r#"[{"key":"a/"},{"key":"a/b","value":"MQ=="}]"#, "a/b=1"),
             (r#"[{"Key":"a","Flags":1,"Value":null}]"#, "a=|warning: keys whose Consul flags…"),
             (r#"[{"key":"a","flags":0,"value":"?"}]"#, "error, line 1, column 23: the value in…"),
             (r#"{"action":"get","node":{"nodes":[]}}"#, "error: this is a response of etcd's v2…"),
