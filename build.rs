@@ -18,12 +18,13 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "v3lock.proto",
     "v3election.proto",
+    "batch.proto",
     "history.proto",
     "tracking.proto",
     "backup.proto",

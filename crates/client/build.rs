@@ -6,12 +6,13 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "v3lock.proto",
     "v3election.proto",
+    "batch.proto",
     "history.proto",
     "tracking.proto",
     "backup.proto",
@@ -21,7 +22,7 @@ const FILES: [&str; 11] = [
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.
-const READS: [&str; 20] = [
+const READS: [&str; 22] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -40,6 +41,8 @@ const READS: [&str; 20] = [
     "ExpiringDirectories",
     "Changes",
     "Differences",
+    "PurgedKeys",
+    "GetWriteLimits",
     "ListTracked",
     "GetClusterVersion",
 ];

@@ -147,11 +147,11 @@ fn corruption_checker(config: &Config) -> CorruptionChecker {
     CorruptionChecker::new(ticks(config.corrupt_check_time), ticks(HASH_TIMEOUT))
 }
 
-/// Returns the maximum size of an encoded proposal: the largest request plus overhead for the path
-/// and the command's other fields.
+/// Returns the maximum size of an encoded proposal. The entry of a batch has each conditional key
+/// twice, and about 60 bytes of other fields for each key.
 pub fn proposal_bytes_max(config: &Config) -> usize {
-    const OVERHEAD: usize = 512 << 10; // as in etcd's gRPC limit
-    config.max_request_bytes + OVERHEAD
+    const OVERHEAD: usize = 1 << 20;
+    2 * config.max_request_bytes + OVERHEAD
 }
 
 /// Returns a slog logger for the `raft` crate that forwards to our log.

@@ -354,14 +354,12 @@ pub(super) mod tests {
     };
 
     pub fn record(revision: u64) -> Arc<SharedRecord> {
-        SharedRecord::new(Arc::new(RevisionRecord {
-            revision: Revision(revision),
-            time: UnixNanos(1),
-            action: Action::Txn,
-            refresh: false,
-            changes: SmallVec::new(),
-            dir: None,
-        }))
+        SharedRecord::new(Arc::new(RevisionRecord::new(
+            Revision(revision),
+            UnixNanos(1),
+            Action::Txn,
+            SmallVec::new(),
+        )))
     }
 
     fn text(message: Option<WatchMessage>) -> String {

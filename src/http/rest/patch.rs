@@ -9,8 +9,7 @@ use futures_util::future::join_all;
 
 use super::{
     RestError, RestRequest,
-    conditions::compare_mod_revision,
-    keys::{keys_only, op, set_revision_header},
+    keys::set_revision_header,
     patch_body::{self, KeyPatch},
 };
 use crate::{
@@ -22,13 +21,13 @@ use crate::{
         response::{self, ApiResponse},
         v3::{
             error::RpcError,
-            pb::etcdserverpb::{
-                DeleteRangeRequest, PutRequest, TxnRequest, TxnResponse, compare::CompareResult,
-                request_op::Request, response_op::Response,
-            },
+            pb::callboardpb::{KeyConflict, KeyWrite, WriteKeysRequest},
         },
     },
 };
+
+/// The maximum number of concurrent revocations, which leaves room for other clients' leases.
+const REVOCATIONS_MAX: usize = 128;
 
 /// The keys that a request has changed. The response carries them to the audit log.
 pub struct PatchedKeys(pub Vec<AuditedKeys>);
@@ -49,7 +48,7 @@ impl RestRequest {
             Err(BodyError::TooLarge) => return Err(self.change_too_large()),
             body => body?,
         };
-        let patches = patch_body::parse(&body, settings.max_txn_ops)?;
+        let patches = patch_body::parse(&body, self.rpcs.batch_keys_max())?;
         // Each key repeats the folder, so the keys can be much larger than the body.
         if self.key.len().saturating_mul(patches.len()) > settings.max_request_bytes {
             return Err(self.change_too_large());
@@ -58,43 +57,43 @@ impl RestRequest {
     }
 
     async fn apply(&self, patches: Vec<KeyPatch>) -> Result<ApiResponse, RestError> {
-        let mut txn = TxnRequest::default();
-        let (mut conditions, mut old_leases, mut audited) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut writes, mut old_leases, mut audited) = (Vec::new(), Vec::new(), Vec::new());
         for KeyPatch { name, value, mod_revision } in patches {
             if name.starts_with('/') && !self.key.is_empty() {
                 let cause = "a name is relative to the folder, so it cannot begin with a slash";
                 return Err(patch_body::invalid(&name, cause));
             }
             let key = Bytes::from([&self.key[..], name.as_bytes()].concat());
-            if let Some(revision) = mod_revision {
-                txn.compare.push(compare_mod_revision(&key, CompareResult::Equal, revision));
-                txn.failure.push(op(Request::RequestRange(keys_only(&key))));
-                conditions.push((key.clone(), revision));
-            }
             old_leases.extend(self.own_lease(&key));
             audited.push(AuditedKeys::new(
                 if value.is_some() { "put" } else { "delete" },
                 &key,
                 b"",
             ));
-            txn.success.push(op(match value.map(Bytes::from) {
-                Some(value) => Request::RequestPut(PutRequest { key, value, ..<_>::default() }),
-                None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..<_>::default() }),
-            }));
+            writes.push(KeyWrite {
+                key,
+                delete: value.is_none(),
+                value: value.unwrap_or_default().into(),
+                conditional: mod_revision.is_some(),
+                mod_revision: mod_revision.unwrap_or_default(),
+                ..KeyWrite::default()
+            });
         }
-        let txn = match self.rpcs.txn(&self.caller, txn).await {
+        let txn = match self.rpcs.write_keys(&self.caller, WriteKeysRequest { writes }).await {
             Err(RpcError::RequestTooLarge) => return Err(self.change_too_large()),
-            txn => txn?.message,
+            txn => txn?,
         };
         let mut response = if txn.succeeded {
-            join_all(old_leases.into_iter().map(|id| self.revoke_if_unused(Some(id)))).await;
+            for ids in old_leases.chunks(REVOCATIONS_MAX) {
+                join_all(ids.iter().map(|&id| self.revoke_if_unused(Some(id)))).await;
+            }
             let revision = txn.header.map_or(0, |header| header.revision);
             let mut response =
                 response::json(StatusCode::OK, format!("{{\"revision\":{revision}}}\n"));
             response.extensions_mut().insert(PatchedKeys(audited));
             response
         } else {
-            response::error_text(StatusCode::PRECONDITION_FAILED, conflicts(&conditions, &txn))
+            response::error_text(StatusCode::PRECONDITION_FAILED, conflicts(&txn.conflicts))
         };
         set_revision_header(&mut response, txn.header.as_ref());
         Ok(response)
@@ -107,15 +106,12 @@ impl RestRequest {
     }
 }
 
-/// Lists the conditions that have failed. The transaction has read their keys in the same order.
-fn conflicts(conditions: &[(Bytes, i64)], txn: &TxnResponse) -> String {
+/// Lists the conditions that have failed.
+fn conflicts(conflicts: &[KeyConflict]) -> String {
     let mut text = "a condition failed, so nothing was changed\n".to_owned();
-    for ((key, expected), read) in conditions.iter().zip(&txn.responses) {
-        let Some(Response::ResponseRange(range)) = &read.response else { continue };
-        let actual = range.kvs.first().map_or(0, |found| found.fields().mod_revision);
-        if actual != *expected {
-            _ = writeln!(text, "{} has mod_revision {actual}, not {expected}", encode_key(key));
-        }
+    for KeyConflict { key, expected_revision, mod_revision } in conflicts {
+        let key = encode_key(key);
+        _ = writeln!(text, "{key} has mod_revision {mod_revision}, not {expected_revision}");
     }
     text
 }

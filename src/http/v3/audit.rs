@@ -6,6 +6,7 @@ use std::any::Any;
 use super::{
     RpcHandlers,
     error::RpcError,
+    pb::callboardpb::WriteKeysResponse,
     pb::etcdserverpb::{ResponseHeader, TxnResponse},
 };
 use crate::{
@@ -153,7 +154,8 @@ impl RpcAuditGuard<'_> {
             self.is_finished = true;
             if operation.is_logged {
                 let succeeded = response.downcast_ref::<TxnResponse>().map(|txn| txn.succeeded);
-                let succeeded = succeeded.filter(|_| operation.op == "txn");
+                let of_batch = response.downcast_ref::<WriteKeysResponse>().map(|it| it.succeeded);
+                let succeeded = succeeded.or(of_batch).filter(|_| operation.op == "txn");
                 let revision = header.map(|header| header.revision as u64);
                 self.rpcs.log_event(self.caller, operation, user, "ok", revision, succeeded);
             }

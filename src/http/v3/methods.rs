@@ -227,6 +227,8 @@ unary! {
     Defragment "/etcdserverpb.Maintenance/Defragment" ["/v3/maintenance/defragment"] defragment;
     Hash "/etcdserverpb.Maintenance/Hash" ["/v3/maintenance/hash"] hash;
     HashKV "/etcdserverpb.Maintenance/HashKV" ["/v3/maintenance/hashkv"] hash_kv;
+    GetWriteLimits "/callboardpb.Batch/GetWriteLimits" ["/v3/batch/getwritelimits"] get_write_limits;
+    WriteKeys "/callboardpb.Batch/WriteKeys" ["/v3/batch/writekeys"] write_keys;
     RevisionTimes "/callboardpb.History/RevisionTimes" ["/v3/history/revisiontimes"] revision_times;
     ExpiringDirectories "/callboardpb.History/ExpiringDirectories" ["/v3/history/expiringdirectories"] expiring_directories;
     Changes "/callboardpb.History/Changes" ["/v3/history/changes"] changes;

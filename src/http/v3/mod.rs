@@ -26,6 +26,7 @@ mod audit;
 
 mod auth;
 mod backup;
+mod batch;
 mod check;
 mod cluster;
 mod cluster_version;

@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use super::{
     error::RpcError,
+    pb::callboardpb::WriteKeysRequest,
     pb::etcdserverpb::{
         DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
     },
@@ -26,6 +27,11 @@ pub fn log(
 ) {
     let request_bytes = request.len() as u64;
     let operation = match method.strip_prefix("/etcdserverpb.KV/") {
+        None if method == "/callboardpb.Batch/WriteKeys" => {
+            let first =
+                WriteKeysRequest::decode(request).ok().and_then(|it| it.writes.into_iter().next());
+            first.map(|it| Request::RequestPut(PutRequest { key: it.key, ..PutRequest::default() }))
+        }
         Some("Range") => RangeRequest::decode(request).ok().map(Request::RequestRange),
         Some("Put") => PutRequest::decode(request).ok().map(Request::RequestPut),
         Some("DeleteRange") => {

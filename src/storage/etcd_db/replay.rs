@@ -132,8 +132,7 @@ impl Replay {
         let Some(revision) = self.open.take() else { return };
         let changes = std::mem::take(&mut self.changes);
         let (time, action) = (self.time, Action::of(&changes));
-        let mut record =
-            RevisionRecord { revision, time, action, refresh: false, changes, dir: None };
+        let mut record = RevisionRecord::new(revision, time, action, changes);
         if let Some(extras) = self.extras.remove(&revision) {
             extras.complete(&mut record);
         }
@@ -147,8 +146,7 @@ impl Replay {
         if self.compacted.iter().any(|change| change.after.is_none()) {
             let (revision, time, changes) = (self.state.compacted, self.time, self.compacted);
             let action = Action::of(&changes);
-            let record =
-                RevisionRecord { revision, time, action, refresh: false, changes, dir: None };
+            let record = RevisionRecord::new(revision, time, action, changes);
             self.state.compacted_record = Some(Arc::new(record).kept_after_compaction());
         }
         self.state.attach_keys();

@@ -187,14 +187,12 @@ impl Replay {
         for _ in 0..count {
             self.index = self.index.next();
             if self.index > self.keys.revision {
-                self.keys.commit(Arc::new(RevisionRecord {
-                    revision: self.index,
+                self.keys.commit(Arc::new(RevisionRecord::new(
+                    self.index,
                     time,
-                    action: Action::Set,
-                    refresh: false,
-                    changes: SmallVec::new(),
-                    dir: None,
-                }));
+                    Action::Set,
+                    SmallVec::new(),
+                )));
             }
         }
     }

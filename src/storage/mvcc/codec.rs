@@ -316,11 +316,7 @@ fn key_wire<'a>(state: &State, record: &'a KeyRecord) -> KeyWire<'a> {
             .history
             .get(&record.mod_revision)
             .expect("history has all revisions after the compacted one");
-        let at = revision
-            .changes
-            .iter()
-            .rposition(|c| c.after.as_ref().is_some_and(|after| after.key() == record.key()));
-        if let Some(at) = at {
+        if let Some(at) = revision.position_of_put(record.key()) {
             return KeyWire { at: Some((record.mod_revision, at as u32)), inline: None };
         }
     }

@@ -358,14 +358,37 @@ pub struct RevisionRecord {
     /// The changes in key order. For an [`Action::Txn`], they are in operation order, and a key may
     /// appear more than once.
     pub changes: SmallVec<[Change; 1]>,
+    /// Whether the changes are in key order without repetitions, as those of a transaction can be.
+    pub is_sorted: bool,
     /// The directory change, if v2 reports the revision as one.
     pub dir: Option<Box<DirChange>>,
 }
 
 impl RevisionRecord {
+    /// Creates a revision that is neither a refresh nor a change to a directory.
+    pub fn new(
+        revision: Revision,
+        time: UnixNanos,
+        action: Action,
+        changes: SmallVec<[Change; 1]>,
+    ) -> RevisionRecord {
+        let is_sorted = action != Action::Txn || changes.is_sorted_by(|a, b| a.key() < b.key());
+        RevisionRecord { revision, time, action, refresh: false, changes, is_sorted, dir: None }
+    }
+
+    /// Returns the position of the last change that has written a version of `key`.
+    pub(super) fn position_of_put(&self, key: &[u8]) -> Option<usize> {
+        let is_put = |change: &Change| change.after.as_ref().is_some_and(|it| it.key() == key);
+        if !self.is_sorted {
+            return self.changes.iter().rposition(is_put);
+        }
+        let at = self.changes.partition_point(|change| change.key() < key);
+        self.changes.get(at).is_some_and(is_put).then_some(at)
+    }
+
     /// Returns the first change to `key` in this revision.
     pub fn change_of(&self, key: &[u8]) -> Option<&Change> {
-        if self.action == Action::Txn {
+        if !self.is_sorted {
             return self.changes.iter().find(|change| change.key() == key);
         }
         let at = self.changes.binary_search_by(|change| change.key().cmp(key)).ok()?;
@@ -398,7 +421,7 @@ impl RevisionRecord {
 
     /// Returns a range of positions in `changes` outside of which none of `keys` has changed.
     pub fn positions_of(&self, keys: &KeyRange) -> Range<usize> {
-        if self.action == Action::Txn || self.changes.len() == 1 {
+        if !self.is_sorted || self.changes.len() == 1 {
             return 0..self.changes.len();
         }
         let start = self.changes.partition_point(|change| change.key() < &keys.key[..]);
@@ -423,8 +446,7 @@ impl RevisionRecord {
     /// Returns the record of a compacted revision whose changes are unknown, so that no watch can
     /// start there.
     pub(crate) fn placeholder(revision: Revision) -> RevisionRecord {
-        let (time, changes) = (UnixNanos(0), SmallVec::new());
-        RevisionRecord { revision, time, action: Action::Set, refresh: false, changes, dir: None }
+        RevisionRecord::new(revision, UnixNanos(0), Action::Set, SmallVec::new())
     }
 
     /// Returns whether the changes were dropped by [`Self::kept_after_compaction`].

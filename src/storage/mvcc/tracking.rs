@@ -230,15 +230,16 @@ impl Written<'_> {
         let changes = &self.record.changes;
         // A transaction can change a key repeatedly, and only its result counts.
         let mut results = BTreeMap::new();
-        if self.record.action == Action::Txn {
+        if !self.record.is_sorted {
             results.extend(changes.iter().map(|change| (change.key(), change.after.as_ref())));
         }
         for (position, change) in (0..).zip(changes) {
             let key = change.key();
             let Some(tracked) = kept.prefix_of(key).filter(|it| is_selected(it)) else { continue };
-            let after = match self.record.action {
-                Action::Txn => results.remove(key),
-                _ => Some(change.after.as_ref()),
+            let after = if self.record.is_sorted {
+                Some(change.after.as_ref())
+            } else {
+                results.remove(key)
             };
             let Some(after) = after else { continue };
             let (id, versions) =

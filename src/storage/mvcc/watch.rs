@@ -28,7 +28,9 @@ impl Topic {
     /// Returns whether the watcher receives this revision.
     pub fn is_changed_by(&self, record: &RevisionRecord, mode: DeliveryMode) -> bool {
         match self {
-            Topic::Keys(keys) => record.changes.iter().any(|change| keys.contains(change.key())),
+            Topic::Keys(keys) => {
+                record.changes[record.positions_of(keys)].iter().any(|it| keys.contains(it.key()))
+            }
             Topic::Path(pattern) => pattern.events(record, None, mode).next().is_some(),
         }
     }

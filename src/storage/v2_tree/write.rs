@@ -431,7 +431,11 @@ impl<'a> V2WriteTxn<'a> {
     ) -> Arc<RevisionRecord> {
         let revision = self.state.revision.next();
         let (time, dir) = (self.time, dir.map(Box::new));
-        let record = Arc::new(RevisionRecord { revision, time, action, refresh, changes, dir });
+        let record = Arc::new(RevisionRecord {
+            refresh,
+            dir,
+            ..RevisionRecord::new(revision, time, action, changes)
+        });
         self.state.commit(Arc::clone(&record));
         record
     }

@@ -138,14 +138,8 @@ impl<'a> V3WriteTxn<'a> {
         }
         let mut changes = std::mem::take(&mut self.changes);
         changes.shrink_to_fit();
-        let record = Arc::new(RevisionRecord {
-            revision: self.state.revision.next(),
-            time: self.time,
-            action,
-            refresh: false,
-            changes,
-            dir: None,
-        });
+        let record =
+            Arc::new(RevisionRecord::new(self.state.revision.next(), self.time, action, changes));
         self.state.commit(Arc::clone(&record));
         self.records.push(record);
     }

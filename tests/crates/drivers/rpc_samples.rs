@@ -9,9 +9,9 @@ use callboard::http::v3::{
     pb::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
-            GetClusterVersionRequest, ImportUserRequest, ListTrackedRequest,
-            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest, TrackRequest,
+            GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, KeyWrite,
+            ListTrackedRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest, TrackRequest, WriteKeysRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -102,6 +102,10 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         }
         Unary::Changes => of!(Bob ChangesRequest { key: key(), ..Default::default() }),
         Unary::Differences => of!(Bob DifferencesRequest { key: key(), ..Default::default() }),
+        Unary::GetWriteLimits => of!(AnyUser GetWriteLimitsRequest {}),
+        Unary::WriteKeys => of!(Bob WriteKeysRequest {
+            writes: vec![KeyWrite { key: key(), ..Default::default() }],
+        }),
         Unary::ListTracked => of!(Root ListTrackedRequest {}),
         Unary::Track => of!(Root TrackRequest { action: 1, ..Default::default() }),
         Unary::GetClusterVersion => of!(Root GetClusterVersionRequest {}),
@@ -191,6 +195,9 @@ pub fn forbidden_request(rpc: Unary, name: &str) -> Option<SampleRequest> {
         }
         Unary::Put => of!(put("out/k")),
         Unary::DeleteRange => of!(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
+        Unary::WriteKeys => of!(WriteKeysRequest {
+            writes: ["in/t".into(), key()].map(|key| KeyWrite { key, ..Default::default() }).into(),
+        }),
         Unary::Txn => of!(pb::TxnRequest {
             success: vec![pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(put("in/t"))),

@@ -76,14 +76,12 @@ fn swap(previous: &str, value: &str) -> Kind {
 
 /// A successful v2 write, and the value that it replaced.
 fn wrote(revision: u64, before: Option<KeyRecord>) -> Ended {
-    let record = RevisionRecord {
-        revision: Revision(revision),
-        time: UnixNanos(1),
-        action: Action::Set,
-        refresh: false,
-        changes: smallvec![Change { before, after: None }],
-        dir: None,
-    };
+    let record = RevisionRecord::new(
+        Revision(revision),
+        UnixNanos(1),
+        Action::Set,
+        smallvec![Change { before, after: None }],
+    );
     Ended::Applied(Applied::V2(Ok(Arc::new(record))))
 }
 

@@ -16,6 +16,8 @@ pub enum ServerErrorKind {
     Compacted,
     /// The CORRUPT alarm is active.
     Corrupt,
+    /// The request has an empty key.
+    EmptyKey,
     /// The range of a watch ends before it starts.
     EmptyWatchRange,
     /// The lease, user or role already exists.
@@ -70,6 +72,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("authentication is not enabled", ServerErrorKind::AuthNotEnabled),
     ("required revision has been compacted", ServerErrorKind::Compacted),
     ("corrupt cluster", ServerErrorKind::Corrupt),
+    ("key is not provided", ServerErrorKind::EmptyKey),
     ("watcher range is empty", ServerErrorKind::EmptyWatchRange),
     ("already exists", ServerErrorKind::Exists),
     ("required revision is a future revision", ServerErrorKind::FutureRevision),

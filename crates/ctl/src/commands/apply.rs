@@ -16,8 +16,9 @@ use crate::{
     cluster::delivery::{DeliveryWait, WaitOptions, key_parameter, prefix_parameter},
     documents::source::{self, SourceOptions},
     keys::{
-        changes::{self, PlannedChange},
+        changes::{self, PendingWrite, PlannedChange},
         folders::folder_prefix,
+        kept,
         writer::OnConflict,
     },
 };
@@ -91,7 +92,8 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         differences.program_status = Some(2);
         return Err(differences);
     }
-    changes::warn_if_split(context, &changes, OnConflict::KeepAtomic);
+    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
+    note_if_untracked(context, args, &changes).await;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));
@@ -101,13 +103,30 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     } else {
         None
     };
-    let report = changes::write(context, &changes, OnConflict::KeepAtomic).await?;
+    let report = pending.write().await?;
     report.check()?;
     context.note(format_args!("written: {summary}"));
     let (Some(wait), Some(revisions)) = (wait, report.revisions) else { return Ok(()) };
     let keys = covering_parameter(changes.iter().map(|change| &change.key));
     let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
     wait.after_write(context, &parameters, *revisions.end()).await
+}
+
+/// Suggests `track` on a terminal, if the server offers it.
+async fn note_if_untracked(context: &Context, args: &ApplyArgs, changes: &[PlannedChange]) {
+    let folder = if let Some(folder) = &args.folder {
+        folder_prefix(&to_bytes(source::order_arguments(&args.file, folder).1))
+    } else {
+        let (first, last) = (&changes[0].key, &changes[changes.len() - 1].key);
+        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        first.slice(..first[..common].iter().rposition(|&it| it == b'/').map_or(0, |at| at + 1))
+    };
+    if io::stderr().is_terminal() && kept::is_tracked(context, &folder).await == Some(false) {
+        let folder = if folder.is_empty() { "''".to_owned() } else { shown(&folder) };
+        context.note(format_args!(
+            "{folder} is not tracked; `callboard track {folder}` keeps changes revertible after compaction"
+        ));
+    }
 }
 
 /// Waits for the watchers of keys that already match the file. The command may be repeating one

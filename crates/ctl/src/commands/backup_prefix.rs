@@ -14,7 +14,7 @@ use prost::Message as _;
 
 use super::backup_compare;
 use crate::keys::{
-    changes::{self, PlannedChange},
+    changes::{self, PendingWrite, PlannedChange},
     directories::Directories,
     folders::range_of,
     lifetime::Lifetimes,
@@ -140,7 +140,7 @@ async fn apply_differences(
         context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
-    changes::warn_if_split(context, &changes, OnConflict::Skip);
+    let pending = PendingWrite::prepare(context, &changes, OnConflict::Skip).await?;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
     let mut is_earlier = options.unconfirmed_earlier;
@@ -160,7 +160,7 @@ async fn apply_differences(
     {
         return Err(CommandError::failure("nothing was restored"));
     }
-    let report = changes::write(context, &changes, OnConflict::Skip).await?;
+    let report = pending.write().await?;
     // Deleting the last key of a directory can remove that too, so all of them are created.
     for path in wanted {
         let hint = "the keys are restored; run the command again for the directories";

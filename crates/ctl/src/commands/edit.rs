@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 use crate::keys::{
     folders::last_part,
     transactions::{Outcome, Transaction, Write, WriteLease, read_keys},
+    write_limits::WriteLimits,
 };
 
 /// Single-line JSON documents longer than this are pretty-printed.
@@ -157,7 +158,7 @@ impl KeyEdit<'_> {
     /// wants to edit again.
     async fn store(&mut self, value: Bytes) -> Result<bool, CommandError> {
         loop {
-            let mut transaction = Transaction::default();
+            let mut transaction = Transaction::new(WriteLimits::ETCD);
             transaction.add(&[Write {
                 key: self.key.clone(),
                 value: Some(value.clone()),

@@ -6,7 +6,11 @@ use callboard_client::{context::Context, error::CommandError, input::arguments::
 
 use crate::{
     documents::source::{self, SourceOptions},
-    keys::{changes, folders::folder_prefix, writer::OnConflict},
+    keys::{
+        changes::{self, PendingWrite},
+        folders::folder_prefix,
+        writer::OnConflict,
+    },
 };
 
 /// Import keys from a file or directory
@@ -43,14 +47,14 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
     let count = entries.len();
     let changes = changes::to_write(context, entries).await?;
     let summary = changes::summary(&changes);
-    changes::warn_if_split(context, &changes, OnConflict::Overwrite);
+    let pending = PendingWrite::prepare(context, &changes, OnConflict::Overwrite).await?;
     if summary.changed > 1 && !args.yes {
         let question = format!("Overwrite {} keys that have different values?", summary.changed);
         if !context.confirm(&question)? {
             return Err(CommandError::failure("aborted; nothing was written"));
         }
     }
-    changes::write(context, &changes, OnConflict::Overwrite).await?.check()?;
+    pending.write().await?.check()?;
     match count as u64 - summary.total() {
         0 => context.note(summary),
         _ if summary.total() == 0 => context.note("no differences"),

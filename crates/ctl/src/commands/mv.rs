@@ -19,9 +19,8 @@ use crate::keys::{
     folders::{self, KeyOrPrefix, number_of_keys},
     lifetime::{Lifetime, Lifetimes},
     range::Pages,
-    transactions::{
-        BYTES_MAX, OPERATIONS_MAX, Transaction, Write, WriteLease, accepted_operations, read_keys,
-    },
+    transactions::{OPERATIONS_MAX, Transaction, Write, WriteLease, read_keys},
+    write_limits::WriteLimits,
     writer::{OnConflict, Replanned, WritePlan, Writer},
 };
 
@@ -75,8 +74,7 @@ pub(super) struct Transfer<'a> {
     is_folder: bool,
     /// Whether none of the destination keys existed at the start.
     is_target_empty: bool,
-    /// The maximum number of keys per transaction.
-    transaction_keys: usize,
+    limits: WriteLimits,
     source_lifetimes: Lifetimes,
     target_lifetimes: Lifetimes,
 }
@@ -163,7 +161,7 @@ impl<'a> Transfer<'a> {
             to: to.clone(),
             is_folder: false,
             is_target_empty: false,
-            transaction_keys: keys_per_transaction(OPERATIONS_MAX, is_move),
+            limits: WriteLimits::ETCD,
             source_lifetimes: Lifetimes::default(),
             target_lifetimes: Lifetimes::default(),
         };
@@ -189,6 +187,9 @@ impl<'a> Transfer<'a> {
         if transfer.is_folder {
             transfer.is_target_empty = folders::count(context, &transfer.to, 0).await? == 0;
         }
+        // A move needs two operations per key.
+        let operations = keys as usize * if is_move { 2 } else { 1 };
+        transfer.limits = WriteLimits::of_server(context, operations).await?;
         let plan = transfer.plan(keys).await?;
         if plan.locks > 0 {
             context.note(format_args!("skipping keys of locks and elections: {}", plan.locks));
@@ -250,7 +251,7 @@ impl<'a> Transfer<'a> {
     async fn plan(&mut self, keys: u64) -> Result<MovePlan, CommandError> {
         let progress = Progress::counting(self.context, keys, "Comparing");
         let mut plan = MovePlan::default();
-        let mut transaction = Some(Transaction::default());
+        let mut transaction = Some(Transaction::new(self.limits));
         let mut pages = Pages::new(self.context, self.range(&self.from, 0));
         while let Some(page) = pages.next().await? {
             if plan.revision == 0 {
@@ -260,7 +261,7 @@ impl<'a> Transfer<'a> {
                 self.source_lifetimes = Lifetimes::read(self.context, source).await?;
                 self.target_lifetimes = Lifetimes::read(self.context, target).await?;
             }
-            for chunk in page.kvs.chunks(self.transaction_keys) {
+            for chunk in page.kvs.chunks(OPERATIONS_MAX) {
                 for item in self.items(chunk).await? {
                     if self.is_skipped(&item) {
                         plan.locks += 1;
@@ -282,12 +283,7 @@ impl<'a> Transfer<'a> {
                 progress.add(chunk.len() as u64);
             }
         }
-        let operations = transaction.as_ref().map_or(OPERATIONS_MAX, Transaction::len);
-        let accepted = accepted_operations(self.context, &self.from, operations).await?;
-        plan.is_one_transaction = transaction.is_some() && accepted == operations;
-        if accepted < operations {
-            self.transaction_keys = keys_per_transaction(accepted, self.is_move);
-        }
+        plan.is_one_transaction = transaction.is_some();
         Ok(plan)
     }
 
@@ -333,7 +329,8 @@ impl<'a> Transfer<'a> {
 
     async fn write_all(&self, keys: u64, plan: &MovePlan) -> Result<TransferSummary, CommandError> {
         let is_split = !plan.is_one_transaction;
-        let writer = Writer::new(self.context, self, keys, is_split, OnConflict::KeepAtomic);
+        let writer =
+            Writer::new(self.context, self, self.limits, keys, is_split, OnConflict::KeepAtomic);
         let result = self.write_pages(&writer, plan.revision).await;
         let report = writer.finish(result, Some(plan.revision))?;
         report.check()?;
@@ -353,9 +350,9 @@ impl<'a> Transfer<'a> {
         revision: i64,
     ) -> Result<(), CommandError> {
         let mut pages = Pages::new(self.context, self.range(&self.from, revision));
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut transaction) = (Vec::new(), Transaction::new(self.limits));
         while let Some(page) = pages.next().await? {
-            for chunk in page.kvs.chunks(self.transaction_keys) {
+            for chunk in page.kvs.chunks(OPERATIONS_MAX) {
                 for item in self.items(chunk).await? {
                     if self.is_skipped(&item) {
                         continue;
@@ -364,11 +361,12 @@ impl<'a> Transfer<'a> {
                         writer.count(1);
                         continue;
                     }
-                    bytes += item.source.value.len();
-                    if batch.len() == self.transaction_keys || bytes > BYTES_MAX {
+                    let writes = self.writes(&item);
+                    if !transaction.add(&writes) {
                         writer.write(&batch).await?;
                         batch.clear();
-                        bytes = item.source.value.len();
+                        transaction = Transaction::new(self.limits);
+                        transaction.add(&writes);
                     }
                     batch.push(item);
                 }
@@ -514,11 +512,6 @@ impl WritePlan for Transfer<'_> {
         }
         Ok(is_replaced)
     }
-}
-
-/// Returns how many keys fit in a transaction. A move needs two operations per key.
-fn keys_per_transaction(operations: usize, is_move: bool) -> usize {
-    if is_move { (operations / 2).max(1) } else { operations }
 }
 
 impl Report for TransferSummary {

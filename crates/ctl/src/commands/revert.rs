@@ -13,7 +13,7 @@ use callboard_client::{
 
 use super::diff::{before_last_change, find_target};
 use crate::keys::{
-    changes::{self, PlannedChange},
+    changes::{PendingWrite, PlannedChange},
     folders::number_of_keys,
     history::{self, RevisionDiff},
     lifetime::Lifetimes,
@@ -148,12 +148,12 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     if hidden > 0 {
         print(context, &format!("… and {} not shown", number_of_keys(hidden as u64)))?;
     }
-    changes::warn_if_split(context, &changes, OnConflict::KeepAtomic);
+    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
     let question = format!("Revert to revision {revision} ({summary})?");
     if !args.yes && !context.confirm(&question)? {
         return Err(CommandError::failure("nothing was changed"));
     }
-    changes::write(context, &changes, OnConflict::KeepAtomic).await?.check()?;
+    pending.write().await?.check()?;
     print(context, &format!("reverted {name} to revision {revision} ({summary})"))?;
     if context.output.is_human_readable {
         print(context, &format!("to undo this: callboard revert {name} --to {present}"))?;

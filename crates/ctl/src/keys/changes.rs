@@ -13,7 +13,8 @@ use crate::keys::{
     folders::range_of,
     lifetime::{Lifetime, Lifetimes},
     range::Pages,
-    transactions::{OPERATIONS_MAX, Write, WriteLease, operations_max, read_keys},
+    transactions::{OPERATIONS_MAX, Write, WriteLease, read_keys},
+    write_limits::WriteLimits,
     writer::{OnConflict, WritePlan, WriteReport, Writer, fill, warn_of_split},
 };
 
@@ -123,31 +124,43 @@ pub async fn to_delete(
     Ok(changes)
 }
 
-fn is_split(context: &Context, changes: &[PlannedChange], on_conflict: OnConflict) -> bool {
-    fill(&FixedPlan(on_conflict), changes, operations_max(context)).1 < changes.len()
+/// Changes that are about to be written.
+pub struct PendingWrite<'a> {
+    context: &'a Context,
+    changes: &'a [PlannedChange],
+    plan: FixedPlan,
+    limits: WriteLimits,
+    is_split: bool,
 }
 
-/// Warns if [`write()`] needs several transactions. Commands call this before they prompt.
-pub fn warn_if_split(context: &Context, changes: &[PlannedChange], on_conflict: OnConflict) {
-    if is_split(context, changes, on_conflict) {
-        warn_of_split(context, changes.len() as u64);
+impl<'a> PendingWrite<'a> {
+    /// Warns if the changes need several transactions. Commands call this before they prompt.
+    pub async fn prepare(
+        context: &'a Context,
+        changes: &'a [PlannedChange],
+        on_conflict: OnConflict,
+    ) -> Result<PendingWrite<'a>, CommandError> {
+        let (plan, limits) =
+            (FixedPlan(on_conflict), WriteLimits::of_server(context, changes.len()).await?);
+        let is_split = fill(&plan, changes, limits).1 < changes.len();
+        if is_split {
+            warn_of_split(context, changes.len() as u64);
+        }
+        Ok(PendingWrite { context, changes, plan, limits, is_split })
     }
-}
 
-/// Writes the planned changes to the cluster, in as few transactions as possible.
-pub async fn write(
-    context: &Context,
-    changes: &[PlannedChange],
-    on_conflict: OnConflict,
-) -> Result<WriteReport, CommandError> {
-    let (plan, is_split) = (FixedPlan(on_conflict), is_split(context, changes, on_conflict));
-    let mut revision_before = None;
-    if is_split {
-        let key = changes[0].key.clone();
-        let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
-        revision_before = context.call(request).await.ok().and_then(|it| Some(it.header?.revision));
+    /// Writes the changes in as few transactions as possible.
+    pub async fn write(self) -> Result<WriteReport, CommandError> {
+        let PendingWrite { context, changes, plan, limits, is_split } = self;
+        let mut revision_before = None;
+        if is_split {
+            let key = changes[0].key.clone();
+            let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+            revision_before =
+                context.call(request).await.ok().and_then(|it| Some(it.header?.revision));
+        }
+        let writer = Writer::new(context, &plan, limits, changes.len() as u64, is_split, plan.0);
+        let result = writer.write(changes).await;
+        writer.finish(result, revision_before)
     }
-    let writer = Writer::new(context, &plan, changes.len() as u64, is_split, on_conflict);
-    let result = writer.write(changes).await;
-    writer.finish(result, revision_before)
 }

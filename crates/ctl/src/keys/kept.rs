@@ -63,6 +63,18 @@ pub async fn changes(
     }
 }
 
+/// Returns whether all keys of a folder are tracked, or `None` if the server does not say.
+pub async fn is_tracked(context: &Context, prefix: &Bytes) -> Option<bool> {
+    let request = ChangesRequest {
+        key: prefix.clone(),
+        prefix: true,
+        limit: 1,
+        only_if_tracked: true,
+        ..ChangesRequest::default()
+    };
+    Some(call_extension(context, request).await.ok()??.tracked)
+}
+
 /// Returns whether a folder that the user may read has changes.
 pub async fn has_changes_below(context: &Context, prefix: &Bytes) -> Result<bool, CommandError> {
     match changes(context, prefix, true, 1).await {

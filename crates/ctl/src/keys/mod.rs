@@ -21,4 +21,5 @@ pub mod stale;
 pub(crate) mod transactions;
 pub(crate) mod watched_ranges;
 pub(crate) mod watcher;
+pub(crate) mod write_limits;
 pub(crate) mod writer;

@@ -6,6 +6,7 @@ use callboard_client::{
     error::CommandError,
     rpc::{
         api::{
+            callboardpb::{KeyWrite, WriteKeysRequest},
             etcdserverpb::{
                 Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
                 compare::{CompareResult, CompareTarget, TargetUnion},
@@ -18,46 +19,26 @@ use callboard_client::{
     },
 };
 use prost::Message as _;
+use tonic::Code;
 
-/// The maximum number of operations per transaction under the default server configuration.
-pub const OPERATIONS_MAX: usize = 128;
-/// The maximum transaction size. Servers accept 1.5 MiB by default, including some fields they add.
-pub const BYTES_MAX: usize = (3 << 19) - (4 << 10);
+use crate::keys::write_limits::WriteLimits;
 
-/// Returns how many operations to send per transaction. Servers do not report their limit.
-pub fn operations_max(context: &Context) -> usize {
+/// The maximum number of keys that one transaction reads, which servers accept by default.
+pub const OPERATIONS_MAX: usize = WriteLimits::ETCD.operations;
+
+/// Returns how many keys to read per transaction.
+fn operations_max(context: &Context) -> usize {
     context.rejected_operations.get().map_or(OPERATIONS_MAX, |count| count.next_power_of_two() / 2)
 }
 
 /// Lowers [`operations_max`] if `error` says that `count` operations are too many. Returns whether
 /// it did.
-pub fn lower_operations_max(context: &Context, error: &CommandError, count: usize) -> bool {
+fn lower_operations_max(context: &Context, error: &CommandError, count: usize) -> bool {
     let is_lowered = count > 1 && error.server_error == Some(ServerErrorKind::TooManyOperations);
     if is_lowered {
         context.rejected_operations.set(Some(count));
     }
     is_lowered
-}
-
-/// Returns `count` if the server accepts that many operations in a transaction, or else a lower
-/// number that it accepts. `key` is any key that the user may read.
-pub async fn accepted_operations(
-    context: &Context,
-    key: &Bytes,
-    mut count: usize,
-) -> Result<usize, CommandError> {
-    let read = RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
-    while count > 1 {
-        let success = vec![operation(Request::RequestRange(read.clone())); count];
-        match context.call(TxnRequest { success, ..TxnRequest::default() }).await {
-            Ok(_) => break,
-            Err(error) if lower_operations_max(context, &error, count) => {
-                count = operations_max(context);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(count)
 }
 
 /// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are
@@ -124,49 +105,69 @@ pub enum Outcome {
     Written { revision: i64 },
     /// No change was made: these keys do not have the expected revisions.
     Conflict { keys: Vec<Bytes> },
+    /// No change was made: the request has reached another member, which lacks `WriteKeys`.
+    Unsupported,
 }
 
 /// Changes that are applied atomically.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Transaction {
-    request: TxnRequest,
+    limits: WriteLimits,
+    writes: Vec<Write>,
     bytes: usize,
 }
 
 impl Transaction {
-    /// Whether there are no changes.
-    pub fn is_empty(&self) -> bool {
-        self.request.success.is_empty()
+    pub fn new(limits: WriteLimits) -> Transaction {
+        Transaction { limits, writes: Vec::new(), bytes: 0 }
     }
 
     /// Returns the number of changes.
-    pub fn len(&self) -> usize {
-        self.request.success.len()
+    pub fn operations(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Returns the size of the request.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Adds changes to distinct keys. Returns `false` and adds nothing if the transaction would
-    /// exceed the server's limits. The first call always succeeds.
+    /// exceed its limits. The first call always succeeds.
     pub fn add(&mut self, writes: &[Write]) -> bool {
-        let mut added = TxnRequest::default();
-        for write in writes {
-            write.add_to(&mut added);
+        let bytes = self.bytes + request_bytes(self.limits, writes);
+        let operations = self.operations() + writes.len();
+        let is_added = self.writes.is_empty()
+            || (operations <= self.limits.operations && bytes <= self.limits.bytes);
+        if is_added {
+            self.writes.extend_from_slice(writes);
+            self.bytes = bytes;
         }
-        let bytes = added.encoded_len();
-        let operations = self.len() + writes.len();
-        if !self.is_empty() && (operations > OPERATIONS_MAX || self.bytes + bytes > BYTES_MAX) {
-            return false;
-        }
-        self.request.compare.append(&mut added.compare);
-        self.request.success.append(&mut added.success);
-        self.request.failure.append(&mut added.failure);
-        self.bytes += bytes;
-        true
+        is_added
     }
 
     /// Commits the changes.
     pub async fn commit(self, context: &Context) -> Result<Outcome, CommandError> {
-        let compare = self.request.compare.clone();
-        let response = context.call(self.request).await?;
+        if !self.limits.has_batches {
+            return Transaction::commit_txn(context, txn_request(&self.writes)).await;
+        }
+        let (client, timeout) = (context.client().await?, context.global.command_timeout());
+        let response = match client.call(batch_request(&self.writes), timeout).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => {
+                return Ok(Outcome::Unsupported);
+            }
+            response => response?,
+        };
+        Ok(if response.succeeded {
+            Outcome::Written { revision: response.header.map_or(0, |header| header.revision) }
+        } else {
+            Outcome::Conflict { keys: response.conflicts.into_iter().map(|it| it.key).collect() }
+        })
+    }
+
+    async fn commit_txn(context: &Context, request: TxnRequest) -> Result<Outcome, CommandError> {
+        let compare = request.compare.clone();
+        let response = context.call(request).await?;
         if response.succeeded {
             let revision = response.header.map_or(0, |header| header.revision);
             return Ok(Outcome::Written { revision });
@@ -181,6 +182,36 @@ impl Transaction {
         let keys = keys.filter(|(compare, response)| is_changed((compare, response)));
         Ok(Outcome::Conflict { keys: keys.map(|(compare, _)| compare.key).collect() })
     }
+}
+
+/// Returns how many bytes these changes add to a request.
+pub fn request_bytes(limits: WriteLimits, writes: &[Write]) -> usize {
+    if limits.has_batches {
+        batch_request(writes).encoded_len()
+    } else {
+        txn_request(writes).encoded_len()
+    }
+}
+
+fn batch_request(writes: &[Write]) -> WriteKeysRequest {
+    let writes = writes.iter().map(|write| KeyWrite {
+        key: write.key.clone(),
+        delete: write.value.is_none(),
+        value: write.value.clone().unwrap_or_default(),
+        lease: if let WriteLease::Attach(id) = write.lease { id } else { 0 },
+        ignore_lease: write.lease == WriteLease::Keep,
+        conditional: write.expected_revision.is_some(),
+        mod_revision: write.expected_revision.unwrap_or_default(),
+    });
+    WriteKeysRequest { writes: writes.collect() }
+}
+
+fn txn_request(writes: &[Write]) -> TxnRequest {
+    let mut request = TxnRequest::default();
+    for write in writes {
+        write.add_to(&mut request);
+    }
+    request
 }
 
 impl Write {
@@ -232,7 +263,7 @@ mod tests {
             expected_revision: Some(1),
         };
         let added = |bytes, together| {
-            let mut transaction = Transaction::default();
+            let mut transaction = Transaction::new(WriteLimits::ETCD);
             (0..1000).take_while(|_| transaction.add(&vec![write(bytes); together])).count()
         };
         assert_eq!(added(1, 1), 128);

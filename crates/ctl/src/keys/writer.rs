@@ -3,8 +3,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
-    future::ready,
+    collections::{BTreeSet, VecDeque},
     ops::RangeInclusive,
 };
 
@@ -13,14 +12,12 @@ use callboard_client::{
     context::Context, error::CommandError, output::shown, progress::Progress,
     rpc::server_error::ServerErrorKind,
 };
-use futures_util::{StreamExt as _, stream};
 
-use crate::keys::transactions::{
-    OPERATIONS_MAX, Outcome, Transaction, Write, lower_operations_max, operations_max,
+use crate::keys::{
+    transactions::{Outcome, Transaction, Write},
+    write_limits::WriteLimits,
 };
 
-/// The number of concurrent transactions when ordering does not matter.
-const PARALLEL_TRANSACTIONS: usize = 8;
 /// The maximum number of attempts to change a key that is modified concurrently.
 const ATTEMPTS_MAX: usize = 10;
 /// The maximum number of busy keys that an error names.
@@ -59,7 +56,7 @@ pub enum Replanned<T> {
 /// How a command treats keys that other clients modify after it has read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnConflict {
-    /// The writes are unconditional, and their transactions run concurrently.
+    /// The writes are unconditional.
     Overwrite,
     /// All other keys are written.
     Skip,
@@ -73,6 +70,7 @@ pub struct Writer<'a, P> {
     context: &'a Context,
     plan: &'a P,
     on_conflict: OnConflict,
+    limits: Cell<WriteLimits>,
     /// Whether the user has been told that there are several transactions.
     is_split: Cell<bool>,
     progress: Progress,
@@ -122,6 +120,7 @@ impl<'a, P: WritePlan> Writer<'a, P> {
     pub fn new(
         context: &'a Context,
         plan: &'a P,
+        limits: WriteLimits,
         total: u64,
         is_split: bool,
         on_conflict: OnConflict,
@@ -130,6 +129,7 @@ impl<'a, P: WritePlan> Writer<'a, P> {
             context,
             plan,
             on_conflict,
+            limits: Cell::new(limits),
             is_split: Cell::new(is_split),
             progress: Progress::counting(context, total, "Writing"),
             report: RefCell::new(WriteReport { total, ..WriteReport::default() }),
@@ -142,23 +142,15 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         self.progress.add(items as u64);
     }
 
-    /// Writes some of the items. After an error, it waits for the transactions in flight.
+    /// Writes some of the items. The transactions are in order and all but the last are full, by
+    /// which `revert` recognizes a change that was split.
     pub async fn write(&self, mut items: &[P::Item]) -> Result<(), CommandError> {
-        let failure = RefCell::new(None);
-        let batches = std::iter::from_fn(|| {
-            let (_, count) = fill(self.plan, items, self.operations_max());
-            items.split_off(..count).filter(|_| count > 0 && failure.borrow().is_none())
-        });
-        let is_ordered = self.on_conflict != OnConflict::Overwrite;
-        let results = stream::iter(batches)
-            .map(|batch| self.write_batch(batch))
-            .buffered(if is_ordered { 1 } else { PARALLEL_TRANSACTIONS });
-        let keep_first_error = |result: Result<(), CommandError>| {
-            failure.replace(failure.take().or(result.err()));
-            ready(())
-        };
-        results.for_each(keep_first_error).await;
-        failure.take().map_or(Ok(()), Err)
+        while !items.is_empty() {
+            let (batch, rest) = items.split_at(fill(self.plan, items, self.limits.get()).1);
+            self.write_batch(batch).await?;
+            items = rest;
+        }
+        Ok(())
     }
 
     /// Ends the change, and adds what has been written to the error in `result`. `revision_before`
@@ -184,34 +176,35 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         Ok(report)
     }
 
-    fn operations_max(&self) -> usize {
-        if self.is_split.get() { operations_max(self.context) } else { OPERATIONS_MAX }
-    }
-
     /// Writes items that are expected to fit in one transaction.
     async fn write_batch(&self, items: &[P::Item]) -> Result<(), CommandError> {
         // Each item has the number of its next attempt.
         let mut rest: VecDeque<_> = items.iter().map(|item| (item.clone(), 1)).collect();
         while !rest.is_empty() {
             let items = rest.iter().map(|(item, _)| item);
-            let (transaction, count) = fill(self.plan, items, self.operations_max());
-            let operations = transaction.len();
+            let (transaction, count) = fill(self.plan, items, self.limits.get());
+            if count < rest.len() && !self.is_split.replace(true) {
+                warn_of_split(self.context, self.report.borrow().total);
+            }
+            let (operations, bytes) = (transaction.operations(), transaction.bytes());
             match transaction.commit(self.context).await {
                 Ok(Outcome::Written { revision }) => {
                     rest.drain(..count);
                     self.count(count);
                     let revisions = &mut self.report.borrow_mut().revisions;
-                    let (first, last) =
-                        revisions.take().unwrap_or(revision..=revision).into_inner();
-                    *revisions = Some(first.min(revision)..=last.max(revision));
+                    *revisions =
+                        Some(revisions.take().map_or(revision, |it| *it.start())..=revision);
                 }
-                Ok(Outcome::Conflict { keys }) => rest = self.replan(rest, &keys).await?,
+                Ok(Outcome::Conflict { keys }) => {
+                    rest = self.replan(rest, &keys.into_iter().collect()).await?;
+                }
+                Ok(Outcome::Unsupported) => self.limits.set(WriteLimits::ETCD),
                 Err(error)
-                    if count > 1 && lower_operations_max(self.context, &error, operations) =>
+                    if count > 1
+                        && let Some(lower) =
+                            self.limits.get().after_rejection(&error, operations, bytes) =>
                 {
-                    if !self.is_split.replace(true) {
-                        warn_of_split(self.context, self.report.borrow().total);
-                    }
+                    self.limits.set(lower);
                 }
                 Err(error) => {
                     let mut has_new_lease = false;
@@ -236,7 +229,7 @@ impl<'a, P: WritePlan> Writer<'a, P> {
     async fn replan(
         &self,
         items: VecDeque<(P::Item, usize)>,
-        keys: &[Bytes],
+        keys: &BTreeSet<Bytes>,
     ) -> Result<VecDeque<(P::Item, usize)>, CommandError> {
         if keys.is_empty() {
             return Err(CommandError::failure("a key was modified concurrently"));
@@ -269,13 +262,10 @@ impl<'a, P: WritePlan> Writer<'a, P> {
 pub fn fill<'a, P: WritePlan<Item: 'a>>(
     plan: &P,
     items: impl IntoIterator<Item = &'a P::Item>,
-    operations_max: usize,
+    limits: WriteLimits,
 ) -> (Transaction, usize) {
-    let mut transaction = Transaction::default();
-    let added = items.into_iter().map(|item| plan.writes(item)).take_while(|writes| {
-        (transaction.is_empty() || transaction.len() + writes.len() <= operations_max)
-            && transaction.add(writes)
-    });
+    let mut transaction = Transaction::new(limits);
+    let added = items.into_iter().take_while(|item| transaction.add(&plan.writes(item)));
     let count = added.count();
     (transaction, count)
 }

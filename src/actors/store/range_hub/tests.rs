@@ -14,14 +14,12 @@ fn record(revision: u64, keys: &[&[u8]]) -> RevisionRecord {
         before: None,
         after: Some(KeyRecord::new(key, b"", KeyHead::default())),
     };
-    RevisionRecord {
-        revision: Revision(revision),
-        time: UnixNanos(1),
-        action: Action::Txn,
-        refresh: false,
-        changes: keys.iter().map(change).collect::<SmallVec<_>>(),
-        dir: None,
-    }
+    RevisionRecord::new(
+        Revision(revision),
+        UnixNanos(1),
+        Action::Txn,
+        keys.iter().map(change).collect::<SmallVec<_>>(),
+    )
 }
 
 fn depth(link: &Subtree) -> usize {

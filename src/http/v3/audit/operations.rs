@@ -9,9 +9,9 @@ use crate::{
     http::v3::pb::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
-            GetClusterVersionRequest, ImportUserRequest, ListTrackedRequest,
+            GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, ListTrackedRequest,
             RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest, TrackRequest, track_request,
+            StoreCopyRequest, TrackRequest, WriteKeysRequest, track_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -81,6 +81,8 @@ operations! {
     HashRequest |_| AuditedOperation::rejections_only("hash");
     HashKvRequest |_| AuditedOperation::rejections_only("hash-kv");
     RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
+    GetWriteLimitsRequest |_| AuditedOperation::rejections_only("write-limits");
+    WriteKeysRequest batch;
     ListTrackedRequest |_| AuditedOperation::rejections_only("track-list");
     TrackRequest track;
     StoreCopyRequest |_| AuditedOperation::of("backup");
@@ -151,6 +153,14 @@ impl AuditedOperation {
 fn contender_operation(op: &'static str, leader: Option<&LeaderKey>) -> AuditedOperation {
     let operation = AuditedOperation::of(op);
     leader.map_or(operation.clone(), |leader| operation.key(&leader.key))
+}
+
+/// Describes a batch as the transaction that it becomes.
+fn batch(request: &WriteKeysRequest) -> AuditedOperation {
+    let writes = request.writes.iter();
+    let keys =
+        writes.map(|it| AuditedKeys::new(if it.delete { "delete" } else { "put" }, &it.key, b""));
+    AuditedOperation { success_writes: keys.collect(), ..AuditedOperation::of("txn") }
 }
 
 fn track(request: &TrackRequest) -> AuditedOperation {

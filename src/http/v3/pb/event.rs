@@ -138,14 +138,12 @@ mod tests {
             (smallvec![change(Some(&old), Some(&new)), change(Some(&new), None)], 1, Some(&old)),
             (smallvec![change(None, Some(&put)), change(Some(&put), None)], 1, None),
         ] {
-            let shared = SharedRecord::new(Arc::new(RevisionRecord {
-                revision: Revision(9),
-                time: UnixNanos(1),
-                action: Action::Txn,
-                refresh: false,
+            let shared = SharedRecord::new(Arc::new(RevisionRecord::new(
+                Revision(9),
+                UnixNanos(1),
+                Action::Txn,
                 changes,
-                dir: None,
-            }));
+            )));
             for prev_kv in [false, true] {
                 let event = Event::of_change(&shared.record, index, prev_kv);
                 let expected = prev.filter(|_| prev_kv).cloned().map(KeyValue::Stored);

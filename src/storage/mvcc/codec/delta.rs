@@ -113,7 +113,8 @@ pub fn apply_delta(state: &mut State, page: &[u8]) -> Result<bool, CodecError> {
                 }
             }
         }
-        let record = RevisionRecord { revision, time, action, refresh, changes, dir: None };
+        let record =
+            RevisionRecord { refresh, ..RevisionRecord::new(revision, time, action, changes) };
         state.commit(Arc::new(record));
     }
     let Some((head, leases, dirs)) = rest else { return Ok(false) };

@@ -276,14 +276,9 @@ impl Loader {
                 }))
             }
         };
-        Ok(Arc::new(RevisionRecord {
-            revision: wire.revision,
-            time: wire.time,
-            action: Action::from_number(wire.action)
-                .ok_or_else(|| self.misplaced("has an unknown action"))?,
-            refresh: wire.refresh,
-            changes,
-            dir,
-        }))
+        let action = Action::from_number(wire.action)
+            .ok_or_else(|| self.misplaced("has an unknown action"))?;
+        let record = RevisionRecord::new(wire.revision, wire.time, action, changes);
+        Ok(Arc::new(RevisionRecord { refresh: wire.refresh, dir, ..record }))
     }
 }
