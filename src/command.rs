@@ -222,6 +222,12 @@ pub enum Command {
         caller: Option<AuthInfo>,
         change: TrackingChange,
     },
+    /// Makes the size limit of the kept versions discard from the prefix that uses the most.
+    #[serde(rename = "DiscardFromLargest@0.8.0")]
+    DiscardFromLargest {
+        /// The user that made the request, or `None` if authentication is disabled.
+        caller: Option<AuthInfo>,
+    },
 }
 
 impl Command {
@@ -231,6 +237,7 @@ impl Command {
             Command::V2(V2Command { caller: Some(V2AuthInfo::User(caller)), .. }) => Some(caller),
             Command::V3(V3Command { caller, .. })
             | Command::RaiseRevision { caller, .. }
+            | Command::DiscardFromLargest { caller }
             | Command::Track { caller, .. } => caller.as_ref(),
             _ => None,
         };

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 pub use self::{
     availability::{Availability, Obstacles, Unavailable},
     catalog::{CatalogError, SharedCatalog},
-    disk::DiskStatus,
+    disk::{DiskStatus, RewritePoint},
     freshness::FreshnessStatus,
     history::HistoryStatus,
     orphans::{Orphan, OrphanStatus},

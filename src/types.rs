@@ -104,6 +104,9 @@ impl Version {
     /// The first release that can read the state of a cluster that has tracked a prefix.
     pub const TRACKING: Version = Version(0, 7, 0);
 
+    /// The first release that can discard versions from the largest tracked prefix.
+    pub const DISCARD_FROM_LARGEST: Version = Version(0, 8, 0);
+
     /// Parses a version such as `0.2.0`. A pre-release is not accepted, because it may lack
     /// commands of the release.
     pub fn parse(text: &str) -> Option<Version> {

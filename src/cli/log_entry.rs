@@ -108,6 +108,9 @@ fn request(command: Command) -> Value {
         }
         Command::RaiseClusterVersion => json!({ "cluster_version_set": { "ver": "0.5" } }),
         Command::Track { change, .. } => json!({ "track": tracking_request(&change) }),
+        Command::DiscardFromLargest { .. } => {
+            json!({ "track": { "action": "DISCARD_FROM_LARGEST" } })
+        }
         Command::Checkpoint => json!({ "checkpoint": {} }),
         Command::Alarm { member, kind, raised } => json!({
             "alarm": {

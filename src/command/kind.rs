@@ -40,7 +40,7 @@ impl Command {
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
             Command::RaiseClusterVersion => "cluster version change",
-            Command::Track { .. } => "tracking change",
+            Command::Track { .. } | Command::DiscardFromLargest { .. } => "tracking change",
         }
     }
 
@@ -54,6 +54,7 @@ impl Command {
                 | Command::Checkpoint
                 | Command::RaiseClusterVersion
                 | Command::Track { .. }
+                | Command::DiscardFromLargest { .. }
                 | Command::Alarm { .. }
                 | Command::V3(V3Command {
                     op: V3Op::Compact { .. }

@@ -177,6 +177,7 @@ impl MemberRuntime {
                 drivers::history_limit(config),
             ),
             store: self.actors.store_handle(),
+            snapshotter: self.actors.snapshotter.clone(),
             leases: Mailbox::new(
                 self.leases.clone().recipient(),
                 Arc::clone(&self.actors.store_limiter),

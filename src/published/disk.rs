@@ -1,8 +1,22 @@
 //! [`DiskStatus`] tells requests and watches that this member cannot write to its disk.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicBool, AtomicU64, Ordering},
+};
 
 use tokio::sync::Notify;
+
+use crate::types::{Index, Revision};
+
+/// A state that has replaced all earlier data in the member's files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RewritePoint {
+    /// The last applied entry.
+    pub index: Index,
+    /// The compacted revision.
+    pub compacted: Revision,
+}
 
 /// Whether clients should use another member because this one's disk is full or has stalled, or its
 /// directory is detached. Only the last applies to the only voter.
@@ -13,9 +27,20 @@ pub struct DiskStatus {
     waiters: Notify,
     /// The size of the largest state in the retained snapshots and log, in bytes. Set by Snapshotter.
     pub largest_state_bytes: AtomicU64,
+    rewritten: Mutex<RewritePoint>,
 }
 
 impl DiskStatus {
+    /// Returns the point of the last completed rewrite since startup.
+    pub fn rewritten(&self) -> RewritePoint {
+        *self.rewritten.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a completed rewrite. Only Snapshotter may call this.
+    pub fn set_rewritten(&self, point: RewritePoint) {
+        *self.rewritten.lock().unwrap_or_else(PoisonError::into_inner) = point;
+    }
+
     /// Returns whether the files hold a much larger state than one of `state_bytes`.
     pub fn has_oversized_files(&self, state_bytes: u64) -> bool {
         self.largest_state_bytes.load(Ordering::Relaxed) > 2 * state_bytes + (32 << 20)

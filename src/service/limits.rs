@@ -94,6 +94,7 @@ impl RequestClass {
             | Command::RaiseClusterVersion
             | Command::RaiseRevision { .. }
             | Command::Track { .. }
+            | Command::DiscardFromLargest { .. }
             | Command::Alarm { .. } => None,
         }
     }

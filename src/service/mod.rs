@@ -16,6 +16,7 @@ use crate::{
         lease_keeper::LeaderLeaseRequest,
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
+        snapshotter::SnapshotterHandle,
         store::{Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, Subscribe},
     },
     audit_log::AuditLog,
@@ -59,6 +60,8 @@ pub struct ApiContext {
     pub raft_node: RaftNodeHandle,
     /// Sends requests to the Store.
     pub store: StoreHandle,
+    /// Sends commands to Snapshotter.
+    pub snapshotter: SnapshotterHandle,
     /// Sends lease requests to the leader, which alone knows the remaining TTLs.
     pub leases: Mailbox<LeaderLeaseRequest>,
     /// The applied state and status of this member.

@@ -158,6 +158,9 @@ impl State {
             Command::RaiseRevision { caller, revision } => {
                 Applied::V3(v3::raise_revision(self, caller.as_ref(), *revision))
             }
+            Command::DiscardFromLargest { caller } => {
+                Applied::V3(v3::discard_from_largest(self, caller.as_ref()))
+            }
             Command::Track { caller, change } => {
                 Applied::V3(v3::track(self, caller.as_ref(), *time, change))
             }

@@ -122,6 +122,13 @@ pub enum HelloError {
         Version::TRACKING
     )]
     OutdatedForTracking { theirs: Version },
+    /// The connecting member would discard other versions.
+    #[error(
+        "the cluster discards tracked versions by a rule that callboard {theirs} does not support; \
+         install callboard {} or later",
+        Version::DISCARD_FROM_LARGEST
+    )]
+    OutdatedForDiscards { theirs: Version },
     /// No member has this id.
     #[error("{from:x} is not a member of this cluster")]
     UnknownMember {
@@ -162,6 +169,7 @@ impl HelloError {
             | HelloError::Protocol { .. }
             | HelloError::Outdated { .. }
             | HelloError::OutdatedForTracking { .. }
+            | HelloError::OutdatedForDiscards { .. }
             | HelloError::Orphan
             | HelloError::DifferentHistory => 412,
             HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
@@ -224,6 +232,12 @@ impl Hello {
         match Version::parse(&self.server_version) {
             Some(theirs) if theirs < cluster.oldest_release() => {
                 Err(HelloError::Outdated { cluster, theirs })
+            }
+            Some(theirs)
+                if theirs < Version::DISCARD_FROM_LARGEST
+                    && state.kept().is_some_and(|kept| kept.discards_from_largest) =>
+            {
+                Err(HelloError::OutdatedForDiscards { theirs })
             }
             Some(theirs) if theirs < Version::TRACKING && state.kept().is_some() => {
                 Err(HelloError::OutdatedForTracking { theirs })

@@ -16,6 +16,7 @@ use super::{
     SnapshotTaken, SnapshotterCommand,
     engine::{
         Growth, Policy,
+        rewrite::{self, RewriteInput, RewriteStep},
         scrub::{ScrubConfig, ScrubEffect, ScrubInput, ScrubbedFile, Scrubber},
     },
 };
@@ -25,9 +26,9 @@ use crate::{
         wal_writer::{Control, WalStatus},
     },
     metrics::Metrics,
-    published::PublishedState,
+    published::{PublishedState, RewritePoint},
     storage::{
-        disk::Disk,
+        disk::{Disk, DiskError},
         snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader},
         state_file,
         wal::SnapshotMark,
@@ -141,6 +142,11 @@ impl SnapshotterDriver {
                 }
             }
             SnapshotterCommand::Verify(index) => self.verify(index, output),
+            SnapshotterCommand::Rewrite(point) => {
+                if let Err(error) = self.rewrite(point, output) {
+                    tracing::warn!(%error, "cannot replace the snapshots");
+                }
+            }
             SnapshotterCommand::CheckDue => {
                 self.record_size(self.deps.published.state.load().size_bytes());
                 if self.is_due() && !self.has_just_failed() {
@@ -201,6 +207,42 @@ impl SnapshotterDriver {
             }
             ScrubEffect::Failed(error) => tracing::warn!(error, "scrubbing failed; retrying later"),
         }
+    }
+
+    /// Performs the next step in replacing the files from before `point`.
+    fn rewrite(
+        &mut self,
+        point: RewritePoint,
+        output: &mut impl SnapshotterOutput,
+    ) -> Result<(), DiskError> {
+        let SnapshotterDeps { dir, keep, published, wal, wal_writer, .. } = &self.deps;
+        if published.disk.rewritten().index >= point.index {
+            return Ok(());
+        }
+        let snapshots = dir.list()?.into_iter().map(|name| name.index);
+        let snapshots: Vec<Index> = snapshots.filter(|index| *index <= self.last).collect();
+        let input = RewriteInput {
+            index: point.index,
+            seal: *wal.seal.lock().unwrap_or_else(PoisonError::into_inner),
+            snapshots: &snapshots,
+            keep: *keep,
+            applied: published.state.load().applied_index,
+        };
+        match rewrite::next_step(input) {
+            RewriteStep::SealWal => _ = wal_writer.try_send(Control::Seal(point.index)),
+            RewriteStep::TakeSnapshot if !self.has_just_failed() => _ = self.take_or_log(output),
+            RewriteStep::TakeSnapshot | RewriteStep::Wait => {}
+            RewriteStep::DiscardWal(sequence) => {
+                _ = wal_writer.try_send(Control::Discard(sequence))
+            }
+            RewriteStep::RemoveSnapshots(first) => {
+                dir.remove_before(first)?;
+                let kept = snapshots.iter().filter(|index| **index >= first).count();
+                self.peak_sizes.drain(..self.peak_sizes.len().saturating_sub(kept));
+                published.disk.set_rewritten(point);
+            }
+        }
+        Ok(())
     }
 
     fn has_new_entries(&self) -> bool {

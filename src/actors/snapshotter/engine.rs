@@ -4,6 +4,7 @@
 //! the state's size. This bounds both write amplification and the amount of log replayed on
 //! restart.
 
+pub mod rewrite;
 pub mod scrub;
 
 /// The conditions under which a snapshot is due.

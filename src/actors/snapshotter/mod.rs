@@ -23,6 +23,7 @@ use raft::eraftpb::{self, SnapshotMetadata};
 
 use crate::{
     actors::mailbox::{MailboxLimiter, MailboxPermit},
+    published::RewritePoint,
     storage::mvcc::State,
     types::Index,
 };
@@ -40,6 +41,9 @@ pub enum SnapshotterCommand {
     /// Verify the snapshot at this index, and take a new one if it is corrupt. May be dropped when
     /// the mailbox is full: the next failed upload sends it again.
     Verify(Index),
+    /// Perform the next step in replacing the files from before this point. Repeated until
+    /// [`DiskStatus::rewritten`](crate::published::DiskStatus::rewritten) shows the point.
+    Rewrite(RewritePoint),
     Stop,
 }
 

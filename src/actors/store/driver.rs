@@ -14,6 +14,7 @@ use super::{
     LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
     apply_timer::ApplyTimer,
     deferral::Space,
+    discard_log::DiscardLog,
     engine::{
         Committed, LeaseEvent, LocalLeaseResponse, StatEvent, StoreEffect, StoreEngine, StoreInput,
     },
@@ -66,6 +67,7 @@ pub struct StoreDriver {
     published: Arc<PublishedState>,
     stats: Arc<V2Stats>,
     timer: ApplyTimer,
+    discard_log: DiscardLog,
     /// Callers whose proposals are not applied yet.
     proposing: AscendingMap<ProposalId, ProposeReply>,
     /// Callers whose subscription the engine has not confirmed yet.
@@ -80,6 +82,7 @@ impl StoreDriver {
     pub fn new(engine: StoreEngine, config: StoreDriverConfig) -> StoreDriver {
         let StoreDriverConfig { published, stats, timer } = config;
         StoreDriver {
+            discard_log: DiscardLog::new(engine.state()),
             engine,
             published,
             stats,
@@ -197,6 +200,7 @@ impl StoreDriver {
             );
         }
         gauge.set(is_shortened.into());
+        self.discard_log.tick(self.engine.state());
     }
 
     /// See [`StoreEngine::relocate_keys`].

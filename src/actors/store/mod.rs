@@ -10,6 +10,7 @@ pub mod actor;
 pub mod apply_timer;
 pub mod compactor;
 pub mod deferral;
+mod discard_log;
 pub mod driver;
 pub mod engine;
 mod lessor;

@@ -90,6 +90,12 @@ impl WalWriterDriver {
             }
             Ok(Control::Discard(sequence)) => {
                 self.engine.discard_through(sequence)?;
+                self.publish_seal();
+                self.publish();
+            }
+            Ok(Control::Seal(index)) => {
+                self.engine.seal(index)?;
+                self.publish_seal();
                 self.publish();
             }
             Err(TryRecvError::Empty) => {}
@@ -189,6 +195,11 @@ impl WalWriterDriver {
         }
         self.engine.mark_synced()?;
         Ok(false)
+    }
+
+    fn publish_seal(&self) {
+        *self.deps.status.seal.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.engine.wal().seal_status();
     }
 
     fn publish(&self) {

@@ -128,6 +128,14 @@ impl WalWriterEngine {
         }
     }
 
+    /// Continues in a new file after the entry at `index`.
+    pub fn seal(&mut self, index: Index) -> Result<(), WalError> {
+        match self.wal.seal(index) {
+            Err(WalError::NoSpace(_)) => Ok(()), // the command is repeated
+            result => result,
+        }
+    }
+
     /// Keeps the segments with entries from `first` on, and releases those that were kept for an
     /// earlier call.
     pub fn retain_from(&mut self, first: Option<Index>) -> Result<(), WalError> {

@@ -19,7 +19,7 @@ use std::sync::{
 
 use crate::{
     actors::mailbox::MailboxPermit,
-    storage::wal::{Entry, HardState, SnapshotMark, WalPosition},
+    storage::wal::{Entry, HardState, SealStatus, SnapshotMark, WalPosition},
     types::Index,
 };
 
@@ -58,9 +58,13 @@ pub enum Control {
         /// The oldest retained snapshot.
         release: Index,
     },
-    /// The segments up to this one may be corrupt: see [`crate::storage::wal::Wal::discard_through`].
+    /// The segments up to this one may be corrupt or have purged values: see
+    /// [`crate::storage::wal::Wal::discard_through`].
     /// Snapshotter repeats this until they are gone.
     Discard(u64),
+    /// Continue in a new file after this entry: see [`crate::storage::wal::Wal::seal`]. Snapshotter
+    /// repeats this until [`WalStatus::seal`] shows it.
+    Seal(Index),
     /// Write and sync the remaining batches, then stop the thread. RaftNode must already have
     /// stopped.
     Stop,
@@ -84,6 +88,8 @@ pub struct WalStatus {
     pub syncs: AtomicU64,
     /// The position up to which the log is durable.
     pub synced: Mutex<WalPosition>,
+    /// The result of the last [`Control::Seal`].
+    pub seal: Mutex<Option<SealStatus>>,
     /// Segments on disk.
     pub segments: AtomicU64,
     /// The size of all segments.

@@ -52,6 +52,16 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "Approximate bytes of the versions of tracked keys. Compaction does not free them.",
         state.kept().map_or(0, KeptVersions::size_bytes),
     );
+    page.counter(
+        "callboard_tracked_discarded_versions_total",
+        "Versions of tracked keys that writes have pushed beyond the size limit.",
+        state.kept().map_or(0, KeptVersions::discarded),
+    );
+    page.gauge(
+        "callboard_tracked_discards_from_largest",
+        "Whether the size limit discards versions from the prefix that uses the most.",
+        state.kept().is_some_and(|kept| kept.discards_from_largest).into(),
+    );
     let memory = &api.published.memory;
     page.gauge(
         "callboard_memory_data_bytes",

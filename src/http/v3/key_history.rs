@@ -1,5 +1,5 @@
-//! `History.Changes` and `History.Differences`: the past of a key or prefix, including the kept
-//! versions. These RPCs are a Callboard extension.
+//! `History.Changes`, `Differences` and `PurgedKeys`: the past of a key or prefix, including the
+//! kept versions. These RPCs are a Callboard extension.
 
 use std::sync::Arc;
 
@@ -15,13 +15,14 @@ use super::{
         KeyValue, KeyValueMessage,
         callboardpb::{
             ChangesRequest, ChangesResponse, DifferencesRequest, DifferencesResponse, KeyChange,
-            KeyDifference,
+            KeyDifference, PurgedKeysRequest, PurgedKeysResponse,
         },
         etcdserverpb::ResponseHeader,
     },
 };
 use crate::{
-    service::caller::RequestContext,
+    command::KeyRange,
+    service::{access::Confirm, caller::RequestContext},
     storage::{
         mvcc::{
             State,
@@ -37,6 +38,8 @@ const LIMIT_DEFAULT: usize = 1000;
 const LIMIT_MAX: usize = 10_000;
 /// A page ends with the item that takes it to this size.
 const PAGE_BYTES: usize = 1 << 20;
+/// The maximum number of keys that an error names.
+const NAMED_MAX: usize = 20;
 
 impl RpcHandlers {
     /// Lists changes, newest first.
@@ -73,7 +76,7 @@ impl RpcHandlers {
             if revisions.iter().any(|revision| *revision > state.revision) {
                 return Err(V3Error::FutureRevision);
             }
-            let page = page_of_differences(state, keys, revisions, &request.after);
+            let page = page_of_differences(state, keys, revisions, &request);
             Ok(page
                 .map(|page| DifferencesResponse { header: at_revision(header, state), ..page })
                 .map_err(|cause| explain(cause, keys, revisions[0].min(revisions[1]))))
@@ -82,9 +85,34 @@ impl RpcHandlers {
         let page = self.run_read(caller, keys, authorize, |state, _, ()| cost(state), read).await?;
         Ok(WithPermit { message: page.message?, permit: page.permit })
     }
+
+    /// Selects the keys whose values at a revision may have been purged.
+    pub async fn purged_keys(
+        &self,
+        caller: &RequestContext,
+        PurgedKeysRequest { mut keys, revision }: PurgedKeysRequest,
+    ) -> Result<PurgedKeysResponse, RpcError> {
+        if keys.is_empty() {
+            return Err(RpcError::EmptyKey);
+        }
+        if keys.len() > LIMIT_DEFAULT {
+            return Err(RpcError::TooManyOps);
+        }
+        self.api.read_index().await?;
+        let may_read = |key: &Bytes| self.api.authorize_read(caller, &KeyRange::one(key.clone()));
+        self.api.confirm_denial(Confirm::IfPossible, || keys.iter().try_for_each(may_read)).await?;
+        let header = self.header_now();
+        let select = move |state: &State| {
+            let revision = v3::revision_of(state, revision)?;
+            keys.retain(|key| v3::may_be_purged_at(state, key, revision));
+            let purge_revision = v3::uncompacted_purge(state).map_or(0, |it| it.0 as i64);
+            Ok(PurgedKeysResponse { header, keys, purge_revision })
+        };
+        self.run_in_background(select).await?
+    }
 }
 
-fn selection(key: Bytes, is_prefix: bool) -> Result<Selection, RpcError> {
+pub(super) fn selection(key: Bytes, is_prefix: bool) -> Result<Selection, RpcError> {
     if key.is_empty() && !is_prefix {
         return Err(RpcError::EmptyKey);
     }
@@ -162,19 +190,31 @@ fn page_of_differences(
     state: &State,
     keys: &Selection,
     revisions: [Revision; 2],
-    after: &[u8],
+    request: &DifferencesRequest,
 ) -> Result<DifferencesResponse, UnknownState> {
     let comparison = Comparison::new(state, keys, revisions)?;
-    if after.is_empty() {
+    let after = Some(&request.after[..]).filter(|after| !after.is_empty());
+    let skips_unknown = request.skip_unknown && keys.is_prefix;
+    let (mut page, mut bytes) = (DifferencesResponse::default(), 0);
+    if after.is_none() && !skips_unknown {
         comparison.check_complete()?;
     }
-    let (mut page, mut bytes) = (DifferencesResponse::default(), 0);
-    for found in comparison.after(Some(after).filter(|after| !after.is_empty()))? {
-        let (key, difference) = found?;
+    match comparison.check_prefixes() {
+        Err(UnknownState::Discarded(limits)) if skips_unknown => {
+            page.complete_from = limits[0].0.0 as i64;
+        }
+        result => result?,
+    }
+    for (key, difference) in comparison.after(after) {
         match difference {
-            Difference::Same => {}
-            Difference::Expiring => page.expiring += 1,
-            Difference::Changed(records) => {
+            Err(_) if skips_unknown => {
+                bytes += key.len();
+                page.unknown_keys.push(Bytes::copy_from_slice(key));
+            }
+            Err(cause) => return Err(cause),
+            Ok(Difference::Same) => {}
+            Ok(Difference::Expiring) => page.expiring += 1,
+            Ok(Difference::Changed(records)) => {
                 let [from_kv, to_kv] = records.map(|record| record.map(KeyValue::Stored));
                 let difference = KeyDifference { from_kv, to_kv };
                 bytes += difference.encoded_len();
@@ -192,8 +232,16 @@ fn page_of_differences(
 fn explain(cause: UnknownState, keys: &Selection, revision: Revision) -> RpcError {
     let reason = match cause {
         UnknownState::Untracked => return RpcError::Compacted,
-        UnknownState::Discarded { name, known_from } => {
-            format!("the versions of {} begin at revision {known_from}", encode_key(&name))
+        UnknownState::Discarded(limits) => {
+            let named =
+                limits.iter().take(NAMED_MAX).enumerate().map(|(at, (known_from, name))| {
+                    let (subject, verb) =
+                        if at == 0 { ("the versions", " begin") } else { ("those", "") };
+                    format!("{subject} of {}{verb} at revision {known_from}", encode_key(name))
+                });
+            let others = limits.len().checked_sub(NAMED_MAX).filter(|count| *count > 0);
+            let others = others.map(|count| format!("and those of {count} more keys too late"));
+            named.chain(others).collect::<Vec<_>>().join(", ")
         }
         UnknownState::Expiring => "keys with a lease or TTL have no versions".to_owned(),
     };

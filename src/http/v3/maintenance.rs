@@ -104,7 +104,8 @@ impl RpcHandlers {
         })
     }
 
-    /// Returns the memory and disk space of compacted data. Continues if the client stops waiting.
+    /// Returns the memory and disk space of compacted data, and erases purged values from the files.
+    /// Continues if the client stops waiting.
     pub async fn defragment(
         &self,
         caller: &RequestContext,
@@ -112,7 +113,10 @@ impl RpcHandlers {
     ) -> Result<DefragmentResponse, RpcError> {
         self.api.require_root(caller, Confirm::Briefly).await?;
         let api = Arc::clone(&self.api);
-        let task = actix::spawn(async move { memory::defragment(&api).await });
+        let task = actix::spawn(async move {
+            memory::defragment(&api).await?;
+            memory::erase_purged_values(&api).await
+        });
         task.await.map_err(|_| RpcError::Stopped)??;
         Ok(DefragmentResponse { header: None })
     }

@@ -233,6 +233,7 @@ unary! {
     ExpiringDirectories "/callboardpb.History/ExpiringDirectories" ["/v3/history/expiringdirectories"] expiring_directories;
     Changes "/callboardpb.History/Changes" ["/v3/history/changes"] changes;
     Differences "/callboardpb.History/Differences" ["/v3/history/differences"] differences;
+    PurgedKeys "/callboardpb.History/PurgedKeys" ["/v3/history/purgedkeys"] purged_keys;
     ListTracked "/callboardpb.Tracking/ListTracked" ["/v3/tracking/listtracked"] list_tracked;
     Track "/callboardpb.Tracking/Track" ["/v3/tracking/track"] track;
     StoreCopy "/callboardpb.Backup/StoreCopy" ["/v3/backup/storecopy"] store_copy;

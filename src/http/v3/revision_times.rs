@@ -3,13 +3,14 @@
 use super::{
     RpcHandlers,
     error::{Code, RpcError},
+    key_history::selection,
     pb::callboardpb::{RevisionTime, RevisionTimesRequest, RevisionTimesResponse},
 };
 use crate::{
     service::{access::Confirm, caller::RequestContext},
     storage::{
         mvcc::{State, kept::Stamp},
-        v3,
+        v3::{self, AmbiguousTime},
     },
     types::{Revision, UnixNanos},
 };
@@ -49,7 +50,11 @@ fn last_compacted_until(
     // Untracked keys can still be read at the compacted revision, so it must be the right one for them.
     let is_usable =
         revision < state.compacted || (revision == state.compacted && untimed.is_none());
-    is_usable.then_some(RevisionTime { revision: revision.0 as i64, time: time.0 as i64 })
+    is_usable.then(|| revision_time(Stamp { revision, time }))
+}
+
+fn revision_time(stamp: Stamp) -> RevisionTime {
+    RevisionTime { revision: stamp.revision.0 as i64, time: stamp.time.0 as i64 }
 }
 
 impl RpcHandlers {
@@ -64,8 +69,16 @@ impl RpcHandlers {
             return Err(TOO_MANY);
         }
         self.api.read_index().await?;
+        let keys = selection(request.key.clone(), request.prefix).ok();
+        if let Some(keys) = &keys {
+            let authorize = || self.api.authorize_read(caller, &keys.range());
+            self.api.confirm_denial(Confirm::IfPossible, authorize).await?;
+        }
         let find = move |state: &State| {
-            let found = if request.revisions.is_empty() {
+            let found = if let Some(keys) = keys.filter(|_| request.revisions.is_empty()) {
+                let time = UnixNanos(request.last_until.max(0) as u64);
+                v3::revision_at(state, &keys, time)?.map(|it| vec![revision_time(it)])
+            } else if request.revisions.is_empty() {
                 let found = last_until(state, request.last_until);
                 let is_unknown = request.uses_versions && found.is_none_or(|it| it.time == 0);
                 let kept =
@@ -74,9 +87,11 @@ impl RpcHandlers {
             } else {
                 Some(times(state, &request.revisions))
             };
-            (state.revision, found)
+            Ok((state.revision, found))
         };
-        let (revision, found) = self.run_in_background(find).await?;
+        let ambiguous =
+            |error: AmbiguousTime| RpcError::with_text(Code::FailedPrecondition, error.to_string());
+        let (revision, found) = self.run_in_background(find).await?.map_err(ambiguous)?;
         let revisions = found.ok_or(RpcError::Compacted)?;
         Ok(RevisionTimesResponse { header: self.header(revision), revisions })
     }

@@ -11,7 +11,7 @@ use super::{
     },
 };
 use crate::{
-    command::{Command, TrackingChange, V3Op},
+    command::{AuthInfo, Command, TrackingChange, V3Op},
     service::caller::RequestContext,
     storage::{
         apply::Applied,
@@ -32,7 +32,10 @@ impl RpcHandlers {
         _request: ListTrackedRequest,
     ) -> Result<ListTrackedResponse, RpcError> {
         self.require_current_root(caller).await?;
-        let list = |state: &State| {
+        let can_discard_from_largest =
+            self.require_upgraded_members(&*self.state()?, Version::DISCARD_FROM_LARGEST).is_ok();
+        let rewritten = self.api.published.disk.rewritten();
+        let list = move |state: &State| {
             let kept = state.kept().cloned().unwrap_or_default();
             let response = ListTrackedResponse {
                 header: None,
@@ -40,6 +43,10 @@ impl RpcHandlers {
                 bytes: kept.size_bytes() as i64,
                 bytes_max: kept.bytes_max as i64,
                 enabled: state.kept().is_some(),
+                discards_from_largest: kept.discards_from_largest,
+                can_discard_from_largest,
+                purge_revision: kept.purged_at.0 as i64,
+                purge_completed: kept.purged_at.0 > 0 && rewritten.compacted >= kept.purged_at,
             };
             (state.revision, response)
         };
@@ -56,19 +63,14 @@ impl RpcHandlers {
         self.require_current_root(caller).await?;
         let caller = self.api.authorize(caller, &V3Op::Compact { revision: 0 })?;
         self.check_size(request.key.len())?;
-        let change = {
-            let state = self.state()?;
-            let change = tracking_change(&state, request)?;
-            // Even a command that fails would keep earlier releases from reading the log.
-            state.check_tracking(&change).map_err(V3Error::Tracking)?;
-            if state.kept().is_none() {
-                self.require_upgraded_members(&state)?;
+        let command = self.tracking_command(caller, request)?;
+        let versions_max = match command {
+            Command::Track { change: TrackingChange::Start { versions, .. }, .. } => {
+                versions as i64
             }
-            change
+            _ => 0,
         };
-        let versions_max =
-            if let TrackingChange::Start { versions, .. } = change { versions as i64 } else { 0 };
-        match self.api.propose(Command::Track { caller, change }).await? {
+        match self.api.propose(command).await? {
             Applied::V3(V3Applied { revision, result: Ok(V3Outcome::Discarded(count)) }) => {
                 Ok(TrackResponse {
                     header: self.header(revision),
@@ -81,15 +83,48 @@ impl RpcHandlers {
         }
     }
 
-    /// Names the members and replicas that the first command might stop.
-    fn require_upgraded_members(&self, state: &State) -> Result<(), RpcError> {
+    /// Validates a request. Even a command that fails would keep earlier releases from reading the
+    /// log.
+    fn tracking_command(
+        &self,
+        caller: Option<AuthInfo>,
+        TrackRequest { action, key, versions_max, bytes_max }: TrackRequest,
+    ) -> Result<Command, RpcError> {
+        let state = self.state()?;
+        let unknown = |_| RpcError::new(Code::InvalidArgument, "callboard: unknown action");
+        let change = match Action::try_from(action).map_err(unknown)? {
+            Action::Start if versions_max == 0 => {
+                let tracked = state.kept().and_then(|kept| kept.prefix_of(&key));
+                let versions = tracked.map_or(VERSIONS_DEFAULT, |it| it.versions);
+                TrackingChange::Start { prefix: key, versions }
+            }
+            Action::Start => {
+                TrackingChange::Start { prefix: key, versions: versions_max.max(0) as u64 }
+            }
+            Action::Stop => TrackingChange::Stop { prefix: key },
+            Action::Purge => TrackingChange::Purge { key },
+            Action::Limit => TrackingChange::Limit { bytes: bytes_max.max(0) as u64 },
+            Action::DiscardFromLargest => {
+                self.require_upgraded_members(&state, Version::DISCARD_FROM_LARGEST)?;
+                return Ok(Command::DiscardFromLargest { caller });
+            }
+        };
+        state.check_tracking(&change).map_err(V3Error::Tracking)?;
+        if state.kept().is_none() {
+            self.require_upgraded_members(&state, Version::TRACKING)?;
+        }
+        Ok(Command::Track { caller, change })
+    }
+
+    /// Names the members and replicas that a command of the `required` release might stop.
+    fn require_upgraded_members(&self, state: &State, required: Version) -> Result<(), RpcError> {
         let published = &self.api.published;
         let others = state.members().iter().filter(|it| it.id != published.identity.member_id);
         let outdated = others.filter_map(|member| {
             let id = || format!("{:x}", member.id);
             let name = if member.name.is_empty() { id() } else { member.name.clone() };
             match published.peer_version(member.id) {
-                Some(version) if version >= Version::TRACKING => None,
+                Some(version) if version >= required => None,
                 Some(version) => Some(format!("{name} runs {version}")),
                 None => Some(format!("{name} has not connected to this member")),
             }
@@ -99,9 +134,8 @@ impl RpcHandlers {
             return Ok(());
         }
         let message = format!(
-            "tracking requires callboard {} or later on every member and replica, but \
-             {}; {}",
-            Version::TRACKING,
+            "{} requires callboard {required} or later on every member and replica, but {}; {}",
+            if required == Version::TRACKING { "tracking" } else { "this" },
             outdated.join(", "),
             if published.is_replica() {
                 "send the request to a voter"
@@ -113,27 +147,11 @@ impl RpcHandlers {
     }
 }
 
-fn tracking_change(state: &State, request: TrackRequest) -> Result<TrackingChange, RpcError> {
-    let TrackRequest { action, key, versions_max, bytes_max } = request;
-    let unknown = |_| RpcError::new(Code::InvalidArgument, "callboard: unknown action");
-    Ok(match Action::try_from(action).map_err(unknown)? {
-        Action::Start if versions_max == 0 => {
-            let tracked = state.kept().and_then(|kept| kept.prefix_of(&key));
-            let versions = tracked.map_or(VERSIONS_DEFAULT, |it| it.versions);
-            TrackingChange::Start { prefix: key, versions }
-        }
-        Action::Start => {
-            TrackingChange::Start { prefix: key, versions: versions_max.max(0) as u64 }
-        }
-        Action::Stop => TrackingChange::Stop { prefix: key },
-        Action::Purge => TrackingChange::Purge { key },
-        Action::Limit => TrackingChange::Limit { bytes: bytes_max.max(0) as u64 },
-    })
-}
-
 /// Adds up the versions of each prefix.
 fn measure(kept: &KeptVersions) -> Vec<TrackedPrefix> {
-    let prefixes = kept.prefixes().iter().map(|it| TrackedPrefix {
+    let prefixes = kept.prefixes().iter().zip(kept.usage()).map(|(it, usage)| TrackedPrefix {
+        bytes: usage.bytes as i64,
+        discarded: usage.discarded as i64,
         prefix: it.prefix.clone(),
         versions_max: it.versions as i64,
         ..TrackedPrefix::default()
@@ -141,11 +159,9 @@ fn measure(kept: &KeptVersions) -> Vec<TrackedPrefix> {
     let mut prefixes: Vec<TrackedPrefix> = prefixes.collect();
     for entry in kept.keys(Bound::Unbounded) {
         let Some(position) = kept.position_of(&entry.key) else { continue };
-        let changes = entry.ids.iter().filter_map(|&id| kept.change(id));
         let sum = &mut prefixes[position];
         sum.keys += 1;
         sum.versions += entry.ids.len() as i64;
-        sum.bytes += (entry.size_bytes() + changes.map(|it| it.size_bytes()).sum::<u64>()) as i64;
     }
     prefixes
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::has_too_many_versions;
 use crate::{
-    actors::store::RelocateKeys,
+    actors::{snapshotter::SnapshotterCommand, store::RelocateKeys},
     command::Command,
     memory::LoadGuard,
+    published::RewritePoint,
     service::{ApiContext, error::RequestError},
     storage::mvcc::record::KeyRecord,
     types::Revision,
@@ -35,6 +36,33 @@ pub async fn defragment(api: &ApiContext) -> Result<(), RequestError> {
     result
 }
 
+/// Replaces all snapshots and WAL segments, if `track --purge` has ever been used. The files do not
+/// show whether they still have a purged value, because segments are reused.
+pub async fn erase_purged_values(api: &ApiContext) -> Result<(), RequestError> {
+    if api.published.state.load().kept().is_none() {
+        return Ok(());
+    }
+    // This member may lag behind the purge or the compaction. Without a quorum, `defrag` still works.
+    _ = timeout(Duration::from_secs(2), api.read_index()).await;
+    let point = {
+        let state = api.published.state.load();
+        if state.kept().is_none_or(|kept| kept.purged_at.0 == 0) {
+            return Ok(());
+        }
+        RewritePoint { index: state.applied_index, compacted: state.compacted }
+    };
+    let _only_one = api.store.defragmenting.lock().await;
+    let is_pending = || {
+        if api.snapshotter.is_idle() {
+            api.snapshotter.try_send(SnapshotterCommand::Rewrite(point));
+        }
+        api.published.disk.rewritten().index < point.index
+    };
+    append_entries_while(api, is_pending).await?;
+    info!(compacted = %point.compacted, "replaced the snapshots and the WAL to erase purged values");
+    Ok(())
+}
+
 async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
     let has_room = || {
         let in_state = api.published.state.load().version_bytes();
@@ -57,12 +85,20 @@ async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
     }
 }
 
-/// Waits until Snapshotter has replaced the snapshots of a much larger state. It needs a new log
-/// entry for each new snapshot.
+/// Waits until Snapshotter has replaced the snapshots of a much larger state.
 async fn replace_oversized_snapshots(api: &ApiContext) -> Result<(), RequestError> {
+    let size = || api.published.state.load().size_bytes();
+    append_entries_while(api, || api.published.disk.has_oversized_files(size())).await
+}
+
+/// Waits for Snapshotter, which needs a new log entry for each new snapshot.
+async fn append_entries_while(
+    api: &ApiContext,
+    is_pending: impl Fn() -> bool,
+) -> Result<(), RequestError> {
     const WAIT_MAX: Duration = Duration::from_secs(300);
     let started = Instant::now();
-    while api.published.disk.has_oversized_files(api.published.state.load().size_bytes()) {
+    while is_pending() {
         if started.elapsed() > WAIT_MAX {
             return Err(api.timed_out(started));
         }

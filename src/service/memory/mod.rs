@@ -4,7 +4,7 @@ mod defragment;
 mod measurement;
 
 pub use self::{
-    defragment::defragment,
+    defragment::{defragment, erase_purged_values},
     measurement::{count_catalog, guard},
 };
 use super::ApiContext;

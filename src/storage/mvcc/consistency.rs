@@ -133,7 +133,8 @@ impl State {
             count += entry.ids.len();
             bytes += entry.size_bytes();
         }
-        let is_counted = (count, bytes) == (kept.count(), kept.size_bytes());
+        let is_counted = (count, bytes) == (kept.count(), kept.size_bytes())
+            && kept.usage().iter().map(|it| it.bytes).sum::<u64>() == bytes;
         require!(is_counted && bytes <= kept.bytes_max, "the versions are miscounted");
         Ok(())
     }

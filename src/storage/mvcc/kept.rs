@@ -4,7 +4,7 @@
 //! A change holds the value that it replaced. The value that it wrote is in the key's next change,
 //! or is the current one, so each value is stored once, and ages from the time it was replaced.
 
-use std::{ops::Bound, sync::Arc};
+use std::{cmp::Reverse, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub struct Stamp {
 }
 
 /// Identifies and orders the changes to all keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChangeId {
     pub revision: Revision,
     /// The position among the changes of the revision.
@@ -51,6 +51,17 @@ pub struct TrackedPrefix {
     pub versions: u64,
     /// Every key that has changed since then still has a change.
     pub complete_from: Stamp,
+}
+
+/// What the keys of a tracked prefix use. It is neither stored nor compared between members.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PrefixUsage {
+    /// The prefix's share of [`KeptVersions::size_bytes`].
+    pub bytes: u64,
+    /// Its share of [`KeptVersions::discarded`].
+    pub discarded: u64,
+    /// The prefix has no earlier change. This shortens the search for its oldest one.
+    search_from: ChangeId,
 }
 
 /// A key before a change.
@@ -143,9 +154,14 @@ pub struct KeptVersions {
     /// The limit on [`Self::size_bytes`].
     pub bytes_max: u64,
     /// The revision at the last purge. The history up to it may have the erased values.
-    pub(super) purged_at: Revision,
+    pub purged_at: Revision,
+    /// Whether the limit discards the oldest change of the largest prefix, instead of all prefixes.
+    pub discards_from_largest: bool,
     /// Sorted by prefix.
     pub(super) prefixes: Arc<Vec<TrackedPrefix>>,
+    /// In the order of `prefixes`.
+    usage: Vec<PrefixUsage>,
+    discarded: u64,
     changes: Tree<Arc<KeptChange>>,
     keys: Tree<Arc<KeyChanges>>,
     bytes: u64,
@@ -168,6 +184,9 @@ impl KeptVersions {
         KeptVersions {
             bytes_max,
             purged_at,
+            discards_from_largest: false,
+            usage: vec![PrefixUsage::default(); prefixes.len()],
+            discarded: 0,
             prefixes: Arc::new(prefixes),
             changes: Tree::new(),
             keys: Tree::new(),
@@ -179,6 +198,22 @@ impl KeptVersions {
     /// Returns the tracked prefixes in ascending order.
     pub fn prefixes(&self) -> &[TrackedPrefix] {
         &self.prefixes
+    }
+
+    /// Returns the usage of each of [`Self::prefixes`].
+    pub fn usage(&self) -> &[PrefixUsage] {
+        &self.usage
+    }
+
+    /// Returns the position of the prefix that uses the most, and of the first one among equals.
+    pub fn largest_prefix(&self) -> Option<usize> {
+        (0..self.usage.len()).min_by_key(|&at| Reverse(self.usage[at].bytes))
+    }
+
+    /// Returns the number of changes that writes have pushed beyond the size limit since the state was
+    /// loaded.
+    pub fn discarded(&self) -> u64 {
+        self.discarded
     }
 
     /// Returns the longest tracked prefix of `key`.
@@ -235,7 +270,9 @@ impl KeptVersions {
             self.remove_change(id);
         }
         let (key, ids) = (Arc::clone(&change.key), [rest, &[change.id]].concat().into());
-        self.bytes += change.size_bytes();
+        if let Some(usage) = self.add_bytes(&change.key, change.size_bytes()) {
+            usage.search_from = usage.search_from.min(change.id);
+        }
         self.footprint += change.footprint();
         self.changes.insert(Arc::clone(&change));
         self.put_key(KeyChanges { key, ids, newest: change });
@@ -246,19 +283,59 @@ impl KeptVersions {
         self.keys.get(key).cloned()
     }
 
-    /// Discards the oldest changes until the rest fit in the limit.
-    pub(super) fn enforce_size(&mut self) {
-        while self.bytes > self.bytes_max {
-            let oldest = self.changes.first().and_then(|it| self.entry(&it.key));
-            let oldest = oldest.expect("only changes take space");
-            self.keep_newest(&oldest, oldest.ids.len() - 1);
+    /// Adds a prefix at its position, or removes the one there. [`Self::enforce_versions`] must follow.
+    pub(super) fn splice_prefix(&mut self, position: usize, added: Option<TrackedPrefix>) {
+        let replaced = position..position + usize::from(added.is_none());
+        self.usage.splice(replaced.clone(), added.as_ref().map(|_| PrefixUsage::default()));
+        Arc::make_mut(&mut self.prefixes).splice(replaced, added);
+        // Keys move between prefixes that contain each other.
+        let mut usage: Vec<_> = self
+            .usage
+            .iter()
+            .map(|it| PrefixUsage { discarded: it.discarded, ..<_>::default() })
+            .collect();
+        let changes = self.changes.iter().map(|it| (&it.key, it.size_bytes()));
+        let sizes = changes.chain(self.keys.iter().map(|it| (&it.key, it.size_bytes())));
+        for (key, bytes) in sizes.take_while(|_| !self.prefixes.is_empty()) {
+            if let Some(at) = self.position_of(key) {
+                usage[at].bytes += bytes;
+            }
         }
+        self.usage = usage;
+    }
+
+    /// Discards changes until the rest fit in the limit. `is_counted` is false if the user has asked
+    /// for that.
+    pub(super) fn enforce_size(&mut self, is_counted: bool) {
+        while self.bytes > self.bytes_max {
+            let entry = self.next_discarded().and_then(|it| self.entry(&it.key));
+            let entry = entry.expect("only changes take space");
+            self.keep_newest(&entry, entry.ids.len() - 1);
+            if let Some(at) = self.position_of(&entry.key).filter(|_| is_counted) {
+                self.usage[at].discarded += 1;
+                self.discarded += 1;
+            }
+        }
+    }
+
+    /// Returns the change that the size limit discards first.
+    fn next_discarded(&mut self) -> Option<Arc<KeptChange>> {
+        let largest = self.largest_prefix().filter(|&at| self.usage[at].bytes > 0);
+        let Some(at) = largest.filter(|_| self.discards_from_largest) else {
+            return self.changes.first().cloned();
+        };
+        let start = self.usage[at].search_from;
+        let oldest = self.changes.from(&start).find(|it| self.position_of(&it.key) == Some(at))?;
+        let oldest = Arc::clone(oldest);
+        self.usage[at].search_from = oldest.id;
+        Some(oldest)
     }
 
     /// Discards the changes under `prefix` that the tracked prefixes do not keep.
     pub(super) fn enforce_versions(&mut self, prefix: &[u8]) {
         if self.prefixes.is_empty() {
-            *self = KeptVersions::new(self.bytes_max, self.purged_at, Vec::new());
+            (self.changes, self.keys) = (Tree::new(), Tree::new());
+            (self.bytes, self.footprint) = (0, Footprint::default());
         }
         for entry in self.keys.clone().from(prefix).take_while(|it| it.key.starts_with(prefix)) {
             self.keep_newest(
@@ -299,7 +376,7 @@ impl KeptVersions {
         }
         if rest.is_empty() {
             self.keys.remove(&entry.key);
-            self.bytes -= entry.size_bytes();
+            self.remove_bytes(&entry.key, entry.size_bytes());
             self.footprint.other -= entry.size_bytes();
             if let Some(position) = self.position_of(&entry.key) {
                 self.forget_before(position, entry.newest.stamp());
@@ -311,17 +388,32 @@ impl KeptVersions {
     }
 
     fn put_key(&mut self, entry: KeyChanges) {
-        let bytes = entry.size_bytes();
-        if self.keys.insert(Arc::new(entry)).is_none() {
-            self.bytes += bytes;
+        let (bytes, entry) = (entry.size_bytes(), Arc::new(entry));
+        if self.keys.insert(Arc::clone(&entry)).is_none() {
+            self.add_bytes(&entry.key, bytes);
             self.footprint.other += bytes;
         }
     }
 
     fn remove_change(&mut self, id: ChangeId) {
         let change = self.changes.remove(&id).expect("a key lists only changes that are kept");
-        self.bytes -= change.size_bytes();
+        self.remove_bytes(&change.key, change.size_bytes());
         self.footprint -= change.footprint();
+    }
+
+    /// Counts bytes of a key, and returns the usage of its prefix.
+    fn add_bytes(&mut self, key: &[u8], bytes: u64) -> Option<&mut PrefixUsage> {
+        self.bytes += bytes;
+        let at = self.position_of(key)?;
+        self.usage[at].bytes += bytes;
+        Some(&mut self.usage[at])
+    }
+
+    fn remove_bytes(&mut self, key: &[u8], bytes: u64) {
+        self.bytes -= bytes;
+        if let Some(at) = self.position_of(key) {
+            self.usage[at].bytes -= bytes;
+        }
     }
 }
 

@@ -125,7 +125,7 @@ impl State {
                 let tracked = TrackedPrefix { prefix: prefix.clone(), versions, complete_from };
                 match search(prefix) {
                     Ok(at) => Arc::make_mut(&mut kept.prefixes)[at] = tracked,
-                    Err(at) => Arc::make_mut(&mut kept.prefixes).insert(at, tracked),
+                    Err(at) => kept.splice_prefix(at, Some(tracked)),
                 }
                 if enclosing.is_none() {
                     self.keep_history(&mut kept, prefix);
@@ -135,9 +135,10 @@ impl State {
             }
             TrackingChange::Stop { prefix } => {
                 let at = search(prefix).map_err(|_| TrackingError::UnknownPrefix)?;
-                let stopped = Arc::make_mut(&mut kept.prefixes).remove(at);
+                let complete_from = kept.prefixes[at].complete_from;
+                kept.splice_prefix(at, None);
                 if let Some(enclosing) = kept.position_of(prefix) {
-                    kept.forget_before(enclosing, stopped.complete_from);
+                    kept.forget_before(enclosing, complete_from);
                 }
                 kept.enforce_versions(prefix);
             }
@@ -147,11 +148,16 @@ impl State {
             }
             TrackingChange::Limit { bytes } => kept.bytes_max = *bytes,
         }
-        kept.enforce_size();
+        kept.enforce_size(false);
         let discarded = count - kept.count();
         self.kept = Some(Arc::new(kept));
         self.erase_purged_values();
         Ok(discarded)
+    }
+
+    /// Makes the size limit discard from the prefix that uses the most.
+    pub(crate) fn discard_from_largest(&mut self) {
+        Arc::make_mut(self.kept.get_or_insert_default()).discards_from_largest = true;
     }
 
     /// Drops the values that the compacted revision has replaced, if a purge may have erased them.
@@ -261,7 +267,7 @@ impl Written<'_> {
                 after,
             };
             kept.push(entry.as_ref().map_or(&[], |entry| &entry.ids), Arc::new(change), versions);
-            kept.enforce_size();
+            kept.enforce_size(true);
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader, name::TEMPORARY_SUFFIX};
 use crate::storage::disk::{Disk, DiskError, DiskFile};
+use crate::types::Index;
 
 const BROKEN_SUFFIX: &str = ".broken";
 
@@ -113,6 +114,17 @@ impl SnapshotDir {
         self.disk.rename(&path, &new_path)?;
         self.disk.sync_dir(&self.dir)?;
         Ok(new_path)
+    }
+
+    /// Removes the snapshots before `index`, including the corrupt ones that were set aside.
+    pub fn remove_before(&self, index: Index) -> Result<(), DiskError> {
+        for file in self.disk.list(&self.dir)? {
+            let name = SnapshotName::parse(file.strip_suffix(BROKEN_SUFFIX).unwrap_or(&file));
+            if name.is_some_and(|name| name.index < index) {
+                self.disk.remove(&self.dir.join(file))?;
+            }
+        }
+        self.disk.sync_dir(&self.dir)
     }
 
     /// Removes all but the newest `keep` snapshots, keeping at least one. Returns the oldest

@@ -74,6 +74,13 @@ pub fn track(
     V3Applied { revision: state.revision, result: result.map(V3Outcome::Discarded) }
 }
 
+/// Changes the rule of the size limit for tracked keys. The same permissions and alarms apply as for
+/// a compaction.
+pub fn discard_from_largest(state: &mut State, caller: Option<&AuthInfo>) -> V3Applied {
+    let result = may_compact(state, caller).map(|()| state.discard_from_largest());
+    V3Applied { revision: state.revision, result: result.map(|()| V3Outcome::Discarded(0)) }
+}
+
 fn may_compact(state: &State, caller: Option<&AuthInfo>) -> Result<(), V3Error> {
     let compaction = V3Command { caller: caller.cloned(), op: V3Op::Compact { revision: 0 } };
     auth::authorize(state, &compaction).and_then(|()| check_alarms(state, &compaction.op))

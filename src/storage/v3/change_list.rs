@@ -5,6 +5,7 @@ use std::{iter, ops::Bound};
 
 use bytes::Bytes;
 
+use super::purged::{may_be_purged, uncompacted_purge};
 use crate::{
     command::KeyRange,
     storage::mvcc::{
@@ -87,12 +88,28 @@ pub fn list_changes<'a>(
             let later = permanent.is_none().then(|| in_history(state, keys, start, end));
             let changes = changes.rev().filter_map(|change| of_kept(state, kept, change));
             let changes = changes.chain(first.map(of_version)).filter(move |it| it.id < end);
-            Box::new(later.into_iter().flatten().chain(changes))
+            Box::new(
+                later
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|it| unless_purged(state, it))
+                    .chain(changes),
+            )
         }
         None if !keys.is_prefix => Box::new(in_history(state, keys, Revision(0), end)),
         _ if keys.is_tracked(state) => Box::new(merged(state, kept, keys, Revision(u64::MAX), end)),
         _ => Box::new(merged(state, kept, keys, Revision(0), end)),
     }
+}
+
+/// Removes the purged values from a change in the history.
+fn unless_purged<'a>(state: &State, mut change: ListedChange<'a>) -> Option<ListedChange<'a>> {
+    if matches!(&change.before, Before::Value(record) if may_be_purged(state, record)) {
+        change.before = Before::Erased;
+    }
+    let after = change.after.clone().filter(|_| uncompacted_purge(state).is_some());
+    let after = after.map(|(head, value)| KeyRecord::new(change.key, value, head));
+    (!after.is_some_and(|record| may_be_purged(state, &record))).then_some(change)
 }
 
 /// Returns the changes to a single key from `start` onward, without regard to its kept versions.

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::change_list::Selection;
+use super::{change_list::Selection, purged::may_be_purged};
 use crate::{
     storage::mvcc::{
         State,
@@ -19,8 +19,8 @@ use crate::{
 pub enum UnknownState {
     /// Some of the keys are not tracked.
     Untracked,
-    /// The versions of this key or prefix begin at a later revision.
-    Discarded { name: Bytes, known_from: Revision },
+    /// The versions of these keys or prefixes begin at these later revisions, the latest first.
+    Discarded(Vec<(Revision, Bytes)>),
     /// The single key had a lease or a TTL.
     Expiring,
 }
@@ -70,8 +70,8 @@ impl<'a> Comparison<'a> {
         Ok(Comparison { state, kept, keys, sides })
     }
 
-    /// Checks that [`Self::after`] would find every difference, and names the key or prefix that
-    /// limits the past most. Reads all of the keys that have changes.
+    /// Checks that [`Self::after`] would find every difference, and names the keys and prefixes
+    /// that limit the past. Reads all of the keys that have changes.
     pub fn check_complete(&self) -> Result<(), UnknownState> {
         let oldest = self.changed_keys(None).filter_map(|key| {
             Some((self.kept.change(self.kept.of_key(key)?.ids[0])?.known_from(), key))
@@ -79,16 +79,19 @@ impl<'a> Comparison<'a> {
         self.check_from(self.prefix_limits().chain(oldest))
     }
 
-    /// Returns the keys after `start` that may differ, in ascending order.
+    /// Like [`Self::check_complete`], but checks only that no key without changes can differ.
+    pub fn check_prefixes(&self) -> Result<(), UnknownState> {
+        self.check_from(self.prefix_limits())
+    }
+
+    /// Returns the keys after `start` that are known to have changed, in ascending order.
     pub fn after(
         &self,
         start: Option<&'a [u8]>,
-    ) -> Result<impl Iterator<Item = Result<(&'a [u8], Difference), UnknownState>>, UnknownState>
-    {
-        self.check_from(self.prefix_limits())?;
+    ) -> impl Iterator<Item = (&'a [u8], Result<Difference, UnknownState>)> {
         let single = Some(&self.keys.key[..]).filter(|_| !self.keys.is_prefix && start.is_none());
         let keys = single.into_iter().chain(self.changed_keys(start));
-        Ok(keys.map(|key| Ok((key, self.compare(key)?))))
+        keys.map(|key| (key, self.compare(key)))
     }
 
     /// Returns the keys of a prefix that have changes. No other permanent key has changed.
@@ -109,15 +112,18 @@ impl<'a> Comparison<'a> {
         &self,
         limits: impl Iterator<Item = (Revision, &'a [u8])>,
     ) -> Result<(), UnknownState> {
-        let Some((known_from, name)) = limits.max() else { return Ok(()) };
-        if self.sides.iter().all(|(revision, keys)| keys.is_some() || *revision >= known_from) {
-            return Ok(());
-        }
-        Err(UnknownState::Discarded { name: Bytes::copy_from_slice(name), known_from })
+        let compacted = self.sides.iter().filter(|side| side.1.is_none()).map(|side| side.0).min();
+        let limits = limits.filter(|limit| compacted.is_some_and(|revision| revision < limit.0));
+        let mut limits: Vec<_> = limits.map(|it| (it.0, Bytes::copy_from_slice(it.1))).collect();
+        limits.sort_unstable_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
+        if limits.is_empty() { Ok(()) } else { Err(UnknownState::Discarded(limits)) }
     }
 
     fn compare(&self, key: &[u8]) -> Result<Difference, UnknownState> {
         let [first, second] = self.sides.each_ref().map(|(revision, keys)| match keys {
+            Some(keys) if keys.key(key).is_some_and(|it| may_be_purged(self.state, it)) => {
+                Err(discarded(key, self.kept.purged_at))
+            }
             Some(keys) => Ok(self.classify(keys.key(key), *revision == self.state.revision)),
             None => self.find(key, *revision),
         });
@@ -176,7 +182,7 @@ impl<'a> Comparison<'a> {
         let of_prefix = self.kept.prefix_of(key).map(|it| it.complete_from.revision);
         let known_from = of_prefix.max(change(0).map(|it| it.known_from())).unwrap_or_default();
         if revision < known_from {
-            return Err(UnknownState::Discarded { name: Bytes::copy_from_slice(key), known_from });
+            return Err(discarded(key, known_from));
         }
         let may_have_expired = last.is_some_and(|last| matches!(last.after, After::Expiring(_)));
         Ok(match found {
@@ -185,6 +191,10 @@ impl<'a> Comparison<'a> {
             Found::Absent | Found::Expiring(_) => Found::Expiring(None),
         })
     }
+}
+
+fn discarded(key: &[u8], known_from: Revision) -> UnknownState {
+    UnknownState::Discarded(vec![(known_from, Bytes::copy_from_slice(key))])
 }
 
 /// Returns the last revision that the kept versions place at or before `time`. If a later change to a

@@ -11,13 +11,15 @@ mod expiry;
 mod historical_range;
 mod lease;
 mod outcome;
+mod purged;
 mod range;
 mod revisions;
+mod times;
 mod txn;
 mod txn_reads;
 mod write_txn;
 
-pub use apply::{apply, raise_revision, track};
+pub use apply::{apply, discard_from_largest, raise_revision, track};
 pub(super) use apply::{apply_unchecked, apply_with};
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
@@ -29,8 +31,10 @@ pub use error::V3Error;
 pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;
 pub use outcome::{OpOutcome, TxnOutcome, V3Applied, V3ApplyOutcome, V3Outcome};
+pub use purged::{may_be_purged_at, uncompacted_purge};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
+pub use times::{AmbiguousTime, revision_at};
 pub(super) use txn::has_put;
 pub use txn::{read_txn, read_txn_cost, writes};
 pub use txn_reads::{RangeResults, check_txn_reads};

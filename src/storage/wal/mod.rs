@@ -52,6 +52,15 @@ pub struct WalPosition {
     pub offset: u64,
 }
 
+/// The segment that [`Wal::seal`] has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SealStatus {
+    pub sequence: u64,
+    pub first_index: crate::types::Index,
+    /// Whether any earlier segment is still on disk.
+    pub has_older_segments: bool,
+}
+
 /// Options for writing a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {

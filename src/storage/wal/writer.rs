@@ -13,7 +13,7 @@ use super::sectors::{self, SECTOR_DATA, SectorFile};
 use super::segment::{self, NewSegment, SegmentName};
 use super::segment_end::SegmentEnd;
 use super::stats::{ByteMarks, WalStats};
-use super::{Entry, HardState, SnapshotMark, WalError, WalOptions, WalPosition};
+use super::{Entry, HardState, SealStatus, SnapshotMark, WalError, WalOptions, WalPosition};
 use crate::storage::disk::{Disk, DiskError};
 use crate::storage::frame::Salt;
 use crate::types::Index;
@@ -56,6 +56,8 @@ pub struct Wal {
     segments: Vec<SegmentName>,
     /// Obsolete segments kept for reuse.
     spares: Vec<SegmentName>,
+    /// The segment that [`Wal::seal`] has started. The files of earlier ones are not reused.
+    sealed: Option<SegmentName>,
     file: SectorFile,
     salt: Salt,
     /// The open segment's capacity in log bytes.
@@ -162,6 +164,7 @@ impl Wal {
             meta,
             segments,
             spares: Vec::new(),
+            sealed: None,
             file,
             salt,
             size,
@@ -325,7 +328,9 @@ impl Wal {
         {
             let path = oldest.path(&self.dir);
             let file_len = self.disk.open_read_only(&path)?.len()?;
-            if file_len == self.options.segment_bytes && spares.len() < SPARES_MAX {
+            let is_reusable = file_len == self.options.segment_bytes
+                && self.sealed.is_none_or(|sealed| oldest >= sealed);
+            if is_reusable && spares.len() < SPARES_MAX {
                 self.disk.rename(&path, &oldest.spare_path(&self.dir))?;
                 spares.push(oldest);
             } else {
@@ -345,6 +350,29 @@ impl Wal {
         }
         self.marks.release(up_to);
         Ok(())
+    }
+
+    /// Continues in a file that has never held an entry up to `index`. A reused file keeps its old
+    /// contents until they are overwritten, so none is reused from before this call. Does nothing if
+    /// that has been done, or if the log does not have the entry yet.
+    pub fn seal(&mut self, index: Index) -> Result<(), WalError> {
+        self.check_poison()?;
+        if self.last_index < index || self.sealed.is_some_and(|it| it.first_index > index) {
+            return Ok(());
+        }
+        while let Some(spare) = self.spares.pop() {
+            self.disk.remove(&spare.spare_path(&self.dir))?;
+        }
+        self.cut_or_poison(0)?;
+        self.sealed = self.segments.last().copied();
+        Ok(())
+    }
+
+    /// Returns the result of the last [`Wal::seal`].
+    pub fn seal_status(&self) -> Option<SealStatus> {
+        let SegmentName { sequence, first_index } = self.sealed?;
+        let has_older_segments = self.segments[0].sequence < sequence;
+        Some(SealStatus { sequence, first_index, has_older_segments })
     }
 
     /// Gets rid of the segments up to `sequence`, which may be corrupt. Continues in a new segment

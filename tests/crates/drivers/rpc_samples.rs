@@ -10,8 +10,9 @@ use callboard::http::v3::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
             GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, KeyWrite,
-            ListTrackedRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest, TrackRequest, WriteKeysRequest,
+            ListTrackedRequest, PurgedKeysRequest, RaiseClusterVersionRequest,
+            RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest, TrackRequest,
+            WriteKeysRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -106,6 +107,7 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::WriteKeys => of!(Bob WriteKeysRequest {
             writes: vec![KeyWrite { key: key(), ..Default::default() }],
         }),
+        Unary::PurgedKeys => of!(Bob PurgedKeysRequest { keys: vec![key()], revision: 0 }),
         Unary::ListTracked => of!(Root ListTrackedRequest {}),
         Unary::Track => of!(Root TrackRequest { action: 1, ..Default::default() }),
         Unary::GetClusterVersion => of!(Root GetClusterVersionRequest {}),
@@ -195,6 +197,10 @@ pub fn forbidden_request(rpc: Unary, name: &str) -> Option<SampleRequest> {
         }
         Unary::Put => of!(put("out/k")),
         Unary::DeleteRange => of!(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
+        Unary::PurgedKeys => {
+            of!(PurgedKeysRequest { keys: vec!["in/t".into(), key()], revision: 0 })
+        }
+        Unary::RevisionTimes => of!(RevisionTimesRequest { key: key(), ..Default::default() }),
         Unary::WriteKeys => of!(WriteKeysRequest {
             writes: ["in/t".into(), key()].map(|key| KeyWrite { key, ..Default::default() }).into(),
         }),

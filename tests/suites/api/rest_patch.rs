@@ -52,12 +52,24 @@ fn failed_conditions_are_named_and_change_nothing() {
 }
 
 #[test]
+fn a_change_has_up_to_ten_thousand_keys() {
+    let server = Server::start(&["--max-txn-ops=2"]);
+    let change = |count: usize| {
+        let entries = (0..count).map(|n| format!(r#""{n}":{{"value":1,"mod_revision":0}}"#));
+        format!("{{{}}}", entries.collect::<Vec<_>>().join(","))
+    };
+    assert!(
+        patch(&server, &change(10_001)).starts_with("413 a change can have at most 10000 keys")
+    );
+    assert_eq!(patch(&server, &change(10_000)), r#"200 {"revision":2}"#);
+}
+
+#[test]
 fn invalid_changes_are_rejected_with_their_cause() {
-    let server = Server::start(&["--max-txn-ops=2", "--max-request-bytes=2000"]);
+    let server = Server::start(&["--max-request-bytes=2000"]);
     let large = |len| format!(r#"{{"a": "{0}", "b": "{0}"}}"#, "x".repeat(len));
     for (body, expected) in [
-        (r#"{"a":1,"b":1,"c":1}"#, "413 a change can have at most 2 keys"),
-        (&large(1001), "413 a change can have at most 2000 bytes"),
+        (large(1001).as_str(), "413 a change can have at most 2000 bytes"),
         (r#"{"a":1,"\u0061":null}"#, r#"400 "a": the name is repeated"#),
         (r#"{"a":1,"db":{"host":1}}"#, r#"400 "db": an object can have only"#),
         (r#"{"a":{"mod_revision":0}}"#, "must have value"),

@@ -8,19 +8,12 @@ use std::{
     },
 };
 
-use test_support::{gate, http::Request, process::Process, server::Server};
+use test_support::{etcd, gate, http::Request, process::Process, server::Server};
 
 use crate::{
-    harness::{Output, eventually, run, wait_for_output},
+    harness::{eventually, run, succeed, wait_for_output},
     running::{self, wrapped},
 };
-
-#[track_caller]
-fn succeed(server: &Server, line: &str) -> Output {
-    let output = run(server, &line.split(' ').collect::<Vec<_>>());
-    assert_eq!(output.status, 0, "{line}: {output:?}");
-    output
-}
 
 fn keys(server: &Server, folder: &str) -> Vec<String> {
     let listed = succeed(server, &format!("get --prefix --keys-only {folder}")).stdout;
@@ -120,7 +113,7 @@ fn a_move_leaves_locks_alone_and_asks_before_keys_become_permanent() {
 
 #[test]
 fn a_busy_key_cancels_only_a_change_that_is_atomic() {
-    let server = Server::start(&[]);
+    let server = etcd::start(&[]);
     let document = |count| (0..count).map(|n| format!("k{n:03}: x")).collect::<Vec<_>>().join("\n");
     fs::write(server.dir().join("small.yaml"), document(3)).unwrap();
     fs::write(server.dir().join("large.yaml"), document(130)).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use test_support::server::Server;
+use test_support::{etcd, server::Server};
 
 use crate::harness::{check_session, run, run_with_input};
 
@@ -25,7 +25,7 @@ fn fill(server: &Server, folder: &str, numbers: std::ops::Range<usize>) {
 
 #[test]
 fn large_folders_are_skipped_and_moved_in_several_transactions() {
-    let server = Server::start(&[]);
+    let server = etcd::start(&[]);
     for folder in ["/a/1/", "/a/2/x/", "/b/"] {
         fill(&server, folder, 0..300);
     }
@@ -71,7 +71,7 @@ fn pruning_keeps_the_keys_of_skipped_entries() {
 
 #[test]
 fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
-    let server = Server::start(&[]);
+    let server = etcd::start(&[]);
     fill(&server, "/a/", 0..129);
     run(&server, &["export", "/a/", "a.yaml"]);
     for (command, revision) in [
@@ -90,7 +90,7 @@ fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
 
 #[test]
 fn a_split_change_that_fails_names_the_revision_that_undoes_it() {
-    let server = Server::start(&["--bcrypt-cost=4"]);
+    let server = etcd::start(&["--bcrypt-cost=4"]);
     let run = |line: &str| run(&server, &line.split(' ').collect::<Vec<_>>());
     fill(&server, "/a/", 0..129);
     for line in [
@@ -118,7 +118,7 @@ fn a_split_change_that_fails_names_the_revision_that_undoes_it() {
 
 #[test]
 fn folders_are_copied_and_moved_with_a_low_limit_on_operations() {
-    let server = Server::start(&["--max-txn-ops=6"]);
+    let server = etcd::start(&["--max-txn-ops=6"]);
     for (command, keys, is_split) in
         [("cp", 6, false), ("cp", 7, true), ("mv", 3, false), ("mv", 4, true), ("mv", 70, true)]
     {
@@ -134,6 +134,16 @@ fn folders_are_copied_and_moved_with_a_low_limit_on_operations() {
         assert_eq!(listing(&to), expected);
         assert_eq!(listing(&from).is_empty(), command == "mv");
     }
+}
+
+#[test]
+fn a_raised_limit_of_etcd_is_used() {
+    let server = etcd::start(&["--max-txn-ops=300"]);
+    fill(&server, "/a/", 0..301);
+    run(&server, &["export", "/a/", "a.yaml"]);
+    assert!(run(&server, &["import", "/b/", "a.yaml"]).stderr.contains("do not fit"));
+    let listed = run(&server, &["history", "/b/", "--limit=0"]).stdout;
+    assert_eq!(listed.lines().filter(|line| line.starts_with("6\t")).count(), 300, "{listed}");
 }
 
 #[test]

@@ -49,6 +49,19 @@ pub fn run(server: &Server, args: &[&str]) -> Output {
     output_of(&mut command(server, args), b"")
 }
 
+/// Runs a command whose arguments are separated by spaces, and checks that it succeeds.
+#[track_caller]
+pub fn succeed(server: &Server, line: &str) -> Output {
+    let output = run_line(server, line);
+    assert_eq!(output.status, 0, "{line}: {output:?}");
+    output
+}
+
+/// Runs a command whose arguments are separated by spaces.
+pub fn run_line(server: &Server, line: &str) -> Output {
+    run(server, &line.split(' ').collect::<Vec<_>>())
+}
+
 /// Runs a command with standard input.
 pub fn run_with_input(server: &Server, args: &[&str], input: impl AsRef<[u8]>) -> Output {
     output_of(&mut command(server, args), input.as_ref())

@@ -214,6 +214,31 @@ fn versions_survive_a_restart_a_saved_snapshot_and_a_backup() {
 }
 
 #[test]
+fn a_busy_prefix_discards_only_its_own_versions_and_that_is_reported() {
+    let server = Server::start(&[]);
+    for line in ["track /quiet/", "track /busy/", "track --max-bytes=100kB"] {
+        succeed(&server, line);
+    }
+    for line in ["put /quiet/a good", "put /quiet/a bad"] {
+        succeed(&server, line);
+    }
+    assert!(!run(&server, &["doctor"]).stdout.contains("discarded"));
+    for fill in 0..6 {
+        server.client().send(&Request::new("PUT", "/kv/busy/a").body(vec![fill; 40_000])).unwrap();
+    }
+    compact(&server);
+    assert!(succeed(&server, "revert /quiet/").contains("+good"));
+
+    let warnings = run(&server, &["track"]).stderr;
+    assert_eq!(warnings, "callboard: warning: the size limit has discarded 4 versions of /busy/\n");
+    let metrics = server.client().get("/metrics").unwrap().text();
+    assert!(metrics.contains("\ncallboard_tracked_discarded_versions_total 4\n"));
+    let doctor = run(&server, &["doctor"]);
+    assert!(doctor.status == 0 && doctor.stdout.contains("discarded 4 versions"), "{doctor:?}");
+    server.wait_for_log("the size limit has discarded versions");
+}
+
+#[test]
 fn versions_fill_the_quota_and_can_be_discarded_during_the_alarm() {
     let server = Server::start(&["--quota-backend-bytes=1000000"]);
     succeed(&server, "track /app/");

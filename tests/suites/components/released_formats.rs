@@ -60,6 +60,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Update { .. }) => "member-update",
         Command::RaiseClusterVersion => "raise-cluster-version",
         Command::Track { .. } => "track-start",
+        Command::DiscardFromLargest { .. } => "discard-from-largest",
         Command::Checkpoint => "checkpoint",
         Command::RaiseRevision { .. } => "raise-revision",
         Command::Alarm { .. } => "alarm-no-space",

@@ -35,6 +35,7 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
         }
         Command::RaiseClusterVersion
         | Command::Track { .. }
+        | Command::DiscardFromLargest { .. }
         | Command::Expire { .. }
         | Command::Compact { .. }
         | Command::PublishMember { .. }

@@ -34,7 +34,7 @@ fn tracking_waits_for_old_members_and_replicas() {
     let late = cluster.add_replica(0, &[]);
     cluster[late].set_binary(&older_release("0.6.0"));
     cluster[late].spawn();
-    cluster[late].wait_for_log("install callboard 0.7.0 or later");
+    cluster[late].wait_for_log("install callboard 0.8.0 or later");
     cluster[late].kill();
     cluster[late].set_binary(CURRENT.as_ref());
     cluster[late].spawn();

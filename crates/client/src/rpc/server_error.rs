@@ -48,6 +48,8 @@ pub enum ServerErrorKind {
     NoUser,
     /// The token has expired, or users or roles have changed since the login.
     OutdatedToken,
+    /// The versions that a comparison needs have been discarded or purged.
+    PartlyKnown,
     /// The user lacks the required permission.
     PermissionDenied,
     /// The request exceeds `--max-request-bytes`.
@@ -90,6 +92,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("invalid auth token", ServerErrorKind::OutdatedToken),
     ("revision in header is old", ServerErrorKind::OutdatedToken),
     ("revision of auth store is old", ServerErrorKind::OutdatedToken),
+    (" is not completely known at revision ", ServerErrorKind::PartlyKnown),
     ("permission denied", ServerErrorKind::PermissionDenied),
     ("request is too large", ServerErrorKind::RequestTooLarge),
     ("too many learner members", ServerErrorKind::TooManyLearners),

@@ -72,6 +72,7 @@ const METRICS: &[Row<&str>] = &[
     ("leader-changes", VOTER_FAULT, "etcd_server_leader_changes_seen_total 21"),
     ("open-files", FAULT, "process_open_fds 19000"),
     ("open-files", ADVICE, "process_max_fds 1024"),
+    ("discarded-versions", ADVICE, "callboard_tracked_discarded_versions_total 3"),
     ("audit-log", ADVICE, "callboard_audit_dropped_total 3"),
     (
         "v2-poll-rereads",

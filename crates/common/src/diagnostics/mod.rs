@@ -34,6 +34,7 @@ mod snapshot_tests;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod v2_polls;
 
 use serde::Serialize;
@@ -118,6 +119,7 @@ const CHECKS: &[Check] = &[
     storage::memory,
     storage::compaction,
     storage::shortened_history,
+    tracking::discards,
     storage::detached_directory,
     storage::full_disk,
     storage::slow_disk,

@@ -11,7 +11,10 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     input::arguments::reject_extra,
     progress::Progress,
-    rpc::{RpcError, api::etcdserverpb::DefragmentRequest},
+    rpc::{
+        RpcError,
+        api::{callboardpb::ListTrackedRequest, etcdserverpb::DefragmentRequest},
+    },
     settings::Program,
 };
 
@@ -24,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "Compact the history first. A Callboard member keeps serving, and also defragments by itself after
-large deletions. An etcd member does not respond meanwhile.
+large deletions. An etcd member does not respond meanwhile. After `callboard track --purge`, this
+command also removes the erased values from the members' files.
 
 Examples:
   callboard defrag --cluster"
@@ -68,6 +72,9 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
             Ok(_) => {
                 let line = format!("Finished defragmenting etcd member[{endpoint}]\n");
                 context.output.write(line.as_bytes())?;
+                if context.program == Program::Callboard {
+                    report_purge(context, &endpoint).await;
+                }
             }
             Err(error @ RpcError::Login { .. }) => return Err(error.into()),
             Err(error) => {
@@ -78,6 +85,24 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
         }
     }
     if is_failed { Err(CommandError::failure("")) } else { Ok(()) }
+}
+
+/// Says whether a member's files can still have the values that `track --purge` has erased.
+async fn report_purge(context: &Context, endpoint: &str) {
+    let Ok(client) = context.client().await else { return };
+    let timeout = context.global.command_timeout();
+    // etcd and earlier releases report no purge.
+    match client.call_endpoint(endpoint, ListTrackedRequest {}, timeout).await {
+        Ok(tracked) if tracked.purge_completed => {
+            context.note(format_args!("the files of {endpoint} no longer have purged values"));
+        }
+        Ok(tracked) if tracked.purge_revision > 0 => context.note(format_args!(
+            "warning: the files of {endpoint} still have purged values; run `callboard compaction \
+             {}`, and repeat this command",
+            tracked.purge_revision
+        )),
+        _ => {}
+    }
 }
 
 /// Handles `--data-dir`. There is nothing to reclaim, because a member reuses its log files and its

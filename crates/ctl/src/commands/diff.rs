@@ -2,20 +2,20 @@
 
 use std::{ffi::OsString, fmt::Write as _};
 
-use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
-    output::{diff::DiffSummary, shown},
+    output::{diff::DiffSummary, to_json},
+    rpc::api::callboardpb::KeyDifference,
     settings::Format,
 };
+use serde::Serialize;
 
 use crate::keys::{
-    folders::missing,
-    history::{self, HistoryTarget, RevisionDiff},
-    kept::{TRACK_HINT, revision_of},
-    revision_times::RevisionOrTime,
+    comparison::RevisionDiff,
+    history_points::{self, HistoryPoint},
+    last_change,
 };
 
 /// Show how a key or a folder has changed
@@ -32,36 +32,48 @@ pub struct DiffArgs {
     /// The key or folder
     name: OsString,
     /// The revision or time to compare from [default: before the last change]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
-    rev: Option<RevisionOrTime>,
-    /// The revision or time to compare to [default: now]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
-    to: Option<RevisionOrTime>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = HistoryPoint::parse)]
+    rev: Option<HistoryPoint>,
+    /// The revision or time to compare to [default: now, or the last change without --rev]
+    #[arg(long, value_name = "REVISION|TIME", value_parser = HistoryPoint::parse)]
+    to: Option<HistoryPoint>,
+}
+
+/// A comparison as JSON.
+#[derive(Serialize)]
+pub(super) struct ComparisonJson {
+    pub from_revision: i64,
+    pub to_revision: i64,
+    pub differences: Vec<KeyDifference>,
 }
 
 pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> {
-    if context.output.format != Format::Simple {
-        return Err(context.output.unsupported());
-    }
+    let is_json = is_json(context)?;
     let name = to_bytes(&args.name);
-    let to = match args.to {
-        Some(to) => to.revision_with_versions(context).await?,
-        None => 0,
-    };
-    let (target, from) = if let Some(from) = args.rev {
-        let from = from.revision_with_versions(context).await?;
-        (find_target(context, &name, &[to, from]).await?, from)
+    let (target, [to, from]) = if args.rev.is_some() {
+        history_points::locate(context, &name, [args.to, args.rev]).await?
     } else {
-        before_last_change(context, &name).await?
+        let (target, last) = last_change::find(context, &name).await?;
+        let to = match args.to {
+            Some(to) => to.revision(context, &target).await?,
+            // Later writes to keys with a lease are not listed for a tracked folder.
+            None if target.is_folder => last,
+            None => 0,
+        };
+        (target, [to, last - 1])
     };
     let mut comparison = RevisionDiff::new(context, &target, from, to);
+    if is_json {
+        let differences = comparison.collect().await?.into_iter().map(Into::into).collect();
+        let [from_revision, to_revision] = comparison.revisions();
+        return print_json(context, &ComparisonJson { from_revision, to_revision, differences });
+    }
     let mut summary = DiffSummary::default();
     loop {
-        let changes = match comparison.next().await {
-            Ok(changes) if changes.is_empty() => break,
-            Ok(changes) => changes,
-            Err(error) => return Err(history::explain(context, error).await),
-        };
+        let changes = comparison.next().await?;
+        if changes.is_empty() {
+            break;
+        }
         let mut text = context.output.text();
         for change in changes {
             summary.add(&change.difference());
@@ -77,29 +89,16 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
     Ok(())
 }
 
-/// Looks up a key or folder in the first of the given revisions that contains it.
-pub(super) async fn find_target(
-    context: &Context,
-    name: &Bytes,
-    revisions: &[i64],
-) -> Result<HistoryTarget, CommandError> {
-    match HistoryTarget::find(context, name, revisions).await? {
-        Some(target) => Ok(target),
-        None => Err(missing(context, name).await),
+/// Returns whether the output is JSON. Fails unless it is that or the simple format.
+pub(super) fn is_json(context: &Context) -> Result<bool, CommandError> {
+    match context.output.format {
+        Format::Simple => Ok(false),
+        Format::Json => Ok(true),
+        _ => Err(context.output.unsupported()),
     }
 }
 
-/// Finds a current or deleted key or folder, and the revision before its last change.
-pub(super) async fn before_last_change(
-    context: &Context,
-    name: &Bytes,
-) -> Result<(HistoryTarget, i64), CommandError> {
-    let (target, log) = history::find_with_changes(context, name, 1).await?;
-    if let Some(last) = log.changes.first() {
-        return Ok((target, revision_of(last) - 1));
-    }
-    find_target(context, name, &[0]).await?;
-    let message = format!("the history contains no changes to {}", shown(&target.name));
-    let error = CommandError::failure(message).with_hint("its last change has been compacted");
-    Err(if log.is_tracked { error } else { error.with_hint(TRACK_HINT) })
+pub(super) fn print_json(context: &Context, result: &impl Serialize) -> Result<(), CommandError> {
+    let json = to_json(result).ok_or_else(|| context.output.unsupported())?;
+    context.output.write(format!("{json}\n").as_bytes())
 }

@@ -16,16 +16,12 @@ use jiff::{Timestamp, tz::TimeZone};
 use ratatui::crossterm::terminal;
 use serde::Serialize;
 
-use super::diff::find_target;
 use crate::keys::{
-    history,
+    history::{self, HistoryTarget},
     kept::{ChangeLog, TRACK_HINT, revision_of},
     revision_times,
     transactions::read_keys,
 };
-
-/// The width of a timestamp plus two spaces.
-const TIME_WIDTH: usize = 21;
 
 /// List recent changes to a key or folder
 #[derive(clap::Args, Debug)]
@@ -59,10 +55,10 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     }
     if log.changes.is_empty() {
         // Either the key never existed or its history has been compacted.
-        find_target(context, &target.name, &[0]).await?;
+        HistoryTarget::require(context, &target.name, &[0]).await?;
     }
     if context.output.is_human_readable && !log.has_details {
-        add_times(context, &mut log.changes).await;
+        revision_times::add_times(context, &mut log.changes).await;
     }
     if args.patch {
         print_patches(context, &log).await?;
@@ -75,25 +71,31 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     Ok(())
 }
 
-async fn add_times(context: &Context, changes: &mut [KeyChange]) {
-    let revisions: Vec<i64> = changes.iter().map(revision_of).collect();
-    let times = revision_times::times(context, &revisions).await;
-    for change in changes {
-        change.time = times.get(&revision_of(change)).map_or(0, |time| time.as_nanosecond() as i64);
-    }
-}
-
 fn time_of(change: &KeyChange) -> Option<Timestamp> {
     Timestamp::from_nanosecond(change.time.into()).ok().filter(|_| change.time != 0)
 }
 
+/// Returns how many digits after the seconds give each revision its own time, so that `--to` can
+/// select it.
+fn fraction_digits(changes: &[KeyChange]) -> usize {
+    let differs = |pair: &[KeyChange], unit: i64| {
+        pair[0].time == pair[1].time || pair[0].time / unit != pair[1].time / unit
+    };
+    let mut units = [(0, 1_000_000_000), (3, 1_000_000), (6, 1000)].into_iter();
+    let found = units.find(|(_, unit)| changes.windows(2).all(|pair| differs(pair, *unit)));
+    found.map_or(9, |(digits, _)| digits)
+}
+
 /// Returns the local time of a change, which is empty if it is unknown.
-fn local_time(change: &KeyChange) -> String {
-    let time = time_of(change).map(|time| time.to_zoned_datetime(TimeZone::system()));
-    time.map(|time| time.strftime("%Y-%m-%d %H:%M:%S").to_string()).unwrap_or_default()
+fn local_time(change: &KeyChange, digits: usize) -> String {
+    let Some(time) = time_of(change) else { return String::new() };
+    let seconds = time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S");
+    let fraction = format!(".{:09}", change.time % 1_000_000_000);
+    format!("{seconds}{}", if digits == 0 { "" } else { &fraction[..=digits] })
 }
 
 async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), CommandError> {
+    let digits = fraction_digits(&log.changes);
     for change in &log.changes {
         let mut text = context.output.text();
         let revision = revision_of(change);
@@ -101,7 +103,9 @@ async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), Command
         _ = write!(text, "{}revision {revision}{}", bold.0, bold.1);
         if context.output.is_human_readable {
             let user = text.compact(change.user.as_bytes());
-            for detail in [local_time(change), user].iter().filter(|detail| !detail.is_empty()) {
+            for detail in
+                [local_time(change, digits), user].iter().filter(|detail| !detail.is_empty())
+            {
                 _ = write!(text, "  {detail}");
             }
         }
@@ -174,11 +178,13 @@ impl Report for ChangeList {
             changes.iter().map(width_of).max().filter(|&width| width > 0).map_or(0, |it| it + 2)
         };
         let revision_width = changes.first().map_or(0, |it| revision_of(it).to_string().len());
-        let time_width = if changes.iter().any(|it| it.time != 0) { TIME_WIDTH } else { 0 };
+        let digits = fraction_digits(changes);
+        let time_width = column(&|it| local_time(it, digits).len());
         let user_width = column(&|it| text.compact(it.user.as_bytes()).chars().count());
         let key_width = if self.is_folder { column(&|it| text.width(&key(it))) } else { 0 };
         for change in changes {
-            let (revision, time, kind) = (revision_of(change), local_time(change), kind(change));
+            let (revision, time, kind) =
+                (revision_of(change), local_time(change, digits), kind(change));
             let user = text.compact(change.user.as_bytes());
             _ = write!(
                 text,

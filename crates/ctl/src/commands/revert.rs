@@ -2,22 +2,20 @@
 
 use std::ffi::OsString;
 
+use bytes::Bytes;
 use callboard_client::{
-    context::Context,
-    error::CommandError,
-    input::arguments::to_bytes,
-    output::{diff::DiffSummary, shown},
-    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    settings::Format,
+    context::Context, error::CommandError, input::arguments::to_bytes, output::shown,
+    rpc::api::base64_list,
 };
+use serde::Serialize;
 
-use super::diff::{before_last_change, find_target};
+use super::diff::{ComparisonJson, is_json, print_json};
 use crate::keys::{
-    changes::{PendingWrite, PlannedChange},
+    changes::{self, PendingWrite, PlannedChange},
     folders::number_of_keys,
-    history::{self, RevisionDiff},
-    lifetime::Lifetimes,
-    revision_times::RevisionOrTime,
+    history_points::{self, HistoryPoint},
+    last_change,
+    reversal::{Reversal, Scope},
     writer::OnConflict,
 };
 
@@ -38,8 +36,11 @@ pub struct RevertArgs {
     /// The key or folder
     name: OsString,
     /// The revision or time to revert to [default: before the last change]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
-    to: Option<RevisionOrTime>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = HistoryPoint::parse)]
+    to: Option<HistoryPoint>,
+    /// In a folder, leave out the keys that are not known that far back, and revert the others
+    #[arg(long)]
+    skip_unknown: bool,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -48,119 +49,97 @@ pub struct RevertArgs {
     yes: bool,
 }
 
+/// The result as JSON.
+#[derive(Serialize)]
+struct RevertJson {
+    #[serde(flatten)]
+    comparison: ComparisonJson,
+    /// The revision of the last write, if there was any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<i64>,
+    #[serde(serialize_with = "base64_list", skip_serializing_if = "Vec::is_empty")]
+    unknown_keys: Vec<Bytes>,
+}
+
 pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError> {
-    if context.output.format != Format::Simple {
-        return Err(context.output.unsupported());
-    }
+    let is_json = is_json(context)?;
     let name = to_bytes(&args.name);
-    let (target, revision) = if let Some(point) = args.to {
-        let revision = point.revision_with_versions(context).await?;
+    let (target, scope) = if let Some(point) = args.to {
+        let (target, [_, revision]) =
+            history_points::locate(context, &name, [None, args.to]).await?;
         if point.is_future() {
             return Err(CommandError::input("nothing was changed: --to is in the future"));
         }
-        (find_target(context, &name, &[0, revision]).await?, revision)
+        (target, Scope::After(revision))
     } else {
-        before_last_change(context, &name).await?
+        let (target, revision) = last_change::find(context, &name).await?;
+        (target, Scope::Only(revision))
     };
-    let name = shown(&target.name);
-    let mut comparison = RevisionDiff::new(context, &target, 0, revision);
-    let mut differences = Vec::new();
-    loop {
-        match comparison.next().await {
-            Ok(found) if found.is_empty() => break,
-            Ok(mut found) => differences.append(&mut found),
-            Err(error) => return Err(history::explain(context, error).await),
-        }
-    }
-    let present = comparison.first_revision();
-    let range_at = |revision| RangeRequest { revision, ..target.range() };
-    let deleted = differences.iter().filter(|change| target.is_folder && change.after.is_none());
-    let deleted: Vec<_> = deleted.map(|change| change.key.clone()).collect();
-    let lifetimes_now = Lifetimes::read_for_deletion(context, range_at(present), &deleted).await?;
-    let lifetimes_then = if comparison.has_used_versions() {
-        Lifetimes::default()
-    } else {
-        Lifetimes::read(context, range_at(revision)).await?
+    let reversal = Reversal::plan(context, &target, scope, args.skip_unknown).await?;
+    let (name, revision) = (shown(&target.name), scope.restored_revision());
+    let (present, summary) = (reversal.present, changes::summary(&reversal.changes));
+    let changes = &reversal.changes;
+    let say = |line: String| {
+        if is_json { Ok(()) } else { context.output.write(format!("{line}\n").as_bytes()) }
     };
-    let (mut changes, mut summary, mut lost_leases) = (Vec::new(), DiffSummary::default(), 0);
-    let (mut kept, mut not_recreated) = (0, 0);
-    for change in differences {
-        let lease = |key: &Option<KeyValue>| key.as_ref().map_or(0, |key| key.lease);
-        // A key keeps its current lifetime. Its lease at that revision has probably expired.
-        let now = lifetimes_now.of(&change.key, lease(&change.before));
-        let then = lifetimes_then.of(&change.key, lease(&change.after));
-        let is_lifetime_lost = change.after.is_some() && then.expires() && then != now;
-        if target.is_folder && change.before.is_none() && is_lifetime_lost {
-            not_recreated += 1;
-            continue;
-        }
-        if target.is_folder && now.expires() && (change.after.is_none() || is_lifetime_lost) {
-            kept += 1;
-            continue;
-        }
-        if changes.len() < SHOWN_MAX || args.dry_run {
-            let mut text = context.output.text();
-            change.difference().print(&context.output, &mut text);
-            context.output.write(&text.into_bytes())?;
-        }
-        summary.add(&change.difference());
-        lost_leases += u64::from(is_lifetime_lost && !now.expires());
-        changes.push(PlannedChange {
-            after: change.after.map(|after| after.value),
-            key: change.key,
-            before: change.before,
-        });
+    let shown_max = if args.dry_run { changes.len() } else { SHOWN_MAX };
+    if !is_json {
+        show(context, changes, shown_max)?;
     }
-    let at = format!("at revision {revision}");
-    for (count, text) in [
-        (
-            comparison.leased_only_before,
-            format!(
-                "had no lease or TTL {at}, but will still expire; `callboard put` makes a key permanent"
-            ),
-        ),
-        (lost_leases, format!("had a lease or TTL {at}, which reverting does not restore")),
-        (not_recreated, format!("had a lease or TTL {at}, and will not be recreated")),
-        (kept, "with a later lease or TTL will not be changed".to_owned()),
-    ] {
-        if count > 0 {
-            context.note(format_args!("warning: {} {text}", number_of_keys(count)));
+    reversal.warnings.iter().for_each(|text| context.note(format_args!("warning: {text}")));
+    if let (Scope::Only(last), true) = (scope, target.is_folder) {
+        let earlier = last_change::earlier_parts(context, &target, last).await?;
+        if let Some(first) = earlier.last() {
+            context.note(format_args!(
+                "warning: revision {last} seems to be the last of {} transactions of one change; to \
+                 undo all of them, use --to {}",
+                earlier.len() + 1,
+                first - 1
+            ));
         }
     }
-    if changes.is_empty() && args.to.is_none() && kept + not_recreated > 0 {
-        let error =
-            CommandError::failure("nothing was changed: the last change was to a key with a lease");
-        return Err(error.with_hint("pass --to; `callboard history` lists the revisions"));
-    }
+    let mut written = None;
     if changes.is_empty() {
-        let left_out = kept + not_recreated + comparison.unknown_keys();
-        let subject = if left_out > 0 { "the rest of " } else { "" };
-        let line = format!("no changes: {subject}{name} already matches revision {revision}");
-        return print(context, &line);
+        reversal.check_empty(scope)?;
+        let subject = if reversal.is_partial { "the rest of " } else { "" };
+        say(format!("no changes: {subject}{name} already matches revision {revision}"))?;
+    } else if args.dry_run {
+        say(format!("dry run: would revert to revision {revision} ({summary})"))?;
+    } else {
+        let pending = PendingWrite::prepare(context, changes, OnConflict::KeepAtomic).await?;
+        let question = format!("Revert to revision {revision} ({summary})?");
+        if !args.yes && !context.confirm(&question)? {
+            return Err(CommandError::failure("nothing was changed"));
+        }
+        let report = pending.write().await?;
+        report.check()?;
+        written = report.revisions.map(|revisions| *revisions.end());
+        say(format!("reverted {name} to revision {revision} ({summary})"))?;
+        if context.output.is_human_readable {
+            say(format!("to undo this: callboard revert {name} --to {present}"))?;
+        }
     }
-    if args.dry_run {
-        return print(
-            context,
-            &format!("dry run: would revert to revision {revision} ({summary})"),
-        );
+    if !is_json {
+        return Ok(());
     }
-    let hidden = changes.len().saturating_sub(SHOWN_MAX);
-    if hidden > 0 {
-        print(context, &format!("… and {} not shown", number_of_keys(hidden as u64)))?;
-    }
-    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
-    let question = format!("Revert to revision {revision} ({summary})?");
-    if !args.yes && !context.confirm(&question)? {
-        return Err(CommandError::failure("nothing was changed"));
-    }
-    pending.write().await?.check()?;
-    print(context, &format!("reverted {name} to revision {revision} ({summary})"))?;
-    if context.output.is_human_readable {
-        print(context, &format!("to undo this: callboard revert {name} --to {present}"))?;
-    }
-    Ok(())
+    let Reversal { differences, unknown_keys, .. } = reversal;
+    let differences = differences.into_iter().map(Into::into).collect();
+    let comparison = ComparisonJson { from_revision: present, to_revision: revision, differences };
+    print_json(context, &RevertJson { comparison, revision: written, unknown_keys })
 }
 
-fn print(context: &Context, line: &str) -> Result<(), CommandError> {
-    context.output.write(format!("{line}\n").as_bytes())
+/// Prints the differences of the first `limit` changes.
+fn show(context: &Context, changes: &[PlannedChange], limit: usize) -> Result<(), CommandError> {
+    for change in changes.iter().take(limit) {
+        let mut text = context.output.text();
+        change.difference().print(&context.output, &mut text);
+        context.output.write(&text.into_bytes())?;
+    }
+    match changes.len().saturating_sub(limit) {
+        0 => Ok(()),
+        hidden => {
+            let line = format!("… and {} not shown\n", number_of_keys(hidden as u64));
+            context.output.write(line.as_bytes())
+        }
+    }
 }

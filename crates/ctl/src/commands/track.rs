@@ -16,9 +16,6 @@ use callboard_common::sizes::{format_size, parse_size};
 
 use crate::keys::kept;
 
-const NO_WAY_BACK: &str = "after the first `track`, releases before 0.7.0 can neither join this \
-                           cluster nor read its data, snapshots or backups";
-
 /// Keep the versions of keys beyond compaction, with their times and users
 ///
 /// Keys with a lease or TTL are left out. With authentication enabled, this needs root.
@@ -44,10 +41,14 @@ pub struct TrackArgs {
     /// Erase the earlier values of this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "versions", "off"])]
     purge: Option<OsString>,
-    /// Limit the size of all versions, such as 256MiB. The oldest are discarded first
+    /// Limit the size of all versions, such as 256MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     #[arg(conflicts_with_all = ["prefix", "versions", "off", "purge"])]
     max_bytes: Option<i64>,
+    /// At the size limit, discard from the prefix that uses the most. Needed only if tracking began
+    /// before 0.8.0
+    #[arg(long, conflicts_with_all = ["prefix", "versions", "off", "purge", "max_bytes"])]
+    discard_from_largest: bool,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -65,6 +66,7 @@ impl TrackArgs {
             (Some(prefix), ..) if self.off => (Action::Stop, to_bytes(prefix)),
             (Some(prefix), ..) => (Action::Start, to_bytes(prefix)),
             (_, Some(key), _) => (Action::Purge, to_bytes(key)),
+            _ if self.discard_from_largest => (Action::DiscardFromLargest, Bytes::new()),
             (.., limit) => limit.map(|_| (Action::Limit, Bytes::new()))?,
         };
         let (versions_max, bytes_max) = (self.versions.unwrap_or(0), self.max_bytes.unwrap_or(0));
@@ -74,7 +76,7 @@ impl TrackArgs {
 
 pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError> {
     let tracked = context.call(ListTrackedRequest {}).await?;
-    let Some(request) = args.request() else { return context.print(&TrackedList(tracked)) };
+    let Some(request) = args.request() else { return list(context, tracked) };
     let (action, name) = (request.action(), shown_prefix(&request.key));
     let is_tracked = tracked.prefixes.iter().any(|it| request.key.starts_with(&it.prefix));
     if action == Action::Purge
@@ -87,18 +89,33 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
             error.with_hint("--purge takes one key; `callboard history FOLDER` lists changes")
         );
     }
-    let ends_downgrades = !tracked.enabled && matches!(action, Action::Start | Action::Limit);
-    if ends_downgrades {
-        context.note(NO_WAY_BACK);
-    }
-    let question =
-        if ends_downgrades { Some("Continue?".to_owned()) } else { loss(&tracked, &request) };
+    let is_first = !tracked.enabled && matches!(action, Action::Start | Action::Limit);
+    let changes_rule = (is_first || action == Action::DiscardFromLargest)
+        && tracked.can_discard_from_largest
+        && !tracked.discards_from_largest;
+    let question = if is_first || changes_rule {
+        context.note(format_args!(
+            "after {}, releases before {} can neither join this cluster nor read its data, snapshots \
+             or backups",
+            if is_first { "the first `track`" } else { "this" },
+            if changes_rule { "0.8.0" } else { "0.7.0" }
+        ));
+        Some("Continue?".to_owned())
+    } else {
+        loss(&tracked, &request)
+    };
     if let Some(question) = question.filter(|_| !args.yes)
         && !context.confirm(&question)?
     {
         return Err(CommandError::failure("nothing was changed"));
     }
     let response = context.call(request.clone()).await?;
+    if is_first && changes_rule {
+        let rule = TrackRequest { action: Action::DiscardFromLargest.into(), ..<_>::default() };
+        if let Err(error) = context.call(rule).await {
+            context.note_error(&error.with_hint("run `callboard track --discard-from-largest`"));
+        }
+    }
     let discarded = number_of_versions(response.discarded);
     let mut message = match action {
         Action::Start => {
@@ -107,6 +124,9 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
         Action::Stop => format!("stopped tracking {name}"),
         Action::Purge => format!("erased {discarded} of {name}"),
         Action::Limit => format!("the versions are limited to {}", size(request.bytes_max)),
+        Action::DiscardFromLargest => {
+            "the size limit discards from the prefix that uses the most".to_owned()
+        }
     };
     if response.discarded > 0 && action != Action::Purge {
         message = format!("{message}; discarded {discarded}");
@@ -115,8 +135,8 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
     context.print(&Confirmation { message, header: None, response })?;
     if action == Action::Purge {
         context.note(format_args!(
-            "the current value remains, and `get --rev` returns earlier ones until you run `callboard \
-             compaction {revision}`"
+            "the current value remains; `get --rev` and the members' files have the earlier ones until \
+             you run `callboard compaction {revision}` and then `callboard defrag --cluster`"
         ));
     }
     if action == Action::Stop {
@@ -127,6 +147,24 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
         for other in tracked.prefixes.iter().filter(is_related) {
             context.note(format_args!("{} is still tracked", shown_prefix(&other.prefix)));
         }
+    }
+    Ok(())
+}
+
+/// Prints the prefixes, and warns of those that have lost versions.
+fn list(context: &Context, tracked: ListTrackedResponse) -> Result<(), CommandError> {
+    let list = TrackedList(tracked);
+    context.print(&list)?;
+    let TrackedList(ListTrackedResponse { prefixes, discards_from_largest, .. }) = &list;
+    for it in prefixes.iter().filter(|it| it.discarded > 0) {
+        let (count, name) = (number_of_versions(it.discarded), shown_prefix(&it.prefix));
+        context.note(format_args!("warning: the size limit has discarded {count} of {name}"));
+    }
+    if prefixes.len() > 1 && !discards_from_largest && list.0.can_discard_from_largest {
+        context.note(
+            "one busy prefix can push out the versions of all others; `callboard track \
+             --discard-from-largest` prevents that",
+        );
     }
     Ok(())
 }
@@ -148,7 +186,7 @@ fn loss(tracked: &ListTrackedResponse, request: &TrackRequest) -> Option<String>
         }
         (Action::Purge, Some(_)) => format!("Erase the earlier values of {name}?"),
         (Action::Limit, _) if request.bytes_max < tracked.bytes => {
-            format!("Discard the oldest {} of versions?", size(tracked.bytes - request.bytes_max))
+            format!("Discard {} of versions?", size(tracked.bytes - request.bytes_max))
         }
         _ => return None,
     })

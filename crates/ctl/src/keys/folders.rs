@@ -108,6 +108,16 @@ pub fn number_of_keys(keys: u64) -> String {
     if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") }
 }
 
+/// Names the first of some keys, and counts the others.
+pub fn list_of_keys(keys: &[Bytes]) -> String {
+    const NAMED_MAX: usize = 20;
+    let names: Vec<_> = keys.iter().take(NAMED_MAX).map(|key| shown(key)).collect();
+    match keys.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        others => format!("{} and {others} more", names.join(", ")),
+    }
+}
+
 async fn similar(context: &Context, name: &Bytes) -> Result<Option<Bytes>, CommandError> {
     let other_start: Bytes = match name.strip_prefix(b"/") {
         Some(rest) => Bytes::copy_from_slice(rest),

@@ -1,17 +1,16 @@
 //! Reads previous values of keys: from the history, and beyond it from the versions of tracked keys.
 
-use std::{cmp::Ordering, collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    output::diff::KeyDiff,
     rpc::{
         api::{
-            callboardpb::{DifferencesRequest, KeyChange, KeyDifference},
+            callboardpb::KeyChange,
             etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest},
-            mvccpb::{Event, KeyValue, event::EventType},
+            mvccpb::{Event, event::EventType},
         },
         server_error::ServerErrorKind,
     },
@@ -19,10 +18,9 @@ use callboard_client::{
 use tokio::time::{Instant, sleep};
 
 use crate::keys::{
-    cursor::Cursor,
     folders::{self, KeyOrPrefix, range_of},
-    kept::{self, ChangeLog, Differences, TRACK_HINT},
-    transactions::{OPERATIONS_MAX, read_keys},
+    kept::{self, ChangeLog, TRACK_HINT},
+    transactions::read_keys,
     watcher::{Watcher, is_progress_exact},
 };
 
@@ -64,7 +62,7 @@ impl HistoryTarget {
                     }
                 }
                 // The user may read only the folder of this name, which another revision may have.
-                Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                Err(error) if is_denied(&error) => {
                     denial = Some(error);
                 }
                 Err(error) => return Err(explain(context, error).await),
@@ -73,6 +71,18 @@ impl HistoryTarget {
         match (folder, denial) {
             (None, Some(denial)) => Err(denial),
             (folder, _) => Ok(folder.map(|name| HistoryTarget { name, is_folder: true })),
+        }
+    }
+
+    /// Like [`Self::find`], but fails if none of the revisions has the name.
+    pub async fn require(
+        context: &Context,
+        name: &Bytes,
+        revisions: &[i64],
+    ) -> Result<HistoryTarget, CommandError> {
+        match HistoryTarget::find(context, name, revisions).await? {
+            Some(target) => Ok(target),
+            None => Err(folders::missing(context, name).await),
         }
     }
 
@@ -95,7 +105,7 @@ impl HistoryTarget {
                     }
                 }
                 // The permission for a folder does not include the key of the same name.
-                Err(error) if error.server_error != Some(ServerErrorKind::PermissionDenied) => {
+                Err(error) if !is_denied(&error) => {
                     return Err(error);
                 }
                 _ => {}
@@ -131,6 +141,10 @@ pub fn is_compacted(error: &CommandError) -> bool {
     error.server_error == Some(ServerErrorKind::Compacted)
 }
 
+fn is_denied(error: &CommandError) -> bool {
+    error.server_error == Some(ServerErrorKind::PermissionDenied)
+}
+
 /// Adds the range of available revisions to the error if the requested one is unavailable.
 pub async fn explain(context: &Context, error: CommandError) -> CommandError {
     if is_compacted(&error) {
@@ -150,161 +164,6 @@ pub async fn explain(context: &Context, error: CommandError) -> CommandError {
     error
 }
 
-/// A key that differs between two revisions.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ChangedKey {
-    pub key: Bytes,
-    /// The key at the first revision.
-    pub before: Option<KeyValue>,
-    /// The key at the second revision.
-    pub after: Option<KeyValue>,
-}
-
-impl ChangedKey {
-    fn of_kept(KeyDifference { from_kv, to_kv }: KeyDifference) -> ChangedKey {
-        let key = from_kv.as_ref().or(to_kv.as_ref()).map(|it| it.key.clone()).unwrap_or_default();
-        ChangedKey { key, before: from_kv, after: to_kv }
-    }
-
-    /// Returns the difference of the values.
-    pub fn difference(&self) -> KeyDiff<'_> {
-        fn value(key_value: Option<&KeyValue>) -> Option<&[u8]> {
-            key_value.map(|key_value| &key_value.value[..])
-        }
-        let (before, after) = (value(self.before.as_ref()), value(self.after.as_ref()));
-        KeyDiff { key: &self.key, before, after }
-    }
-}
-
-/// Finds keys whose values differ between two revisions. Values are read only for keys written
-/// between them.
-pub struct RevisionDiff<'a> {
-    context: &'a Context,
-    target: HistoryTarget,
-    before: Cursor<'a>,
-    after: Cursor<'a>,
-    /// The last key that the cursors have compared.
-    last_key: Bytes,
-    /// Takes over from the cursors if a revision has been compacted.
-    kept: Option<Differences>,
-    /// The number of keys so far that have a lease at the first revision and are permanent at the
-    /// second, whether or not their values differ.
-    pub leased_only_before: u64,
-}
-
-impl<'a> RevisionDiff<'a> {
-    /// Compares a key or folder at two revisions. The second may be 0 for the current revision.
-    pub fn new(
-        context: &'a Context,
-        target: &HistoryTarget,
-        before: i64,
-        after: i64,
-    ) -> RevisionDiff<'a> {
-        let cursor = |revision| {
-            let request = RangeRequest { revision, keys_only: true, ..target.range() };
-            Cursor::new(context, request)
-        };
-        RevisionDiff {
-            context,
-            target: target.clone(),
-            before: cursor(before),
-            after: cursor(after),
-            last_key: Bytes::new(),
-            kept: None,
-            leased_only_before: 0,
-        }
-    }
-
-    /// Returns the first revision, which is known once the first changes have been read.
-    pub fn first_revision(&self) -> i64 {
-        self.kept.as_ref().map_or(self.before.revision(), Differences::first_revision)
-    }
-
-    /// Returns whether the kept versions have stood in for a compacted revision. They have no keys
-    /// that expire.
-    pub fn has_used_versions(&self) -> bool {
-        self.kept.is_some()
-    }
-
-    /// Returns the number of keys so far that the kept versions could not compare.
-    pub fn unknown_keys(&self) -> u64 {
-        self.kept.as_ref().map_or(0, |kept| kept.expiring)
-    }
-
-    /// Returns the next batch of changes, which is empty at the end.
-    pub async fn next(&mut self) -> Result<Vec<ChangedKey>, CommandError> {
-        while let Some(mut changes) = self.next_candidates().await? {
-            let both = changes.iter().filter_map(|it| it.before.as_ref().zip(it.after.as_ref()));
-            self.leased_only_before +=
-                both.filter(|(a, b)| a.lease != 0 && b.lease == 0).count() as u64;
-            changes.retain(|change| !change.difference().is_empty());
-            if !changes.is_empty() {
-                return Ok(changes);
-            }
-        }
-        if let count @ 1.. = self.unknown_keys() {
-            self.context.note(format_args!(
-                "warning: leaving out {} whose earlier state is unknown, because keys with a lease or \
-                 TTL have no versions",
-                folders::number_of_keys(count)
-            ));
-        }
-        Ok(Vec::new())
-    }
-
-    /// Returns the next keys that may differ, or `None` at the end.
-    async fn next_candidates(&mut self) -> Result<Option<Vec<ChangedKey>>, CommandError> {
-        let kept = match &mut self.kept {
-            Some(kept) => kept,
-            None => match self.next_in_history().await {
-                Err(error) if is_compacted(&error) => {
-                    let request = DifferencesRequest {
-                        key: self.target.name.clone(),
-                        prefix: self.target.is_folder,
-                        from_revision: self.before.revision(),
-                        to_revision: self.after.revision(),
-                        after: self.last_key.clone(),
-                    };
-                    self.kept.insert(Differences::open(self.context, request).await?.ok_or(error)?)
-                }
-                result => return result,
-            },
-        };
-        let page = kept.next(self.context).await?;
-        Ok(page.map(|page| page.into_iter().map(ChangedKey::of_kept).collect()))
-    }
-
-    async fn next_in_history(&mut self) -> Result<Option<Vec<ChangedKey>>, CommandError> {
-        let keys = self.next_written().await?;
-        let Some(last_key) = keys.last().cloned() else { return Ok(None) };
-        let before = read_keys(self.context, keys.clone(), self.before.revision()).await?;
-        let after = read_keys(self.context, keys.clone(), self.after.revision()).await?;
-        self.last_key = last_key;
-        let changes = keys.into_iter().zip(before).zip(after);
-        Ok(Some(changes.map(|((key, before), after)| ChangedKey { key, before, after }).collect()))
-    }
-
-    /// Returns the next keys that were written between the revisions.
-    async fn next_written(&mut self) -> Result<Vec<Bytes>, CommandError> {
-        let mut keys = Vec::new();
-        while keys.len() < OPERATIONS_MAX {
-            let order = match (self.before.peek().await?, self.after.peek().await?) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(before), Some(after)) => before.key.cmp(&after.key),
-            };
-            let before = if order.is_le() { self.before.next().await? } else { None };
-            let after = if order.is_ge() { self.after.next().await? } else { None };
-            let revision = |key: &Option<KeyValue>| key.as_ref().map(|key| key.mod_revision);
-            if revision(&before) != revision(&after) {
-                keys.extend(before.or(after).map(|key| key.key));
-            }
-        }
-        Ok(keys)
-    }
-}
-
 /// Finds a current or deleted key or folder, and returns it with its [`last_changes`]. A deleted
 /// key takes precedence over a deleted folder of the same name.
 pub async fn find_with_changes(
@@ -313,33 +172,31 @@ pub async fn find_with_changes(
     limit: usize,
 ) -> Result<(HistoryTarget, ChangeLog), CommandError> {
     let folder = HistoryTarget { name: folders::folder_prefix(name), is_folder: true };
-    let as_named = match HistoryTarget::find(context, name, &[0]).await {
-        Ok(found) => {
-            let is_settled = found.is_some() || folder.name == *name;
-            let target = found.unwrap_or_else(|| HistoryTarget {
-                name: name.clone(),
-                is_folder: name.ends_with(b"/"),
-            });
-            let log = last_changes(context, &target, limit).await?;
-            if is_settled || !log.changes.is_empty() {
-                return Ok((target, log));
-            }
-            Ok((target, log))
-        }
-        // The permission for a folder does not include the key of the same name.
-        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => Err(error),
-        Err(error) => return Err(error),
+    // A user may have the permission for only the key, or for only the folder of this name.
+    let found = match HistoryTarget::find(context, name, &[0]).await {
+        Err(error) if is_denied(&error) => None,
+        found => found?,
+    };
+    if let Some(target) = found.or_else(|| (folder.name == *name).then(|| folder.clone())) {
+        let log = last_changes(context, &target, limit).await?;
+        return Ok((target, log));
+    }
+    let key = HistoryTarget { name: name.clone(), is_folder: false };
+    let of_key = match last_changes(context, &key, limit).await {
+        Ok(log) if !log.changes.is_empty() => return Ok((key, log)),
+        Err(error) if !is_denied(&error) => return Err(error),
+        log => log.map(|log| (key, log)),
     };
     match last_changes(context, &folder, limit).await {
-        Ok(log) if log.changes.is_empty() => as_named,
+        Ok(log) if log.changes.is_empty() => of_key,
         Ok(log) => Ok((folder, log)),
-        Err(error) => as_named.and(Err(error)),
+        Err(error) => of_key.and(Err(error)),
     }
 }
 
 /// Returns up to `limit` recent changes to a key or folder, newest first. A `limit` of 0 means
 /// unlimited.
-async fn last_changes(
+pub async fn last_changes(
     context: &Context,
     target: &HistoryTarget,
     limit: usize,
@@ -475,6 +332,8 @@ fn is_last_batch(events: &[Event]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use callboard_client::rpc::api::mvccpb::KeyValue;
+
     use super::*;
 
     #[test]

@@ -5,7 +5,7 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
-        api::callboardpb::{ChangesRequest, DifferencesRequest, KeyChange, KeyDifference},
+        api::callboardpb::{ChangesRequest, DifferencesRequest, DifferencesResponse, KeyChange},
         server_error::ServerErrorKind,
     },
 };
@@ -106,6 +106,8 @@ pub struct Differences {
     /// The number of keys so far that were left out, because they may have had a lease or TTL at a
     /// compacted revision.
     pub expiring: u64,
+    /// If not 0, keys without versions may have changed until this revision.
+    pub complete_from: i64,
 }
 
 impl Differences {
@@ -115,19 +117,24 @@ impl Differences {
         request: DifferencesRequest,
     ) -> Result<Option<Differences>, CommandError> {
         let is_tracked = changes(context, &request.key, request.prefix, 1).await?.is_tracked;
-        Ok(is_tracked.then_some(Differences { request, is_finished: false, expiring: 0 }))
+        Ok(is_tracked.then_some(Differences {
+            request,
+            is_finished: false,
+            expiring: 0,
+            complete_from: 0,
+        }))
     }
 
-    /// Returns the first revision, which is known after the first page.
-    pub fn first_revision(&self) -> i64 {
-        self.request.from_revision
+    /// Returns both revisions, which are known after the first page.
+    pub fn revisions(&self) -> [i64; 2] {
+        [self.request.from_revision, self.request.to_revision]
     }
 
     /// Returns the next page, or `None` at the end.
     pub async fn next(
         &mut self,
         context: &Context,
-    ) -> Result<Option<Vec<KeyDifference>>, CommandError> {
+    ) -> Result<Option<DifferencesResponse>, CommandError> {
         if self.is_finished {
             return Ok(None);
         }
@@ -138,8 +145,9 @@ impl Differences {
             }
         }
         self.is_finished = page.next.is_empty();
-        self.request.after = page.next;
+        self.request.after = page.next.clone();
         self.expiring += page.expiring as u64;
-        Ok(Some(page.differences))
+        self.complete_from = self.complete_from.max(page.complete_from);
+        Ok(Some(page))
     }
 }

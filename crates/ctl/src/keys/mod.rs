@@ -2,6 +2,7 @@
 
 mod cache;
 pub(crate) mod changes;
+pub(crate) mod comparison;
 mod cursor;
 pub(crate) mod deletion;
 pub(crate) mod directories;
@@ -9,12 +10,15 @@ pub(crate) mod expiring;
 mod extension;
 pub(crate) mod folders;
 pub(crate) mod history;
+pub(crate) mod history_points;
 pub(crate) mod kept;
+pub(crate) mod last_change;
 pub(crate) mod lease_ids;
 pub(crate) mod lease_session;
 pub mod lifetime;
 pub(crate) mod range;
 mod readable;
+pub(crate) mod reversal;
 pub mod revision_times;
 pub(crate) mod source;
 pub mod stale;

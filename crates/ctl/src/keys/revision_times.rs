@@ -3,12 +3,13 @@
 
 use std::{collections::HashMap, env};
 
+use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
         RpcError,
-        api::callboardpb::{RevisionTimesRequest, RevisionTimesResponse},
+        api::callboardpb::{KeyChange, RevisionTimesRequest, RevisionTimesResponse},
     },
 };
 use callboard_common::go_values;
@@ -19,7 +20,7 @@ use jiff::{
 };
 use tonic::Code;
 
-use crate::keys::kept::TRACK_HINT;
+use crate::keys::kept::{TRACK_HINT, revision_of};
 
 /// The maximum number of revisions per request.
 const REVISIONS_MAX: usize = 1000;
@@ -45,6 +46,11 @@ pub enum RevisionOrTimeError {
         "the time zone in TZ is unknown; give the time with an offset (2026-01-31T14:30+01:00)"
     )]
     UnknownZone,
+    /// The text is a local time in the hour that the end of daylight saving time repeats.
+    #[error(
+        "this local time occurs twice; specify a revision, or an offset (2026-10-25T02:30+01:00)"
+    )]
+    Repeated,
 }
 
 impl RevisionOrTime {
@@ -53,7 +59,10 @@ impl RevisionOrTime {
         RevisionOrTime::parse_at(text, &Timestamp::now().to_zoned_datetime(local_zone()))
     }
 
-    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<RevisionOrTime, RevisionOrTimeError> {
+    pub(super) fn parse_at(
+        text: &str,
+        now: &ZonedDateTime,
+    ) -> Result<RevisionOrTime, RevisionOrTimeError> {
         let text = text.trim();
         if let Ok(revision) = text.parse::<i64>() {
             let is_valid = revision > 0;
@@ -96,54 +105,59 @@ impl RevisionOrTime {
 
     /// Returns the latest revision at or before this point, and reports which one a time selects.
     pub async fn revision(self, context: &Context) -> Result<i64, CommandError> {
-        self.resolve(context, false).await
+        let revision = match self {
+            RevisionOrTime::Revision(revision) => revision,
+            RevisionOrTime::Time(time) => last_until(context, time, None).await?,
+        };
+        self.report(context, revision);
+        Ok(revision)
     }
 
-    /// Like [`Self::revision`], but a compacted time selects a revision at which the tracked keys had
-    /// the same values.
-    pub async fn revision_with_versions(self, context: &Context) -> Result<i64, CommandError> {
-        self.resolve(context, true).await
-    }
-
-    async fn resolve(self, context: &Context, uses_versions: bool) -> Result<i64, CommandError> {
-        let time = match self {
-            RevisionOrTime::Revision(revision) => return Ok(revision),
-            RevisionOrTime::Time(time) => time,
-        };
-        let last_until = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
-        let request = RevisionTimesRequest { revisions: Vec::new(), last_until, uses_versions };
-        let found = match send(context, request).await {
-            Err(error) if error.code() == Some(Code::Unimplemented) => {
-                let error =
-                    CommandError::input("this server does not record when changes are made");
-                return Err(error.with_hint("specify a revision; `callboard history` lists them"));
-            }
-            Err(error) if error.code() == Some(Code::OutOfRange) => {
-                return Err(explain_early_time(context, time, uses_versions).await?);
-            }
-            found => found?,
-        };
+    /// Says which revision a time has selected.
+    pub(super) fn report(self, context: &Context, revision: i64) {
+        let RevisionOrTime::Time(time) = self else { return };
         let shown = format_time(time);
-        // A snapshot has no timestamps, so its changes may have been made after `time`.
-        let Some(found) = found.revisions.first().filter(|found| found.time != 0) else {
-            let error =
-                CommandError::failure(format!("no change is recorded at or before {shown}"));
-            return Err(error.with_hint("specify a revision; `callboard history` lists them"));
-        };
-        let revision = found.revision;
         if self.is_future() {
             context
                 .note(format_args!("warning: {shown} is in the future; using revision {revision}"));
         } else if context.output.is_human_readable {
             context.note(format_args!("{shown} is revision {revision}"));
         }
-        Ok(revision)
     }
+}
+
+/// Returns the latest revision at or before a time. With a key or prefix (if `true`), that revision
+/// is right only for those keys, and may have been compacted.
+pub(super) async fn last_until(
+    context: &Context,
+    time: Timestamp,
+    keys: Option<(Bytes, bool)>,
+) -> Result<i64, CommandError> {
+    let last_until = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
+    let (uses_versions, (key, prefix)) = (keys.is_some(), keys.unwrap_or_default());
+    let request =
+        RevisionTimesRequest { revisions: Vec::new(), last_until, uses_versions, key, prefix };
+    let found = match send(context, request).await {
+        Err(error) if error.code() == Some(Code::Unimplemented) => {
+            let error = CommandError::input("this server does not record when changes are made");
+            return Err(error.with_hint("specify a revision; `callboard history` lists them"));
+        }
+        Err(error) if error.code() == Some(Code::OutOfRange) => {
+            return Err(explain_early_time(context, time, uses_versions).await?);
+        }
+        found => found?,
+    };
+    // A snapshot has no timestamps, so its changes may have been made after `time`.
+    let found = found.revisions.first().filter(|found| found.time != 0);
+    found.map(|found| found.revision).ok_or_else(|| {
+        CommandError::failure(format!("no change is recorded at or before {}", format_time(time)))
+            .with_hint("specify a revision; `callboard history` lists them")
+    })
 }
 
 /// Returns the system's time zone. Without a zone database, as in many containers, that is UTC
 /// unless `TZ` asks for another one.
-fn local_zone() -> TimeZone {
+pub(super) fn local_zone() -> TimeZone {
     TimeZone::try_system().unwrap_or_else(|_| {
         match env::var("TZ").unwrap_or_default().trim_start_matches(':') {
             "" | "UTC" | "Etc/UTC" | "GMT" | "Etc/GMT" | "/etc/localtime" => TimeZone::UTC,
@@ -210,6 +224,16 @@ pub async fn times(context: &Context, revisions: &[i64]) -> HashMap<i64, Timesta
         }));
     }
     times
+}
+
+/// Adds the times that the server has to changes from etcd's API.
+pub(crate) async fn add_times(context: &Context, changes: &mut [KeyChange]) {
+    let mut revisions: Vec<i64> = changes.iter().map(revision_of).collect();
+    revisions.dedup();
+    let times = times(context, &revisions).await;
+    for change in changes {
+        change.time = times.get(&revision_of(change)).map_or(0, |time| time.as_nanosecond() as i64);
+    }
 }
 
 #[cfg(test)]

@@ -41,8 +41,8 @@ fn lower_operations_max(context: &Context, error: &CommandError, count: usize) -
     is_lowered
 }
 
-/// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are
-/// `None`.
+/// Reads keys at a revision, 0 for the current one, in transactions of up to [`OPERATIONS_MAX`].
+/// Missing keys are `None`.
 pub async fn read_keys(
     context: &Context,
     keys: impl IntoIterator<Item = Bytes>,

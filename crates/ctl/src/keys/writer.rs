@@ -14,14 +14,13 @@ use callboard_client::{
 };
 
 use crate::keys::{
+    folders::list_of_keys,
     transactions::{Outcome, Transaction, Write},
     write_limits::WriteLimits,
 };
 
 /// The maximum number of attempts to change a key that is modified concurrently.
 const ATTEMPTS_MAX: usize = 10;
-/// The maximum number of busy keys that an error names.
-const NAMED_MAX: usize = 20;
 
 /// How a command turns each of its items, such as a key to move, into writes.
 pub trait WritePlan {
@@ -303,12 +302,7 @@ fn had_no_effect(error: &CommandError) -> bool {
 }
 
 /// Returns the error for keys that other clients have modified.
-fn conflict(keys: &[Bytes]) -> CommandError {
-    let names: Vec<_> = keys.iter().take(NAMED_MAX).map(|key| shown(key)).collect();
-    let names = names.join(", ");
-    CommandError::failure(match keys.len() {
-        1 => format!("{names} was modified concurrently"),
-        count if count <= NAMED_MAX => format!("{names} were modified concurrently"),
-        count => format!("{names} and {} more were modified concurrently", count - NAMED_MAX),
-    })
+pub fn conflict(keys: &[Bytes]) -> CommandError {
+    let verb = if keys.len() == 1 { "was" } else { "were" };
+    CommandError::failure(format!("{} {verb} modified concurrently", list_of_keys(keys)))
 }

@@ -1,4 +1,4 @@
-//! Tests of scrubbing, with Snapshotter's and WalWriter's logic on a simulated disk.
+//! Tests of scrubbing and rewriting, with Snapshotter's and WalWriter's logic on a simulated disk.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,7 +10,10 @@ use crossbeam_channel::Receiver;
 
 use super::*;
 use crate::{
-    actors::{mailbox::thread_waker, wal_writer::engine::WalWriterEngine},
+    actors::{
+        mailbox::{MailboxLimiter, thread_waker},
+        wal_writer::{Append, engine::WalWriterEngine},
+    },
     published::MemberIdentity,
     storage::{
         mvcc::State,
@@ -30,6 +33,8 @@ struct Fixture {
     wal: WalWriterEngine,
     commands: Receiver<Control>,
     millis: Arc<AtomicU64>,
+    /// The last entry that is known to be durable.
+    last: u64,
 }
 
 impl Fixture {
@@ -73,7 +78,7 @@ impl Fixture {
         let clock = move || Duration::from_millis(clock.load(Ordering::Relaxed));
         let driver = SnapshotterDriver::new(deps, clock, |_| ());
         let wal = WalWriterEngine::new(wal, Index(0));
-        let mut fixture = Fixture { sim, driver, wal, commands, millis };
+        let mut fixture = Fixture { sim, driver, wal, commands, millis, last: ENTRIES };
         fixture.apply_up_to(5);
         fixture.driver.handle(SnapshotterCommand::Take, &mut Vec::new());
         fixture.apply_up_to(applied);
@@ -100,11 +105,33 @@ impl Fixture {
                         self.wal.snapshotted(mark, release)?;
                     }
                     Control::Discard(sequence) => self.wal.discard_through(sequence)?,
+                    Control::Seal(index) => self.wal.seal(index)?,
                     Control::Stop => unreachable!("Snapshotter does not stop WalWriter"),
                 }
             }
         }
         Ok(())
+    }
+
+    /// Appends and applies an entry, and performs the next step of a rewrite.
+    fn rewrite(&mut self, point: RewritePoint) -> Result<(), WalError> {
+        let (term, index, data) = (Term(1), Index(self.last + 1), Bytes::new());
+        let entry =
+            Entry { term, index, entry_type: EntryType::Normal, data, context: Bytes::new() };
+        self.wal.add(Append {
+            number: index.0,
+            installed: None,
+            entries: vec![entry],
+            hard_state: Some(HardState { term, vote: MemberId(7), commit: index }),
+            must_sync: true,
+            permit: MailboxLimiter::new("wal-writer", 1).try_acquire().unwrap(),
+        });
+        self.wal.write()?;
+        self.last += 1;
+        self.apply_up_to(self.last);
+        *self.driver.deps.wal.seal.lock().unwrap() = self.wal.wal().seal_status();
+        self.driver.handle(SnapshotterCommand::Rewrite(point), &mut Vec::new());
+        self.run(1)
     }
 
     fn files(&self, dir: &str) -> Vec<PathBuf> {
@@ -132,7 +159,7 @@ impl Fixture {
         let result =
             recovery::recover(&disk, Path::new("/wal"), &snapshots, OPTIONS, initial, drop);
         let Ok((recovered, _)) = result else { return false };
-        assert_eq!(recovered.state.applied_index, Index(ENTRIES));
+        assert!(recovered.state.applied_index >= Index(self.last));
         assert_eq!(recovered.hard_state.vote, MemberId(7));
         true
     }
@@ -223,4 +250,25 @@ fn a_crash_during_a_repair_never_yields_a_shorter_log() {
         }
     }
     assert!((1..120).contains(&restarted), "{restarted}");
+}
+
+#[test]
+fn a_member_can_restart_at_every_step_of_a_rewrite() {
+    let point = RewritePoint { index: Index(ENTRIES), ..RewritePoint::default() };
+    for step in 0.. {
+        let mut fixture = Fixture::new(ENTRIES, Duration::ZERO);
+        let old = [fixture.files("/wal"), fixture.files("/snap")].concat();
+        fixture.sim.stop_at(fixture.sim.steps() + step);
+        let result = (0..6).try_for_each(|_| fixture.rewrite(point));
+        for crash in [Crash::Process, Crash::LoseAll, Crash::Random { seed: step }] {
+            assert!(fixture.restarts(crash), "step {step}");
+        }
+        if result.is_ok() {
+            assert_eq!(fixture.driver.deps.published.disk.rewritten(), point);
+            assert!(old.iter().all(|path| !fixture.sim.exists(path).unwrap()));
+            let newest = fixture.files("/snap").into_iter().max().unwrap();
+            fixture.flip(&newest, 40);
+            return assert!(fixture.restarts(Crash::LoseAll));
+        }
+    }
 }

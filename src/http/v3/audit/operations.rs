@@ -10,8 +10,8 @@ use crate::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
             GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, ListTrackedRequest,
-            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest, TrackRequest, WriteKeysRequest, track_request,
+            PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest, TrackRequest, WriteKeysRequest, track_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -83,6 +83,7 @@ operations! {
     RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
     GetWriteLimitsRequest |_| AuditedOperation::rejections_only("write-limits");
     WriteKeysRequest batch;
+    PurgedKeysRequest |_| AuditedOperation::rejections_only("purged-keys");
     ListTrackedRequest |_| AuditedOperation::rejections_only("track-list");
     TrackRequest track;
     StoreCopyRequest |_| AuditedOperation::of("backup");
@@ -171,6 +172,9 @@ fn track(request: &TrackRequest) -> AuditedOperation {
             .details("versions", request.versions_max.to_string()),
         track_request::Action::Stop => AuditedOperation::of("track-off").key_or_prefix(key, true),
         track_request::Action::Purge => AuditedOperation::of("track-purge").key(key),
+        track_request::Action::DiscardFromLargest => {
+            AuditedOperation::of("track-discard-from-largest")
+        }
         track_request::Action::Limit => {
             AuditedOperation::of("track-limit").details("bytes", request.bytes_max.to_string())
         }

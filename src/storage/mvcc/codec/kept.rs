@@ -1,4 +1,4 @@
-//! Encodes and decodes the tracked prefixes and their changes, which record format 3 adds.
+//! Encodes and decodes the tracked prefixes and their changes, which record formats 3 and 4 have.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -12,6 +12,17 @@ use crate::{
     },
     types::{Revision, UnixNanos},
 };
+
+#[derive(Serialize, Deserialize)]
+struct TrackingWire {
+    kind: u8,
+    bytes_max: u64,
+    purged_at: Revision,
+    prefixes: Vec<TrackedPrefix>,
+    /// Only record format 4 has this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    discards_from_largest: bool,
+}
 
 #[derive(Serialize, Deserialize)]
 struct KeptChangeWire<'a> {
@@ -48,7 +59,13 @@ pub(super) fn encode<E>(
     put: &mut impl FnMut(&dyn ErasedSerialize) -> Result<(), E>,
 ) -> Result<Option<u64>, E> {
     let Some(kept) = state.kept() else { return Ok(None) };
-    put(&(TRACKING, kept.bytes_max, kept.purged_at, kept.prefixes()))?;
+    put(&TrackingWire {
+        kind: TRACKING,
+        bytes_max: kept.bytes_max,
+        purged_at: kept.purged_at,
+        prefixes: kept.prefixes().to_vec(),
+        discards_from_largest: kept.discards_from_largest,
+    })?;
     for change in kept.changes(Bound::Unbounded) {
         put(&KeptChangeWire {
             kind: KEPT_CHANGE,
@@ -78,12 +95,13 @@ pub(super) fn encode<E>(
 impl Loader {
     /// Adds the record with the limit and the prefixes.
     pub(super) fn push_tracking(&mut self, bytes: &[u8]) -> Result<(), CodecError> {
-        let (_, bytes_max, purged_at, prefixes): (u8, u64, Revision, Vec<TrackedPrefix>) =
+        let TrackingWire { bytes_max, purged_at, prefixes, discards_from_largest, .. } =
             self.decode(bytes)?;
         if self.kept.is_some() || !prefixes.is_sorted_by(|a, b| a.prefix < b.prefix) {
             return Err(self.misplaced("is out of order"));
         }
-        self.kept = Some(KeptVersions::new(bytes_max, purged_at, prefixes));
+        let kept = self.kept.insert(KeptVersions::new(bytes_max, purged_at, prefixes));
+        kept.discards_from_largest = discards_from_largest;
         Ok(())
     }
 

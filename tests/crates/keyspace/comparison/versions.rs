@@ -67,7 +67,7 @@ pub fn check_past(state: &State, model: &Model, keys: &Selection, revision: u64)
     let differences =
         Comparison::new(state, keys, [Revision(revision), state.revision]).and_then(|it| {
             it.check_complete()?;
-            it.after(None)?.map(|found| found.map(|it| (text(it.0), it.1))).collect()
+            it.after(None).map(|(key, found)| Ok((text(key), found?))).collect()
         });
     let differences: BTreeMap<&str, Difference> = match differences {
         Ok(differences) => differences,

@@ -150,6 +150,9 @@ impl Generator {
             track_weight, Command::Track { .. } => {
                 Command::Track { caller: self.caller(state), change: self.tracking_change() }
             };
+            self.track_weight / 3, Command::DiscardFromLargest { .. } => {
+                Command::DiscardFromLargest { caller: self.caller(state) }
+            };
         }
     }
 

@@ -140,6 +140,11 @@ impl Model {
                 let result = admitted.and_then(|()| self.track(change).map_err(V3Error::Tracking));
                 return Response::V3(self.revision, result.map(|()| Outcome::Done));
             }
+            Command::DiscardFromLargest { caller } => {
+                let admitted = self.admit_v3(caller.as_ref(), &V3Op::Compact { revision: 0 });
+                self.versions.discards_from_largest |= admitted.is_ok();
+                return Response::V3(self.revision, admitted.map(|()| Outcome::Done));
+            }
             Command::RaiseClusterVersion => self.raise_version(),
             Command::Alarm { member, kind, raised: true } => {
                 self.alarms.insert((member.0, *kind));

@@ -30,7 +30,8 @@ pub type ExpiringDirs = BTreeSet<String>;
 pub struct Versions {
     pub prefixes: BTreeMap<String, u64>,
     bytes_max: Option<u64>,
-    purged_at: u64,
+    pub purged_at: u64,
+    pub discards_from_largest: bool,
     /// Oldest first.
     pub all: Vec<Version>,
     /// The last revision that anything was discarded at, that a prefix was added at, or that a
@@ -50,13 +51,30 @@ impl Versions {
     }
 
     pub fn bytes(&self) -> u64 {
-        let keys: BTreeSet<&String> = self.all.iter().map(|it| &it.key).collect();
-        let of_changes = self.all.iter().map(|it| {
+        self.bytes_of(|_| true)
+    }
+
+    fn bytes_of(&self, is_selected: impl Fn(&Version) -> bool) -> u64 {
+        let selected = self.all.iter().filter(|it| is_selected(it));
+        let keys: BTreeSet<&String> = selected.clone().map(|it| &it.key).collect();
+        let of_changes = selected.map(|it| {
             let values = it.before.iter().chain(it.after.iter().filter(|_| !it.is_permanent));
             let values: usize = values.map(|value| 72 + it.key.len() + value.len()).sum();
             192 + it.user.as_ref().map_or(0, String::len) + values
         });
         of_changes.chain(keys.iter().map(|key| 128 + key.len())).sum::<usize>() as u64
+    }
+
+    /// Returns the position of the change that the size limit discards first.
+    fn next_discarded(&self) -> usize {
+        if !self.discards_from_largest {
+            return 0;
+        }
+        let is_in = |prefix, it: &Version| self.prefix_of(&it.key).unwrap().0 == prefix;
+        let sizes =
+            self.prefixes.keys().map(|prefix| (self.bytes_of(|it| is_in(prefix, it)), prefix));
+        let largest = sizes.rev().max_by_key(|it| it.0).unwrap().1;
+        self.all.iter().position(|it| is_in(largest, it)).unwrap()
     }
 
     fn enforce_limits(&mut self, revision: u64) {
@@ -69,7 +87,7 @@ impl Versions {
             }
         }
         while self.bytes() > self.bytes_max.unwrap_or(64 << 20) {
-            self.all.remove(0);
+            self.all.remove(self.next_discarded());
         }
         if self.all.len() < all.len() {
             self.known_from = self.known_from.max(revision);

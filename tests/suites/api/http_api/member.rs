@@ -294,6 +294,10 @@ impl Member {
                 relocate_keys: store.recipient(),
                 defragmenting: tokio::sync::Mutex::default(),
             },
+            snapshotter: callboard::actors::snapshotter::SnapshotterHandle::channel(
+                MailboxLimiter::new("snapshotter", 1),
+            )
+            .0,
             leases: Mailbox::new(keeper.recipient(), Arc::clone(&store_limiter)),
             published,
             catalog: callboard::published::SharedCatalog::new("/services/", u64::MAX),

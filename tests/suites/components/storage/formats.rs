@@ -269,6 +269,7 @@ fn commands_version_1_stay_readable() {
         ("track-stop", track(TrackingChange::Stop { prefix: "/a/".into() })),
         ("track-purge", track(TrackingChange::Purge { key: "/a/b".into() })),
         ("track-limit", track(TrackingChange::Limit { bytes: 70_000 })),
+        ("discard-from-largest", Command::DiscardFromLargest { caller: Some(root()) }),
         ("v2-without-caller", v2(None)),
         ("v2-guest", v2(Some(V2AuthInfo::Guest))),
         ("v2-user", v2(Some(V2AuthInfo::User(root())))),

@@ -37,6 +37,7 @@ fn command(state: &State, step: &'static str) -> Command {
         "raise" => Command::RaiseClusterVersion,
         "track" => track(TrackingChange::Start { prefix: path.into(), versions: 20 }),
         "purge" => track(TrackingChange::Purge { key: path.into() }),
+        "discard-from-largest" => Command::DiscardFromLargest { caller: None },
         "compact" => Command::Compact { revision: state.revision },
         "set-as-ann" => {
             let caller = V2AuthInfo::User(AuthInfo { user: "ann".to_owned(), auth_revision: 1 });

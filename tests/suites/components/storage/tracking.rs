@@ -1,4 +1,4 @@
-//! Record format 3, which has the versions of tracked keys.
+//! Record formats 3 and 4, which have the versions of tracked keys.
 
 use std::convert::Infallible;
 
@@ -44,6 +44,19 @@ fn the_versions_are_stored_as_in_the_golden_snapshot() {
 }
 
 #[test]
+fn a_state_of_format_3_keeps_its_versions_in_format_4() {
+    let mut state = through_golden_snapshot(&tracked_state(), "state-v3/tracked.snap.hex");
+    let keys = Selection { key: "/t/".into(), is_prefix: true };
+    let ids = |state| v3::list_changes(state, &keys, END).map(|it| it.id).collect::<Vec<_>>();
+    let before = state.clone();
+    run(&mut state, "discard-from-largest");
+    let loaded = through_golden_snapshot(&state, "state-v4/tracked.snap.hex");
+    assert_eq!((format_of(&loaded), loaded.check_consistency()), (4, Ok(())));
+    assert!(loaded.kept().unwrap().discards_from_largest);
+    assert_eq!(ids(&loaded), ids(&before));
+}
+
+#[test]
 fn corrupt_records_cause_no_panic() {
     let mut records = Vec::new();
     let Ok(()) = codec::encode(&tracked_state(), |record| {
@@ -70,7 +83,7 @@ fn corrupt_records_cause_no_panic() {
                 }
                 v3::list_changes(&state, &keys, END).for_each(drop);
                 let comparison = Comparison::new(&state, &keys, [Revision(3), state.revision]);
-                _ = comparison.and_then(|it| Ok(it.after(None)?.count()));
+                _ = comparison.map(|it| it.after(None).count());
             }
         }
     }

@@ -57,14 +57,14 @@ fn a_prefix_is_restored_with_a_low_limit_on_operations() {
     let target = dir.path().display().to_string();
     let server = Server::start(&[&format!("--backup-to={target}"), "--max-txn-ops=3"]);
     let live = endpoint(&server);
-    // Two puts and two deletes exceed the limit only together.
+    // That limit applies to the reads, but not to the writes.
     for count in [2, 5] {
         (0..count).for_each(|number| put(&server, &format!("app/{number}"), "right"));
         succeed(&["now", &live]);
         let time = format!("--time={}", jiff::Timestamp::now());
         (0..2 * count).for_each(|number| put(&server, &format!("app/{number}"), "wrong"));
         let said = succeed(&["restore", "--from", &target, &time, "--only=/app/", &live]);
-        assert!(said.contains("do not fit in one transaction"), "{said}");
+        assert!(!said.contains("do not fit in one transaction"), "{said}");
         for number in 0..2 * count {
             let expected = if number < count { "right" } else { "no such key" };
             assert!(get(&server, &format!("app/{number}")).contains(expected));

@@ -1,0 +1,80 @@
+//! Changes of many keys: one revision where the server allows it, and a warning where it does not.
+
+use std::{collections::BTreeMap, fs, process::Command};
+
+use serde_json::Value;
+use test_support::{etcd, process::Process, server::Server};
+
+use crate::harness::{start_cluster, succeed};
+
+fn write_file(server: &Server, keys: std::ops::Range<usize>, value: &str) {
+    let entries: BTreeMap<_, _> = keys.map(|number| (format!("k{number:04}"), value)).collect();
+    fs::write(server.dir().join("app.json"), serde_json::to_string(&entries).unwrap()).unwrap();
+}
+
+#[test]
+fn watchers_see_three_states_while_thousands_of_keys_are_applied_replaced_and_reverted() {
+    let [writer, polled, watched] = start_cluster(&[]);
+    let mut etcdctl = Command::new(etcd::etcdctl());
+    etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", watched.endpoint()));
+    let watch = ["watch", "--prefix", "/app/", "--rev=1", "--write-out=json"];
+    let watcher = Process::spawn_piped(etcdctl.args(watch));
+    write_file(&writer, 0..5000, "good");
+    assert_eq!(succeed(&writer, "apply app.json /app/").stderr.lines().count(), 1);
+    write_file(&writer, 2500..7500, "bad");
+    assert_eq!(succeed(&writer, "apply app.json /app/ --prune").stderr.lines().count(), 1);
+    assert_eq!(succeed(&writer, "revert /app/").stderr, "");
+
+    // Each response ends with a whole revision, so these are all states that a poller can see.
+    let (mut keys, mut states, mut since) = (BTreeMap::new(), Vec::new(), 1);
+    while since < 4 {
+        let target = format!("/kv/app/?prefix&wait&since={since}&limit=1&values=text");
+        let page = polled.client().get(&target).unwrap().text();
+        let page: Value = serde_json::from_str(&page).unwrap_or_else(|_| panic!("{page}"));
+        for event in page["events"].as_array().unwrap() {
+            let key = event["key"].as_str().unwrap().to_owned();
+            match event["value"].as_str() {
+                Some(value) => keys.insert(key, value.to_owned()),
+                None => keys.remove(&key),
+            };
+        }
+        let count = |value| keys.values().filter(|it| *it == value).count();
+        states.push((keys.keys().next().unwrap().clone(), count("good"), count("bad")));
+        since = page["revision"].as_u64().unwrap();
+    }
+    let good = ("/app/k0000".to_owned(), 5000, 0);
+    assert_eq!(states, [good.clone(), ("/app/k2500".to_owned(), 0, 5000), good]);
+
+    let mut revisions = BTreeMap::new();
+    while revisions.len() < 3 {
+        let response: Value = serde_json::from_str(&watcher.wait_for_line("Events")).unwrap();
+        let mut counts = BTreeMap::new();
+        for event in response["Events"].as_array().unwrap() {
+            *counts.entry(event["kv"]["mod_revision"].as_u64().unwrap()).or_insert(0) += 1;
+        }
+        revisions.append(&mut counts);
+    }
+    assert_eq!(revisions, [(2, 5000), (3, 7500), (4, 7500)].into());
+}
+
+#[test]
+fn revert_names_the_revision_before_a_change_that_was_split() {
+    let small = || Server::start(&["--max-request-bytes=4000"]);
+    let tracked = small();
+    succeed(&tracked, "track /app/");
+    for (name, server) in [("etcd", etcd::start(&[])), ("bytes", small()), ("tracked", tracked)] {
+        write_file(&server, 0..300, "good");
+        succeed(&server, "apply app.json /app/");
+        write_file(&server, 0..300, "worse");
+        let notes = succeed(&server, "apply app.json /app/").stderr;
+        let to = notes.lines().find_map(|line| line.split_once(" with --to ")).unwrap().1;
+        let warning = succeed(&server, "revert /app/").stderr;
+        assert!(warning.ends_with(&format!("all of them, use --to {to}\n")), "{name}: {warning}");
+        succeed(&server, &format!("revert /app/ --to={to}"));
+        assert_eq!(succeed(&server, "export /app/").stdout.matches("good").count(), 300, "{name}");
+
+        succeed(&server, "put /app/k0000 other");
+        succeed(&server, "put /app/k0001 other");
+        assert_eq!(succeed(&server, "revert /app/").stderr, "", "{name}");
+    }
+}

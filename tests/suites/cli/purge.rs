@@ -1,0 +1,100 @@
+//! A value that `track --purge` has erased is neither shown nor restored, and leaves the files.
+
+use std::{fs, path::Path};
+
+use test_support::{http::Request, server::Server};
+
+use crate::harness::{run_line, start_cluster, succeed, wait_for_output};
+
+const SECRET: &str = "leaked-Zq81x";
+
+fn files_with_secret(dir: &Path) -> Vec<String> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let search = |path: std::path::PathBuf| {
+        if path.is_dir() {
+            return files_with_secret(&path);
+        }
+        let has_secret =
+            String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).contains(SECRET);
+        has_secret.then(|| path.display().to_string()).into_iter().collect()
+    };
+    paths.flat_map(search).collect()
+}
+
+#[test]
+fn no_command_shows_or_restores_a_purged_value() {
+    let server = Server::start(&[]);
+    let leak = format!("put /app/password {SECRET}");
+    for line in
+        ["track /app/", "put /app/mode good", &leak, "put /app/mode bad", "put /app/password new"]
+    {
+        succeed(&server, line);
+    }
+    succeed(&server, "track --purge /app/password");
+    for step in ["put /other 1", "compaction 5"] {
+        succeed(&server, step);
+        for line in [
+            "diff /app/password",
+            "diff /app/",
+            "diff /app/ --rev=3 -w json",
+            "diff /app/password --rev=2 --to=3",
+            "revert /app/password",
+            "revert /app/",
+            "revert /app/ --to=3",
+            "revert /app/ --skip-unknown",
+        ] {
+            let output = run_line(&server, line);
+            assert!(
+                output.status == 1 && output.stderr.contains("/app/password"),
+                "{line}: {output:?}"
+            );
+            assert!(!output.stdout.contains(SECRET), "{line}: {output:?}");
+        }
+        let rest = succeed(&server, "revert /app/ --to=3 --skip-unknown --dry-run").stdout;
+        assert!(rest.contains("+good") && !rest.contains(SECRET), "{rest}");
+        assert!(!succeed(&server, "history /app/ -p").stdout.contains(SECRET));
+    }
+}
+
+#[test]
+fn defrag_removes_a_purged_value_from_all_files() {
+    let flags = ["--wal-segment-bytes=1MiB", "--snapshot-count=10"];
+    let mut members: [Server; 3] = start_cluster(&flags);
+    let first = &members[0];
+    succeed(first, "track /app/");
+    // The value ends up in snapshots, and in segments that are in use and that are kept for reuse.
+    for number in 0..60 {
+        let value = format!("{}{SECRET}", format!("{number:02}").repeat(30_000));
+        first.client().send(&Request::new("PUT", "/kv/app/password").body(value)).unwrap();
+    }
+    for line in ["put /app/password new", "track --purge /app/password"] {
+        succeed(first, line);
+    }
+    let early = succeed(first, "defrag").stderr;
+    assert!(early.contains("still have purged values; run `callboard compaction 62`"), "{early}");
+    assert!(members.iter().all(|member| !files_with_secret(&member.data_dir()).is_empty()));
+
+    succeed(first, "compaction 62");
+    let notes = succeed(first, "defrag --cluster").stderr;
+    assert_eq!(notes.matches("no longer have purged values").count(), 3, "{notes}");
+    succeed(first, "put /app/later 1");
+    for member in &mut members {
+        member.kill();
+        assert_eq!(files_with_secret(&member.data_dir()), [""; 0]);
+    }
+
+    // A restart can still fall back from a corrupt snapshot.
+    for member in &mut members {
+        let files = fs::read_dir(member.data_dir().join("member/snap")).unwrap();
+        let paths = files.map(|entry| entry.unwrap().path());
+        let newest = paths.filter(|path| path.extension() == Some("snap".as_ref())).max().unwrap();
+        let mut bytes = fs::read(&newest).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(newest, bytes).unwrap();
+        member.spawn();
+    }
+    for member in &members {
+        wait_for_output(member, &["get", "--prefix", "/app/", "--print-value-only"], "1\nnew\n");
+    }
+}
