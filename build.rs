@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -31,6 +31,7 @@ const FILES: [&str; 14] = [
     "migration.proto",
     "cluster_version.proto",
     "replicas.proto",
+    "watchers.proto",
     "health.proto",
     "reflection.proto",
 ];

@@ -6,7 +6,7 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -19,6 +19,7 @@ const FILES: [&str; 12] = [
     "migration.proto",
     "cluster_version.proto",
     "replicas.proto",
+    "watchers.proto",
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.

@@ -9,6 +9,7 @@ use actix_http::StatusCode;
 use callboard_common::mailboxes::{
     MAILBOX_DEMAND, MAILBOX_DEPTH, WATCH_MAILBOX_DEPTH, depth_metric,
 };
+use callboard_common::named_watchers::Verdict;
 use prometheus::core::Metric as _;
 
 mod always_zero;
@@ -28,7 +29,7 @@ use crate::{
         MailboxMetrics, Metrics, Page, REJOIN_STEPS,
     },
     published::Unavailable,
-    service::{ApiContext, limits::RequestClass},
+    service::{ApiContext, activity::named, limits::RequestClass},
     storage::roster::StoreSummary,
     tls::CertificateMetrics,
     types::MemberId,
@@ -77,6 +78,7 @@ pub(super) fn write(page: &mut Page, api: &ApiContext, shows_users: bool) {
     peers::write_orphans(page, &api.published);
     store::write(page, api);
     services::write(page, api);
+    named_watchers(page, api);
     mailboxes(page, &api.monitoring.metrics.mailboxes());
     certificates(page, api);
     client_certificates(page, api, shows_users);
@@ -95,6 +97,15 @@ fn load(cell: &AtomicU64) -> u64 {
 fn has_leader(page: &mut Page, has_leader: bool) {
     let help = "Whether or not a leader exists. 1 is existence, 0 is not.";
     page.gauge("etcd_server_has_leader", help, has_leader.into());
+}
+
+/// Only the numbers, because the page may be open to users who may not list the watchers.
+fn named_watchers(page: &mut Page, api: &ApiContext) {
+    let named = named::count(&api.monitoring.activity.watchers);
+    let counts = [named.rejected, named.pending, named.applied].map(|count| count as u64);
+    let help = "Named watchers by what they have last told this member, within three minutes.";
+    page.family(Gauge, "callboard_named_watchers", help)
+        .by("state", Verdict::ALL.map(Verdict::name).into_iter().zip(counts));
 }
 
 fn server(page: &mut Page, api: &ApiContext) {

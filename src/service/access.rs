@@ -308,6 +308,18 @@ impl ApiContext {
         }
     }
 
+    /// Authorizes listing the watchers of some keys, which requires write access to all of them.
+    pub fn authorize_watcher_list(
+        &self,
+        caller: &RequestContext,
+        keys: &KeyRange,
+    ) -> Result<(), AccessError> {
+        match self.authenticate(caller)? {
+            Some(found) if !found.permissions.may_write(keys) => Err(AccessError::PermissionDenied),
+            _ => Ok(()),
+        }
+    }
+
     /// Authorizes listing all leases, which requires read access to the keys of every lease.
     pub fn authorize_lease_list(&self, caller: &RequestContext) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };

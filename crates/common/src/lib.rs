@@ -13,6 +13,7 @@ pub mod http1;
 pub mod lease_id;
 pub mod mailboxes;
 pub mod member_mark;
+pub mod named_watchers;
 pub mod percent;
 pub mod platform;
 pub mod replica;

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::service::activity::{
     lag::{Absence, MemberWatchers},
+    named,
     shared_identity::Polls,
 };
 
@@ -99,13 +100,18 @@ pub fn watchers(
         let (member, error) = (members[0].to_owned(), SHARED_IDENTITY.to_owned());
         report.unavailable.push(Unavailable { member, error });
     }
-    let mut all = BTreeMap::new();
+    let (mut all, mut requests) = (BTreeMap::new(), Vec::new());
     for (member, part) in responses {
+        for mut request in part.named {
+            request.watcher.member.clone_from(&member.name);
+            requests.push(request);
+        }
         for mut watcher in part.page {
             watcher.member.clone_from(&member.name);
             all.insert((!watcher.behind, member.id.0, watcher.id), watcher);
         }
     }
+    report.named = Some(named::combine(requests, limit));
     let last = all.keys().nth(limit - 1).filter(|_| report.total > limit || all.len() > limit);
     report.next = last.copied().map(encode_position);
     let page = all.into_iter().take(limit);

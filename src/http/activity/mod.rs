@@ -74,7 +74,8 @@ pub fn routes(config: &mut ServiceConfig) {
     }
 }
 
-/// Handles a request for a report. With authentication enabled, it requires `root`.
+/// Handles a request for a report. With authentication enabled, it requires `root` or, for the
+/// watchers of some keys, the permission to write all of them.
 async fn handle(
     api: ConnectionContext,
     request: HttpRequest,
@@ -83,7 +84,13 @@ async fn handle(
 ) -> ApiResponse {
     let response = async {
         caller.authenticate(&api, LongPoll::start(None)).await.map_err(ReportError::Rejected)?;
-        api.require_root(&caller.context, Confirm::Briefly).await.map_err(RpcError::from)?;
+        let authorize = || match (report, query::watchers(request.query_string())) {
+            (Report::Watchers, Ok((query, _))) => {
+                api.authorize_watcher_list(&caller.context, &query.keys)
+            }
+            _ => api.authorize_root(&caller.context),
+        };
+        api.confirm_denial(Confirm::Briefly, authorize).await.map_err(RpcError::from)?;
         respond(&api, report, request.query_string()).await
     };
     response.await.unwrap_or_else(|error| {

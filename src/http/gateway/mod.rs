@@ -89,7 +89,7 @@ impl Rpc {
     fn awaits_event(self) -> bool {
         matches!(
             self,
-            Rpc::Unary(Unary::Lock | Unary::Campaign)
+            Rpc::Unary(Unary::Lock | Unary::Campaign | Unary::Confirm)
                 | Rpc::Streaming(Streaming::Watch | Streaming::Observe)
         )
     }

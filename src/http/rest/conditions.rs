@@ -101,6 +101,13 @@ impl Conditions {
         }
     }
 
+    /// Returns the oldest revision in `If-None-Match`, which is negative if a tag is not a revision.
+    /// Returns `None` unless the header has tags.
+    pub fn oldest_known(&self) -> Option<i64> {
+        let Some(EntityTags::Revisions(tags)) = &self.if_none_match else { return None };
+        tags.iter().copied().min()
+    }
+
     /// Returns a revision in `If-None-Match` that is newer than `revision`.
     pub fn known_after(&self, revision: i64) -> Option<i64> {
         let Some(EntityTags::Revisions(tags)) = &self.if_none_match else { return None };

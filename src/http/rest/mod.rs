@@ -38,7 +38,7 @@ use crate::{
     audit_log::AuditedOperation,
     command::prefix_range_end,
     metrics::V2RequestKind,
-    service::{caller::RequestContext, staleness::MaxStale},
+    service::{activity::confirmation::Confirmation, caller::RequestContext, staleness::MaxStale},
 };
 
 pub mod browse;
@@ -82,6 +82,7 @@ struct RestRequest {
     key: Vec<u8>,
     params: Params,
     conditions: Conditions,
+    confirmation: Option<Box<Confirmation>>,
     poll: LongPoll,
     /// `Accept: text/event-stream`.
     wants_events: bool,
@@ -178,6 +179,11 @@ fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestR
         return Err(RestError::bad("a part of a value cannot be written; omit Content-Range"));
     }
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("");
+    let conditions = Conditions::parse(headers)?.with_tag(params.tag.as_deref());
+    let has_state = params.since.is_some() || conditions.oldest_known().is_some();
+    let (watcher, rejected) = (params.watcher.take(), params.rejected.take());
+    let confirmation = Confirmation::parse(watcher.as_deref(), rejected.as_deref(), has_state)
+        .map_err(|error| RestError::bad(error.to_string()))?;
     Ok(RestRequest {
         api: api.clone(),
         rpcs: RpcHandlers::new(api.clone()),
@@ -185,7 +191,8 @@ fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestR
         caller: RequestContext::default(),
         key,
         poll: LongPoll::start(params.timeout),
-        conditions: Conditions::parse(headers)?.with_tag(params.tag.as_deref()),
+        conditions,
+        confirmation,
         params,
         wants_events: accept.contains("text/event-stream"),
         last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),

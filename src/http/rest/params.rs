@@ -14,10 +14,11 @@ pub const LIMIT_MAX: i64 = 10_000;
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 21] = [
+pub const PARAMETER_NAMES: [&str; 24] = [
     "after",
     "before",
     "contains",
+    "etag",
     "folders",
     "history",
     "key",
@@ -28,6 +29,7 @@ pub const PARAMETER_NAMES: [&str; 21] = [
     "max_stale",
     "prefix",
     "preview",
+    "rejected",
     "rev",
     "serializable",
     "since",
@@ -36,6 +38,7 @@ pub const PARAMETER_NAMES: [&str; 21] = [
     "ttl",
     "values",
     "wait",
+    "watcher",
 ];
 
 /// The encoding of values in JSON.
@@ -82,8 +85,12 @@ pub struct Params {
     pub wait: bool,
     /// `since`: changes after this revision.
     pub since: Option<i64>,
-    /// `tag`: the entity tag of the client's copy, in place of `If-None-Match`.
+    /// `tag` or `etag`: the entity tag of the client's copy, in place of `If-None-Match`.
     pub tag: Option<Box<str>>,
+    /// `watcher`: the name of a client that has applied the state in `since` or its tag.
+    pub watcher: Option<Box<str>>,
+    /// `rejected`: why it has not applied that state.
+    pub rejected: Option<Box<str>>,
     /// `list`: send the existing keys before the changes.
     pub list: bool,
     /// `folders`: list the direct children of a folder.
@@ -117,6 +124,8 @@ impl Default for Params {
             wait: false,
             since: None,
             tag: None,
+            watcher: None,
+            rejected: None,
             list: false,
             folders: false,
             contains: None,
@@ -147,7 +156,12 @@ impl Params {
             "key" => self.key = Some(value.unwrap_or_default()),
             "after" => self.after = Some(value.unwrap_or_default()),
             "contains" => self.contains = Some(value.unwrap_or_default()),
-            "tag" => self.tag = Some(String::from_utf8_lossy(&value.unwrap_or_default()).into()),
+            "tag" | "etag" if self.tag.is_some() && !self.given_names.contains(&name) => {
+                return Err(RestError::bad("parameters tag and etag cannot be combined"));
+            }
+            "tag" | "etag" => self.tag = Some(text(value)),
+            "watcher" => self.watcher = Some(text(value)),
+            "rejected" => self.rejected = Some(text(value)),
             "prefix" => self.prefix = flag(name, value)?,
             "keys_only" => self.keys_only = flag(name, value)?,
             "serializable" => self.serializable = flag(name, value)?,
@@ -182,7 +196,17 @@ impl Params {
 
     /// Returns an error if any parameter other than `names` and `key` is present.
     pub fn allow_only(&self, names: &[&str]) -> Result<(), RestError> {
-        match self.given_names.iter().find(|name| **name != "key" && !names.contains(name)) {
+        self.allow_matching(|name| names.contains(&name))
+    }
+
+    /// Like [`Self::allow_only`], but also allows the parameters that every long poll has.
+    pub fn allow_in_poll(&self, names: &[&str]) -> Result<(), RestError> {
+        const COMMON: [&str; 6] = ["prefix", "wait", "timeout", "max_stale", "watcher", "rejected"];
+        self.allow_matching(|name| COMMON.contains(&name) || names.contains(&name))
+    }
+
+    fn allow_matching(&self, is_allowed: impl Fn(&str) -> bool) -> Result<(), RestError> {
+        match self.given_names.iter().find(|name| **name != "key" && !is_allowed(name)) {
             None => Ok(()),
             Some(name) => {
                 Err(RestError::bad(format!("parameter {name} does not apply to this request")))
@@ -234,6 +258,10 @@ fn decode(raw: &[u8]) -> Result<Vec<u8>, RestError> {
     };
     let decoded = path::decode(&spaced).map(Cow::into_owned);
     decoded.map_err(|_| RestError::bad("a % in the query must be followed by two hex digits"))
+}
+
+fn text(value: Option<Vec<u8>>) -> Box<str> {
+    String::from_utf8_lossy(&value.unwrap_or_default()).into()
 }
 
 fn flag(name: &str, value: Option<Vec<u8>>) -> Result<bool, RestError> {
@@ -335,6 +363,7 @@ mod tests {
             "preview=0",
             "key=a&key=b",
             "wait&wait",
+            "tag=1&etag=1",
             "ke%79=a&key=a",
             "rev=%ff",
         ] {

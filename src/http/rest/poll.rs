@@ -41,22 +41,16 @@ impl RestRequest {
     /// Returns the changes of the next revision that has any or, with `limit`, of all that are
     /// waiting. At the timeout, returns the revision up to which there are none.
     pub(super) async fn wait_for_events(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&[
-            "prefix",
-            "wait",
-            "since",
-            "timeout",
-            "values",
-            "limit",
-            "max_stale",
-        ])?;
+        self.params.allow_in_poll(&["since", "values", "limit"])?;
         self.reject_conditions()?;
         self.authorize_poll().await?;
         let has_timeout = self.params.timeout.is_some();
         let current = self.api.published.state.load().revision.0 as i64;
         let mut since = self.params.since.unwrap_or(current);
-        // Otherwise the client would get timeouts, and miss changes, until the store catches up.
-        if has_timeout && since > current && Box::pin(self.is_newer_than_store(since)).await? {
+        // Otherwise the client would get timeouts, and miss changes, until the store catches up. A
+        // named one would even confirm them.
+        let is_checked = has_timeout || self.confirmation.is_some();
+        if is_checked && since > current && Box::pin(self.is_newer_than_store(since)).await? {
             let text = "the revision is newer than the store, which may have been restored";
             return Err(RestError::new(StatusCode::GONE, text));
         }
@@ -81,7 +75,9 @@ impl RestRequest {
         let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
         let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
         let after = self.params.since.map(|since| Revision(since as u64));
-        let listing = self.api.monitoring.activity.watchers.register(interest, after, start);
+        let watchers = &self.api.monitoring.activity.watchers;
+        let listing = watchers.register_named(interest, after, start, self.confirmation.clone());
+        listing.set_known(after.unwrap_or_default());
         listing.set_live(true);
         listing
     }
@@ -157,7 +153,7 @@ impl RestRequest {
 
     /// Returns the key as soon as it does not match `If-None-Match`, or 304 at the timeout.
     pub(super) async fn wait_for_state(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "tag", "timeout", "ttl", "max_stale"])?;
+        self.params.allow_in_poll(&["tag", "etag", "ttl"])?;
         self.params.shows_ttl()?;
         self.authorize_poll().await?;
         let mut range =
@@ -175,6 +171,9 @@ impl RestRequest {
             let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
             let after = Revision(range.header.map_or(0, |header| header.revision) as u64);
             if !self.conditions.is_known_state(exists) && newer_tag(after).is_none() {
+                // A client that is always one write behind still confirms the earlier ones.
+                let known = self.conditions.oldest_known().filter(|known| Some(*known) < exists);
+                listing.set_known(Revision(known.unwrap_or(0).max(0) as u64));
                 break after;
             }
             listing.advance(after);
@@ -214,16 +213,7 @@ impl RestRequest {
 
     /// Returns the list of a folder as soon as it does not match `If-None-Match`, or 304 at the timeout.
     pub(super) async fn wait_for_folder(&mut self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&[
-            "prefix",
-            "wait",
-            "tag",
-            "timeout",
-            "values",
-            "keys_only",
-            "limit",
-            "max_stale",
-        ])?;
+        self.params.allow_in_poll(&["tag", "etag", "values", "keys_only", "limit"])?;
         let (keys, values) = (self.key_range(), self.params.value_format()?);
         let limit = self.params.given_limit().unwrap_or(LIMIT_MAX as usize);
         self.authorize_poll().await?;
@@ -243,11 +233,19 @@ impl RestRequest {
         let list = loop {
             let list = Box::pin(folder.list(api, revision, |list| known_tag(list).is_none())).await;
             let list = list.map_err(|TooLarge| too_large(limit))?;
-            if is_timed_out || known_tag(&list).is_none() {
+            if known_tag(&list).is_none() {
+                // A client that is always one write behind still confirms the earlier ones.
+                let known =
+                    self.conditions.folder_tags.iter().map(|tag| tag.known_revision()).min();
+                let known = known.filter(|known| *known < list.tag.known_revision());
+                listing.set_known(known.unwrap_or_default());
+                break list;
+            }
+            listing.advance(list.revision);
+            if is_timed_out {
                 break list;
             }
             drop(list.json); // it is not needed while waiting
-            listing.advance(list.revision);
             let published = || api.published.state.load().revision;
             (is_timed_out, revision) = match self.start_poll(list.revision)?.next().await {
                 Ok(Some(change)) => (false, change.shared.record.revision),

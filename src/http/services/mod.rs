@@ -159,6 +159,10 @@ impl ServicesRequest {
                 None => !is_conditional || is_known,
             };
         let mut listing = self.register(&shared);
+        // A later revision predates a restore.
+        listing.set_known(
+            query.since.map(Revision).filter(|it| *it <= view.revision).unwrap_or_default(),
+        );
         if !must_wait {
             if query.waits {
                 Box::pin(pacing::wait_for_slice()).await;
@@ -223,7 +227,8 @@ impl ServicesRequest {
         }
         let (ranges, selection) = (shared.ranges().into(), Selection::ALL);
         let interest = Interest { api: "services", is_long_poll: true, ranges, selection };
-        let listing = self.api.monitoring.activity.watchers.register(interest, None, Revision(0));
+        let (watchers, named) = (&self.api.monitoring.activity.watchers, &self.query.confirmation);
+        let listing = watchers.register_named(interest, None, Revision(0), named.clone());
         listing.set_live(true);
         listing
     }

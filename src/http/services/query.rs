@@ -4,11 +4,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use actix_http::header::{self, HeaderMap, HeaderName};
 
-use crate::http::{
-    caching::{bare_tag, without_encoding},
-    long_poll::parse_timeout,
-    stale::parse_max_stale,
-    v3::error::{Code, RpcError},
+use crate::{
+    http::{
+        caching::{bare_tag, without_encoding},
+        long_poll::parse_timeout,
+        stale::parse_max_stale,
+        v3::error::{Code, RpcError},
+    },
+    service::activity::confirmation::Confirmation,
 };
 
 /// The maximum number of `tag` parameters, each of which is compared with every instance.
@@ -80,6 +83,8 @@ pub struct ServicesQuery {
     pub has_etag_parameter: bool,
     /// The entity tags in `If-Match`, without quotes. Weak ones keep their `W/`.
     pub required_etags: Vec<String>,
+    /// `watcher` and `rejected`.
+    pub confirmation: Option<Box<Confirmation>>,
 }
 
 impl ServicesQuery {
@@ -108,9 +113,13 @@ impl ServicesQuery {
             parsed.selection.services.insert(name.to_owned());
             parsed.selection.is_single_service = true;
         }
-        let mut names = Vec::new();
+        let (mut names, mut watcher, mut rejected) = (Vec::new(), None, None);
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-            parsed.set(&name, value.trim())?;
+            match &*name {
+                "watcher" => watcher = Some(value),
+                "rejected" => rejected = Some(value),
+                _ => parsed.set(&name, value.trim())?,
+            }
             if name != "tag" && name != "service" {
                 if names.contains(&name) {
                     return Err(invalid(format!("duplicate parameter {name}")));
@@ -120,6 +129,14 @@ impl ServicesQuery {
         }
         if !parsed.waits && (parsed.timeout.is_some() || parsed.since.is_some()) {
             return Err(invalid("parameters timeout and since require the parameter wait".into()));
+        }
+        let has_state = parsed.since.is_some()
+            || (!parsed.known_etags.is_empty() && parsed.known_etags.iter().all(|tag| tag != "*"));
+        parsed.confirmation =
+            Confirmation::parse(watcher.as_deref(), rejected.as_deref(), has_state)
+                .map_err(|error| invalid(error.to_string()))?;
+        if !parsed.waits && parsed.confirmation.is_some() {
+            return Err(invalid("parameter watcher requires the parameter wait".into()));
         }
         if parsed.since.is_some() && !parsed.known_etags.is_empty() {
             return Err(invalid(
@@ -198,7 +215,7 @@ impl ServicesQuery {
             "since" => self.since = Some(value.parse().map_err(|_| expected("a revision"))?),
             _ => {
                 return Err(invalid(format!(
-                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, etag, timeout or since"
+                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, etag, timeout, since, watcher or rejected"
                 )));
             }
         }

@@ -136,13 +136,15 @@ impl Unary {
         let started = Instant::now();
         let result = self.call_handler(rpcs, caller, codec, request.clone()).await;
         let elapsed = started.elapsed();
-        // Locks and elections wait for other clients.
-        if elapsed > rpcs.api.settings.slow_request
-            && !matches!(self, Unary::Lock | Unary::Campaign)
-        {
+        if elapsed > rpcs.api.settings.slow_request && !self.is_held() {
             slow::log(&rpcs.api, self.grpc_path(), request, &result, elapsed);
         }
         result
+    }
+
+    /// Whether waiting is the RPC's purpose.
+    fn is_held(self) -> bool {
+        matches!(self, Unary::Lock | Unary::Campaign | Unary::Confirm)
     }
 
     /// Returns a number for the request's type, and its name in `etcd_server_request_duration_seconds`.
@@ -242,6 +244,7 @@ unary! {
     GetClusterVersion "/callboardpb.ClusterVersion/GetClusterVersion" ["/v3/clusterversion/get"] get_cluster_version;
     RaiseClusterVersion "/callboardpb.ClusterVersion/RaiseClusterVersion" ["/v3/clusterversion/raise"] raise_cluster_version;
     AddReplica "/callboardpb.Replicas/AddReplica" ["/v3/replicas/add"] add_replica;
+    Confirm "/callboardpb.Watchers/Confirm" ["/v3/watchers/confirm"] confirm;
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" ["/v3/maintenance/transfer-leadership"] move_leader;
     Downgrade "/etcdserverpb.Maintenance/Downgrade" ["/v3/maintenance/downgrade"] downgrade;
     AuthEnable "/etcdserverpb.Auth/AuthEnable" ["/v3/auth/enable"] auth_enable;

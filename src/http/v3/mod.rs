@@ -31,6 +31,7 @@ mod check;
 mod cluster;
 mod cluster_version;
 pub mod codec;
+mod confirm;
 mod contender;
 mod convert;
 mod election;

@@ -9,14 +9,18 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::activity::{ClientName, WatcherState, WatcherStatus};
+use callboard_common::{
+    activity::{ClientName, WatcherState, WatcherStatus},
+    named_watchers::Verdict,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
     key_text,
+    named::NamedRequest,
     shared_identity::Polls,
-    watchers::{Entry, Interest, RETENTION, Selection, WatcherTable},
+    watchers::{CONFIRM_API, Entry, Interest, RETENTION, Selection, WatcherTable},
 };
 use crate::{
     command::KeyRange,
@@ -29,6 +33,9 @@ use crate::{
 
 /// The maximum number of keys that one report compares with watchers' ranges.
 const STEPS_MAX: usize = 100_000_000;
+
+/// The maximum number of reasons in a member's part of a report.
+const REASONS_MAX: usize = 1000;
 
 /// How far apart the moments may be at which two members compute their parts of a report.
 const SKEW_SECONDS: f64 = 0.2;
@@ -47,9 +54,11 @@ pub struct LagQuery {
     pub keys: KeyRange,
     /// Later changes are ignored.
     pub revision: Revision,
-    /// If set, only watchers with a change after this revision are included.
+    /// If set, only watchers with a change after this revision are included. All named watchers are,
+    /// but only those count as rejecting.
     pub changed_after: Option<Revision>,
-    /// Watches that ended within this time are included if they are behind.
+    /// Watches that ended within this time are included if they are behind. Unless it is zero, a named
+    /// watcher that has been absent for longer is pending instead of having applied the change.
     pub disconnected_within: Duration,
     /// The position after which the page begins.
     pub after: Option<Position>,
@@ -81,6 +90,9 @@ pub struct MemberWatchers {
     /// The process of each open watch that names one.
     #[serde(default)]
     pub processes: Vec<u64>,
+    /// The requests of named watchers.
+    #[serde(default)]
+    pub named: Vec<NamedRequest>,
 }
 
 /// A watcher that may continue an [`Absence`].
@@ -135,7 +147,7 @@ pub fn report(
     member: u64,
     query: &LagQuery,
 ) -> Result<MemberWatchers, TooExpensive> {
-    let (now, mut entries) = (Instant::now(), Vec::new());
+    let (now, mut entries, mut named) = (Instant::now(), Vec::new(), Vec::new());
     table.for_each(|entry| {
         let Entry { watcher, ended } = &entry;
         let retention =
@@ -144,15 +156,24 @@ pub fn report(
             && watches(&watcher.interest, &query.keys)
         {
             // In this order, a change that is sent in between cannot make it look idle and behind.
-            entries.push((watcher.is_idle(), watcher.sent(), entry));
+            let is_idle = watcher.is_idle();
+            if watcher.confirmation.is_some() {
+                named.push((is_idle, watcher.confirmed(), entry.clone()));
+            }
+            if watcher.interest.api != CONFIRM_API {
+                entries.push((is_idle, watcher.sent(), entry));
+            }
         }
     });
     let state = &*current(); // now, so that it is as new as the start of every valid watcher
-    let oldest = entries.iter().map(|(_, sent, _)| *sent).chain(query.changed_after).min();
+    let confirmed = named.iter().filter_map(|(_, confirmed, _)| *confirmed);
+    let sent = entries.iter().map(|(_, sent, _)| *sent);
+    let oldest = sent.chain(confirmed).chain(query.changed_after).min();
     let mut changes = Changes::new(state, query, oldest.unwrap_or(query.revision));
     let mut report = MemberWatchers {
         is_incomplete: table.is_incomplete(now),
         restart_seconds_left: table.restart_remainder(now).as_secs_f64().ceil() as u64,
+        named: named_requests(&named, &mut changes, now)?,
         ..MemberWatchers::default()
     };
     let mut listed = Vec::new();
@@ -205,7 +226,7 @@ pub fn report(
     listed.sort_by_key(|(position, ..)| *position);
     let page = listed.into_iter().take(query.limit);
     let page = page.map(|((is_current, ..), sent, entry)| {
-        let status = status(entry, sent, !is_current, now);
+        let status = status(entry, &query.keys, sent, !is_current, now);
         if entry.watcher.start > state.revision {
             WatcherStatus { state: WatcherState::Ahead, ..status }
         } else {
@@ -216,11 +237,57 @@ pub fn report(
     Ok(report)
 }
 
-fn status(entry: &Entry, sent: Revision, behind: bool, now: Instant) -> WatcherStatus {
+/// Decides what the requests of named watchers say about the query's change. Each comes with whether
+/// it is idle, and with the revision that it confirms.
+fn named_requests<'a>(
+    entries: &'a [(bool, Option<Revision>, Entry)],
+    changes: &mut Changes<'a>,
+    now: Instant,
+) -> Result<Vec<NamedRequest>, TooExpensive> {
+    let (query, mut requests, mut reasons) = (changes.query, Vec::new(), 0);
+    for (is_idle, confirmed, entry) in entries {
+        let interest = &entry.watcher.interest;
+        let has_seen = match confirmed {
+            Some(confirmed) => !changes.is_behind(interest, *confirmed, *is_idle)?,
+            None => false,
+        };
+        let Some(mut request) = NamedRequest::new(entry, has_seen, now) else { continue };
+        let watcher = &mut request.watcher;
+        let is_about_change = match (watcher.state, query.changed_after) {
+            // A watcher that has been gone since before the wait may no longer be running.
+            (Verdict::Applied, _) => {
+                let within = query.disconnected_within;
+                within.is_zero() || entry.ended.is_none_or(|ended| now - ended < within)
+            }
+            // If its keys have not changed, it rejects an earlier change.
+            (Verdict::Rejected, Some(after)) => {
+                after < changes.state.compacted || changes.latest(interest)? > after
+            }
+            _ => true,
+        };
+        if !is_about_change {
+            watcher.state = Verdict::Pending;
+        }
+        reasons += usize::from(watcher.reason.is_some());
+        watcher.reason.take_if(|_| reasons > REASONS_MAX);
+        requests.push(request);
+    }
+    Ok(requests)
+}
+
+fn status(
+    entry: &Entry,
+    requested: &KeyRange,
+    sent: Revision,
+    behind: bool,
+    now: Instant,
+) -> WatcherStatus {
     let Entry { watcher, ended } = entry;
     let Interest { api, is_long_poll, ranges, selection } = &watcher.interest;
-    // A recursive v2 watch is shown as the keys in its directory.
-    let keys = if *selection == Selection::V2 { ranges.last() } else { ranges.first() };
+    // A recursive v2 watch is shown as the keys in its directory. Other ranges than the requested
+    // ones may belong to another user.
+    let mut relevant = ranges.iter().filter(|range| overlap(range, requested));
+    let keys = if *selection == Selection::V2 { ranges.last() } else { relevant.next() };
     let (name, keys) = (watcher.client.name(), keys.cloned().unwrap_or_default());
     let address = watcher.remote.map_or(name.address.clone(), |remote| remote.to_string());
     WatcherStatus {
@@ -245,11 +312,13 @@ fn status(entry: &Entry, sent: Revision, behind: bool, now: Instant) -> WatcherS
 
 /// Whether a watcher receives changes to any of `keys`.
 fn watches(interest: &Interest, keys: &KeyRange) -> bool {
-    let overlaps = |range: &KeyRange| {
-        let first = (&range.key).max(&keys.key);
-        range.contains(first) && keys.contains(first)
-    };
-    interest.ranges.iter().any(overlaps) && (!keys.is_one() || is_visible(interest, &keys.key))
+    interest.ranges.iter().any(|range| overlap(range, keys))
+        && (!keys.is_one() || is_visible(interest, &keys.key))
+}
+
+fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
+    let first = (&a.key).max(&b.key);
+    a.contains(first) && b.contains(first)
 }
 
 /// Whether the watcher's API reports a key that is in its ranges.

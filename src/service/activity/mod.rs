@@ -8,6 +8,8 @@
 //! | [`slow_log`] | logs slow requests |
 //! | [`progress`] | how far a watcher has been sent its changes |
 //! | [`watchers`] | the table of watches and long polls |
+//! | [`confirmation`] | what a named watcher says in a request |
+//! | [`named`] | decides which named watchers have applied a change |
 //! | [`lag`] | decides from the history which watchers are behind |
 //! | [`shared_identity`] | detects long-poll clients that can hide each other |
 //! | [`usage`] | derives the figures of prefixes from the state and the history |
@@ -23,8 +25,10 @@ use callboard_common::activity::encode_key;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) mod clients;
+pub(crate) mod confirmation;
 pub(crate) mod connection;
 pub(crate) mod lag;
+pub(crate) mod named;
 pub(crate) mod progress;
 pub(crate) mod shared_identity;
 pub(crate) mod slow_log;

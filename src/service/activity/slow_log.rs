@@ -9,9 +9,9 @@ use super::{
     trace::{self, Stage},
 };
 
-/// How many lines about one method may be logged in a row.
+/// How many lines about one subject may be logged in a row.
 const BURST_LINES: u32 = 5;
-/// The interval between further lines about that method.
+/// The interval between further lines about that subject.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A request that took longer than `--warning-unary-request-duration`.
@@ -36,7 +36,11 @@ pub struct SlowRequest<'a> {
 /// Logs slow requests. Each method has a separate rate limit, so that a flood of slow writes does
 /// not hide the one read that causes it.
 #[derive(Debug, Default)]
-pub struct SlowLog(Mutex<BTreeMap<String, Allowance>>);
+pub struct SlowLog(LineLimit);
+
+/// Limits the rate of log lines, separately for each subject.
+#[derive(Debug, Default)]
+pub struct LineLimit(Mutex<BTreeMap<String, Allowance>>);
 
 #[derive(Debug)]
 struct Allowance {
@@ -47,7 +51,7 @@ struct Allowance {
 
 impl SlowLog {
     pub fn log(&self, request: &SlowRequest<'_>) {
-        let Some(unlogged) = self.admit(request.method, Instant::now()) else { return };
+        let Some(unlogged) = self.0.admit(request.method, Instant::now()) else { return };
         let current =
             trace::with(|it| (it.client.key.name(), it.connection.remote, it.stage_micros));
         let (name, remote, stage_micros) = current.unwrap_or_default();
@@ -71,11 +75,13 @@ impl SlowLog {
             "slow request"
         );
     }
+}
 
-    /// Returns the number of suppressed lines about `method`, or `None` to suppress this one too.
-    fn admit(&self, method: &str, now: Instant) -> Option<u64> {
-        let mut methods = lock(&self.0);
-        let allowance = methods.entry(method.to_owned());
+impl LineLimit {
+    /// Returns the number of suppressed lines about `subject`, or `None` to suppress this one too.
+    pub fn admit(&self, subject: &str, now: Instant) -> Option<u64> {
+        let mut subjects = lock(&self.0);
+        let allowance = subjects.entry(subject.to_owned());
         let allowance = allowance.or_insert(Allowance { restored_at: now, unlogged: 0 });
         let restored_at = allowance.restored_at.max(now) + LINE_INTERVAL;
         if restored_at > now + LINE_INTERVAL * BURST_LINES {
@@ -104,7 +110,7 @@ mod tests {
 
     #[test]
     fn each_method_is_limited_separately() {
-        let (log, now) = (SlowLog::default(), Instant::now());
+        let (log, now) = (LineLimit::default(), Instant::now());
         assert_eq!((0..100).filter_map(|_| log.admit("put", now)).count(), 5);
         assert_eq!(log.admit("range", now), Some(0));
         assert_eq!(log.admit("put", now + LINE_INTERVAL), Some(95));

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{Hash as _, Hasher as _},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     net::SocketAddr,
     rc::Rc,
     sync::{
@@ -22,9 +22,11 @@ use tokio::time::Instant;
 
 use super::{
     clients::{ClientCounters, ClientKey},
+    confirmation::Confirmation,
     lock,
     progress::{Progress, Receipt},
     shared_identity::OpenTime,
+    slow_log::LineLimit,
     trace,
 };
 use crate::{command::KeyRange, types::Revision};
@@ -33,6 +35,8 @@ use crate::{command::KeyRange, types::Revision};
 pub const DASHBOARD_AGENT: &str = "callboard-dashboard";
 /// The agents whose watches consume no changes.
 const OBSERVERS: [&str; 3] = [DASHBOARD_AGENT, REGISTER_AGENT, TOP_AGENT];
+/// The API of a `Confirm` call. It receives no changes, so only its name is listed.
+pub const CONFIRM_API: &str = "confirm";
 /// How long a watcher without an open request is remembered.
 pub const RETENTION: Duration = Duration::from_mins(3);
 /// The approximate size of an entry without its keys.
@@ -74,7 +78,7 @@ pub struct Interest {
 pub struct Watcher {
     /// Identifies it on this member. A poll inherits it from the previous one.
     pub id: u64,
-    /// A hash of the client and the interest, which is the same on all members.
+    /// A hash of the client or its name, and of the interest. It is the same on all members.
     pub fingerprint: u64,
     pub client: Arc<ClientKey>,
     /// See [`trace::Figures::process`].
@@ -83,6 +87,10 @@ pub struct Watcher {
     pub remote: Option<SocketAddr>,
     /// What it waits for.
     pub interest: Interest,
+    /// `None` unless it has a name.
+    pub confirmation: Option<Box<Confirmation>>,
+    /// The revision up to which the state that its request names is known to be current.
+    known: Progress,
     /// When the watch or the first poll began.
     pub created: Instant,
     /// Since when the client has had a request open without interruption.
@@ -107,6 +115,14 @@ impl Watcher {
     /// Returns the revision up to which all changes have been written to the connection.
     pub fn sent(&self) -> Revision {
         self.furthest(Progress::sent)
+    }
+
+    /// Returns the revision that its confirmation is for. `None` if it has none, or if the state that
+    /// it names is unknown.
+    pub fn confirmed(&self) -> Option<Revision> {
+        self.confirmation.as_ref().filter(|it| it.has_state)?;
+        let shared = lock(&self.shared).as_deref().map(Progress::sent);
+        Some(self.known.sent().max(shared.unwrap_or_default())).filter(|it| it.0 > 0)
     }
 
     /// Whether no change is known to be waiting for the client.
@@ -137,7 +153,9 @@ impl Watcher {
 
     fn bytes(&self) -> usize {
         let keys = self.interest.ranges.iter().map(|keys| keys.key.len() + keys.range_end.len());
-        ENTRY_BYTES + keys.sum::<usize>()
+        let more_ranges = self.interest.ranges.len().saturating_sub(1) * size_of::<KeyRange>();
+        let text = self.confirmation.as_deref().map_or(0, Confirmation::bytes);
+        ENTRY_BYTES + keys.sum::<usize>() + more_ranges + text
     }
 
     /// Returns the key in [`Entries::between_polls`].
@@ -154,9 +172,21 @@ pub struct Entry {
     pub ended: Option<Instant>,
 }
 
+impl Entry {
+    /// Whether a named watcher has a change that it has not reported on.
+    pub fn is_busy(&self) -> bool {
+        let Entry { watcher, ended } = self;
+        watcher.confirmed().is_none_or(|confirmed| watcher.progress.queued() > confirmed)
+            || (ended.is_some() && watcher.interest.api == CONFIRM_API)
+    }
+}
+
 /// The watchers of a member.
 #[derive(Debug)]
-pub struct WatcherTable(Mutex<Entries>);
+pub struct WatcherTable {
+    entries: Mutex<Entries>,
+    rejection_lines: LineLimit,
+}
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -174,6 +204,7 @@ struct Entries {
     forgotten: Option<Instant>,
     /// When the process began to serve, if it or another member may have served clients before.
     restarted: Option<Instant>,
+    has_had_names: bool,
 }
 
 impl Entries {
@@ -233,7 +264,8 @@ impl Entries {
 impl WatcherTable {
     /// Creates a table that keeps `absent_bytes_max` of watchers without an open request.
     pub fn new(absent_bytes_max: usize) -> WatcherTable {
-        WatcherTable(Mutex::new(Entries { absent_bytes_max, ..Entries::default() }))
+        let entries = Mutex::new(Entries { absent_bytes_max, ..Entries::default() });
+        WatcherTable { entries, rejection_lines: LineLimit::default() }
     }
 
     /// Adds a watcher of the current request, which needs the changes after revision `after`. If
@@ -244,6 +276,17 @@ impl WatcherTable {
         after: Option<Revision>,
         start: Revision,
     ) -> WatcherGuard {
+        self.register_named(interest, after, start, None)
+    }
+
+    /// Like [`register`](Self::register), for a request that may have a name.
+    pub fn register_named(
+        self: &Arc<Self>,
+        interest: Interest,
+        after: Option<Revision>,
+        start: Revision,
+        confirmation: Option<Box<Confirmation>>,
+    ) -> WatcherGuard {
         let request =
             trace::with(|it| (it.add_watcher(), it.client.clone(), Rc::clone(&it.connection)));
         let Some((is_blocked, client, connection)) = request else { return WatcherGuard(None) };
@@ -251,11 +294,19 @@ impl WatcherTable {
             return WatcherGuard(None);
         }
         let mut hasher = client.hasher.clone();
-        interest.hash(&mut hasher);
+        if let Some(confirmation) = &confirmation {
+            hasher = DefaultHasher::new();
+            (&client.key.user, &confirmation.name).hash(&mut hasher);
+        }
+        // A `Confirm` call has all keys of its watcher, so it replaces one with other keys.
+        if interest.api != CONFIRM_API {
+            interest.hash(&mut hasher);
+        }
         let (fingerprint, now, is_long_poll) =
             (hasher.finish(), Instant::now(), interest.is_long_poll);
-        let mut entries = lock(&self.0);
+        let mut entries = lock(&self.entries);
         entries.last_id += 1;
+        entries.has_had_names |= confirmation.is_some();
         let mut watcher = Watcher {
             id: entries.last_id,
             fingerprint,
@@ -263,6 +314,8 @@ impl WatcherTable {
             process: trace::with(|it| it.process).flatten(),
             remote: connection.remote,
             interest,
+            confirmation,
+            known: Progress::default(),
             created: now,
             present_since: now,
             earlier_polls: OpenTime::none(now),
@@ -274,12 +327,13 @@ impl WatcherTable {
             is_blocked,
             half_closed: Arc::clone(&connection.half_closed),
         };
-        let mut position = after;
+        let (mut position, mut is_repeated) = (after, false);
         if is_long_poll {
             if let Some(Entry { watcher: previous, ended }) =
                 entries.take_previous(fingerprint, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
+                is_repeated = previous.confirmation == watcher.confirmation;
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
@@ -294,6 +348,10 @@ impl WatcherTable {
         watcher.progress.advance(position.unwrap_or(start));
         let watcher = Arc::new(watcher);
         entries.by_id.insert(watcher.id, Entry { watcher: Arc::clone(&watcher), ended: None });
+        drop(entries);
+        if let Some(confirmation) = watcher.confirmation.as_ref().filter(|_| !is_repeated) {
+            confirmation.log(&client.key, &self.rejection_lines);
+        }
         client.counters.watches.fetch_add(1, Relaxed);
         WatcherGuard(Some(Box::new(Registration {
             table: Arc::clone(self),
@@ -308,40 +366,47 @@ impl WatcherTable {
         let mut next = 0;
         loop {
             let chunk: Vec<Entry> = {
-                let entries = lock(&self.0);
+                let entries = lock(&self.entries);
                 entries.by_id.range(next..).take(CHUNK_ENTRIES).map(|(_, it)| it.clone()).collect()
             };
             let Some(last) = chunk.last() else { return };
             next = last.watcher.id + 1;
             for Entry { watcher, ended } in chunk {
                 let abandoned = watcher.abandoned().filter(|_| ended.is_none());
-                if abandoned.is_none() || !lock(&self.0).has_successor(&watcher, Instant::now()) {
+                if abandoned.is_none()
+                    || !lock(&self.entries).has_successor(&watcher, Instant::now())
+                {
                     visit(Entry { watcher, ended: ended.or(abandoned) });
                 }
             }
         }
     }
 
+    /// Whether any watcher has had a name.
+    pub fn has_had_names(&self) -> bool {
+        lock(&self.entries).has_had_names
+    }
+
     /// Whether a watcher that should still be listed has been forgotten for lack of memory.
     pub fn is_incomplete(&self, now: Instant) -> bool {
-        lock(&self.0).forgotten.is_some_and(|ended| now - ended < RETENTION)
+        lock(&self.entries).forgotten.is_some_and(|ended| now - ended < RETENTION)
     }
 
     /// Records that an earlier process may have known of watchers without an open request.
     pub fn record_restart(&self) {
-        lock(&self.0).restarted = Some(Instant::now());
+        lock(&self.entries).restarted = Some(Instant::now());
     }
 
     /// Returns the time for which an earlier process would still have listed such watchers.
     pub fn restart_remainder(&self, now: Instant) -> Duration {
-        let restarted = lock(&self.0).restarted;
+        let restarted = lock(&self.entries).restarted;
         restarted.map_or(Duration::ZERO, |restarted| RETENTION.saturating_sub(now - restarted))
     }
 
     /// Removes some of the entries that have been absent for [`RETENTION`]. Returns whether there
     /// may be more.
     pub fn expire(&self, now: Instant) -> bool {
-        let mut entries = lock(&self.0);
+        let mut entries = lock(&self.entries);
         for _ in 0..CHUNK_ENTRIES {
             match entries.absent.first() {
                 Some(&(ended, id)) if now - ended >= RETENTION => entries.remove(id),
@@ -376,6 +441,12 @@ impl WatcherGuard {
     /// Records that the client needs nothing up to `revision`.
     pub fn advance(&self, revision: Revision) {
         self.watcher().inspect(|watcher| watcher.progress.advance(revision));
+        self.set_known(revision);
+    }
+
+    /// Records that the state which the request names includes the changes up to `revision`.
+    pub fn set_known(&self, revision: Revision) {
+        self.watcher().inspect(|watcher| watcher.known.advance(revision));
     }
 
     /// Records whether the watcher has read the history and waits for new changes.
@@ -407,7 +478,7 @@ impl Drop for Registration {
         counters.watches.fetch_sub(1, Relaxed);
         let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
         watcher.is_live.store(false, Relaxed);
-        let mut entries = lock(&table.0);
+        let mut entries = lock(&table.entries);
         let is_remembered = if watcher.interest.is_long_poll {
             entries.polling.remove(&(fingerprint, started, watcher.id));
             *is_complete || !entries.has_successor(watcher, now)

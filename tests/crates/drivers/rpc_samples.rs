@@ -8,11 +8,11 @@ use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
         callboardpb::{
-            AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
-            GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, KeyWrite,
-            ListTrackedRequest, PurgedKeysRequest, RaiseClusterVersionRequest,
-            RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest, TrackRequest,
-            WriteKeysRequest,
+            AddReplicaRequest, ChangesRequest, ConfirmRequest, DifferencesRequest,
+            ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
+            ImportUserRequest, KeyWrite, ListTrackedRequest, PurgedKeysRequest,
+            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
+            StoreCopyRequest, TrackRequest, WatchedRange, WriteKeysRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -108,6 +108,12 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
             writes: vec![KeyWrite { key: key(), ..Default::default() }],
         }),
         Unary::PurgedKeys => of!(Bob PurgedKeysRequest { keys: vec![key()], revision: 0 }),
+        Unary::Confirm => of!(Bob ConfirmRequest {
+            watcher: "web-1".into(),
+            ranges: vec![WatchedRange { key: key(), ..Default::default() }],
+            revision: i64::MAX, // so that the call is not held
+            ..Default::default()
+        }),
         Unary::ListTracked => of!(Root ListTrackedRequest {}),
         Unary::Track => of!(Root TrackRequest { action: 1, ..Default::default() }),
         Unary::GetClusterVersion => of!(Root GetClusterVersionRequest {}),
@@ -195,6 +201,12 @@ pub fn forbidden_request(rpc: Unary, name: &str) -> Option<SampleRequest> {
         Unary::ExpiringDirectories => {
             of!(ExpiringDirectoriesRequest { key: key(), ..Default::default() })
         }
+        Unary::Confirm => of!(ConfirmRequest {
+            watcher: "web-1".into(),
+            ranges: vec![WatchedRange { key: key(), ..Default::default() }],
+            revision: i64::MAX,
+            ..Default::default()
+        }),
         Unary::Put => of!(put("out/k")),
         Unary::DeleteRange => of!(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
         Unary::PurgedKeys => {

@@ -8,10 +8,11 @@ use crate::{
     command::prefix_range_end,
     http::v3::pb::{
         callboardpb::{
-            AddReplicaRequest, ChangesRequest, DifferencesRequest, ExpiringDirectoriesRequest,
-            GetClusterVersionRequest, GetWriteLimitsRequest, ImportUserRequest, ListTrackedRequest,
-            PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest, TrackRequest, WriteKeysRequest, track_request,
+            AddReplicaRequest, ChangesRequest, ConfirmRequest, DifferencesRequest,
+            ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
+            ImportUserRequest, ListTrackedRequest, PurgedKeysRequest, RaiseClusterVersionRequest,
+            RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest, TrackRequest,
+            WriteKeysRequest, track_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -85,6 +86,7 @@ operations! {
     WriteKeysRequest batch;
     PurgedKeysRequest |_| AuditedOperation::rejections_only("purged-keys");
     ListTrackedRequest |_| AuditedOperation::rejections_only("track-list");
+    ConfirmRequest |_| AuditedOperation::rejections_only("confirm");
     TrackRequest track;
     StoreCopyRequest |_| AuditedOperation::of("backup");
     RaiseRevisionRequest |r| AuditedOperation::of("raise-revision").details("to", r.revision.to_string());

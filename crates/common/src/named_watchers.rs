@@ -1,0 +1,92 @@
+//! Watchers that have a name, and report whether they have applied a change. This is their part of
+//! the JSON document of `/watchers`.
+//!
+//! Names and reasons are the clients' own text, so they must be escaped for display.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum length of a name.
+const NAME_BYTES_MAX: usize = 128;
+/// Longer reasons are truncated.
+pub const REASON_BYTES_MAX: usize = 512;
+/// How long a member holds a `Confirm` call.
+pub const CONFIRM_TIME: Duration = Duration::from_secs(10);
+
+/// A watcher's name is empty, too long or not printable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a watcher's name must be 1 to {NAME_BYTES_MAX} bytes of UTF-8 without control characters")]
+pub struct InvalidWatcherName;
+
+/// Returns a valid name without the whitespace around it.
+pub fn parse_watcher_name(name: &str) -> Result<String, InvalidWatcherName> {
+    let name = name.trim();
+    let is_invalid = |c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER;
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_invalid);
+    is_valid.then(|| name.to_owned()).ok_or(InvalidWatcherName)
+}
+
+/// Returns the part of a reason that is kept, which is never empty.
+pub fn shortened_reason(reason: &str) -> String {
+    match reason.trim() {
+        "" => "no reason given".to_owned(),
+        reason => reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned(),
+    }
+}
+
+/// What a named watcher has done with the state of its keys. The worst comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// It has seen the state, and keeps an earlier one.
+    Rejected,
+    /// It has neither confirmed nor rejected the state.
+    Pending,
+    Applied,
+}
+
+impl Verdict {
+    pub const ALL: [Verdict; 3] = [Verdict::Rejected, Verdict::Pending, Verdict::Applied];
+
+    /// Returns the name in JSON documents and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Verdict::Rejected => "rejected",
+            Verdict::Pending => "pending",
+            Verdict::Applied => "applied",
+        }
+    }
+}
+
+/// A watcher with a name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NamedWatcher {
+    pub name: String,
+    /// The user to whom the name belongs. Empty if there is none.
+    pub user: String,
+    /// The member that has heard from it last.
+    pub member: String,
+    pub state: Verdict,
+    /// Why it rejects the state or, if it is pending, has rejected an earlier one.
+    pub reason: Option<String>,
+    /// The time for which no request has been open.
+    pub absent_seconds: Option<f64>,
+}
+
+/// The named watchers of all members. Each name counts once.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NamedWatchers {
+    pub applied: usize,
+    pub pending: usize,
+    pub rejected: usize,
+    /// Up to `limit` of them, by state and name.
+    pub watchers: Vec<NamedWatcher>,
+}
+
+impl NamedWatchers {
+    /// Returns the number of names.
+    pub fn total(&self) -> usize {
+        self.applied + self.pending + self.rejected
+    }
+}

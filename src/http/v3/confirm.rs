@@ -1,0 +1,81 @@
+//! The `Confirm` RPC, with which a client of the v3 API is a named watcher.
+
+use callboard_common::named_watchers::CONFIRM_TIME;
+use smallvec::SmallVec;
+use tokio::time::sleep;
+
+use super::{
+    RpcHandlers,
+    error::{Code, RpcError},
+    pb::callboardpb::{ConfirmRequest, ConfirmResponse},
+};
+use crate::{
+    command::KeyRange,
+    freshness::RequestKind,
+    service::{
+        activity::{
+            confirmation::Confirmation,
+            watchers::{CONFIRM_API, Interest, Selection},
+        },
+        caller::RequestContext,
+        limits::RequestClass,
+    },
+    types::Revision,
+};
+
+/// The maximum memory for the ranges of one call.
+const RANGES_BYTES_MAX: usize = 256 << 10;
+
+impl RpcHandlers {
+    /// Lists a named watcher in `/watchers` for [`CONFIRM_TIME`].
+    pub async fn confirm(
+        &self,
+        caller: &RequestContext,
+        request: ConfirmRequest,
+    ) -> Result<ConfirmResponse, RpcError> {
+        let api = &self.api;
+        let _permit = api.limits.acquire_scoped(RequestClass::Held)?;
+        let (confirmation, ranges, revision) = parse(request)?;
+        for keys in &ranges {
+            api.require_watch(caller, keys, api.confirmation_for(caller)).await?;
+        }
+        // A revision from before a restore must not confirm the change that reuses its number.
+        if revision > api.published.state.load().revision {
+            api.read_index().await?;
+            if revision > api.published.state.load().revision {
+                return Err(RpcError::FutureRevision);
+            }
+        }
+        let interest =
+            Interest { api: CONFIRM_API, is_long_poll: true, ranges, selection: Selection::ALL };
+        let watchers = &api.monitoring.activity.watchers;
+        let mut listing = watchers.register_named(interest, None, revision, confirmation);
+        listing.advance(revision);
+        tokio::select! {
+            () = sleep(CONFIRM_TIME) => listing.complete(),
+            error = api.watches_interrupted() => return Err(error.into()),
+            () = api.gives_up(RequestKind::FailFast) => return Err(RpcError::NoLeader),
+        }
+        Ok(ConfirmResponse { header: self.header(api.published.state.load().revision) })
+    }
+}
+
+type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
+
+fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
+    let ConfirmRequest { watcher, ranges, revision, rejected } = request;
+    let invalid = |text: String| RpcError::with_text(Code::InvalidArgument, text);
+    let sizes = ranges.iter().map(|it| size_of::<KeyRange>() + it.key.len() + it.range_end.len());
+    if ranges.is_empty() || sizes.sum::<usize>() > RANGES_BYTES_MAX {
+        return Err(invalid("a watcher must have keys, and at most 256 KiB of them".to_owned()));
+    }
+    let rejected = Some(&*rejected).filter(|reason| !reason.is_empty());
+    let confirmation = Confirmation::parse(Some(&watcher), rejected, true)
+        .map_err(|error| invalid(error.to_string()))?;
+    // Copies, because slices would keep the whole request in memory.
+    let ranges = ranges.iter().map(|it| KeyRange {
+        key: it.key.to_vec().into(),
+        range_end: it.range_end.to_vec().into(),
+    });
+    Ok((confirmation, ranges.collect(), Revision(u64::try_from(revision).unwrap_or(0))))
+}
