@@ -52,6 +52,9 @@ paths:
             `"0"` matches no folder.
           schema: { type: boolean }
         - { name: tag, in: query, description: "With `wait`, the `ETag` of the last response, or 0 at first. It replaces `If-None-Match`.", schema: { type: string } }
+        - { name: etag, in: query, description: "The same as `tag`, under the name that `/services` has too.", schema: { type: string } }
+        - { $ref: "#/components/parameters/watcher" }
+        - { $ref: "#/components/parameters/rejected" }
         - { $ref: "#/components/parameters/timeout" }
         - { name: since, in: query, description: Returns changes after this revision., schema: { type: integer, format: int64, minimum: 0 } }
         - { name: list, in: query, allowEmptyValue: true, description: "Begins an event stream with the existing keys.", schema: { type: boolean } }
@@ -231,6 +234,8 @@ paths:
         - { name: timeout, in: query, description: "How long to wait: seconds or a duration, from 1s to 10m.", schema: { type: string } }
         - { name: etag, in: query, description: "The ETag of an earlier response. It replaces If-None-Match.", schema: { type: string } }
         - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
+        - { $ref: "#/components/parameters/watcher" }
+        - { $ref: "#/components/parameters/rejected" }
         - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
         - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
         - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
@@ -402,13 +407,13 @@ paths:
   /watchers:
     get:
       operationId: listWatchers
-      summary: The watches and long polls on all members, and whether they have been sent their changes. Needs root.
+      summary: The watches and long polls on all members, and whether they have been sent their changes. Needs the permission to write all selected keys.
       parameters:
         - { name: prefix, in: query, description: Selects the watchers of any key with this prefix., schema: { type: string } }
         - { name: key, in: query, description: "Selects the watchers of one key, instead of `prefix`.", schema: { type: string } }
         - { name: revision, in: query, description: Ignores later changes. The default is the current revision., schema: { type: integer, format: int64 } }
-        - { name: changed_after, in: query, description: Selects only watchers whose keys have changed after this revision., schema: { type: integer, format: int64 } }
-        - { name: disconnected_within, in: query, description: "Includes watches that ended with unsent changes within this time, such as `30s`, for up to 3 minutes.", schema: { type: string } }
+        - { name: changed_after, in: query, description: "Selects only watchers whose keys have changed after this revision. In `named`, the others are pending instead of rejected.", schema: { type: integer, format: int64 } }
+        - { name: disconnected_within, in: query, description: "Includes watches that ended with unsent changes within this time, such as `30s`, for up to 3 minutes. In `named`, a watcher that has been absent for longer is pending instead of applied.", schema: { type: string } }
         - *reportLimit
         - *reportAfter
       responses:
@@ -443,6 +448,25 @@ paths:
                   total: { type: integer, description: The number of rows on all pages. }
                   distinct: { type: integer, description: "Like `total`, but the watches of one `callboard` process count once." }
                   behind: { type: integer }
+                  named:
+                    type: object
+                    description: The watchers that have a name. Each name of a user counts once.
+                    properties:
+                      applied: { type: integer }
+                      pending: { type: integer }
+                      rejected: { type: integer }
+                      watchers:
+                        type: array
+                        description: Up to `limit` of them, on every page. Those that reject come first, and then the pending ones.
+                        items:
+                          type: object
+                          properties:
+                            name: { type: string }
+                            user: { type: string }
+                            member: { type: string }
+                            state: { type: string, enum: [applied, pending, rejected] }
+                            reason: { type: string, nullable: true, description: "If the watcher is pending, it has rejected an earlier state." }
+                            absent_seconds: { type: number, nullable: true }
                   next: { type: string, nullable: true }
                   unavailable: *unavailable
         "400": { $ref: "#/components/responses/rejected" }
@@ -556,6 +580,16 @@ components:
       in: query
       description: Without a leader, accepts this member's own copy up to this age, in seconds or with units.
       schema: { type: string, example: 24h }
+    watcher:
+      name: watcher
+      in: query
+      description: With `wait`, the name of a client that has applied the state in its tag or in `since`. Up to 128 bytes.
+      schema: { type: string, example: web-1 }
+    rejected:
+      name: rejected
+      in: query
+      description: With `watcher`, why the client has not applied that state. The first 512 bytes are kept.
+      schema: { type: string }
     timeout:
       name: timeout
       in: query

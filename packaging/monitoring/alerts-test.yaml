@@ -355,6 +355,17 @@ tests:
           - {labels: '{alertname="CallboardBackupFailing",severity="warning"}', value: 1}
           - {labels: '{alertname="CallboardCorruptFile",severity="warning"}', value: 1}
 
+  - name: a watcher keeps rejecting a change, and another change is reverted in time
+    interval: 1m
+    input_series:
+      - {series: 'callboard_named_watchers{job="callboard",instance="n1",state="rejected"}', values: "0 1x9"}
+      - {series: 'callboard_named_watchers{job="callboard-b",instance="n1",state="rejected"}', values: "0x6 1x3"}
+      - {series: 'callboard_named_watchers{job="callboard-b",instance="n1",state="applied"}', values: "3x10"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="CallboardChangeRejected",severity="warning"}', value: 1}]
+
   # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's and n4's
   # after 15 days. Warnings have begun for n4, but not for n3.
   - name: certificates expire or are rejected, and audit lines are lost

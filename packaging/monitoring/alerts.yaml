@@ -252,6 +252,15 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptor limit"
           description: "More than 80% of the available file descriptors are in use. Each connection needs one."
           command: "callboard doctor"
+      - alert: CallboardChangeRejected
+        # Longer than a member remembers a watcher that has moved to another member.
+        expr: max by (job) (callboard_named_watchers{state="rejected"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "watchers of {{ $labels.job }} reject a change and keep older values"
+          description: "A named watcher has rejected the current state of its keys. The command and the members' logs have its name and the reason. Correct the keys, or revert the change."
+          command: "callboard watchers ''"
 
   - name: callboard-storage
     rules:

@@ -16,6 +16,7 @@ mod lease_v3;
 mod load_reports;
 mod mailbox_flood;
 mod maintenance_v3;
+mod named_watchers;
 mod openapi;
 mod poll_loops;
 mod request_limits;

@@ -136,7 +136,11 @@ fn keys_accept_exactly_the_documented_query_parameters() {
                     ("wait&since=0&", "*/*"),
                     ("", "text/event-stream"),
                 ];
-                let modes = if *name == "tag" { &[("wait&", "*/*")][..] } else { &modes };
+                let modes = match *name {
+                    "tag" | "etag" => &[("wait&", "*/*")][..],
+                    "rejected" => &[("wait&since=0&watcher=w&", "*/*")],
+                    _ => &modes,
+                };
                 modes.iter().any(|(mode, accept)| {
                     let request = Request::new(method, &format!("{target}{mode}{name}={value}"));
                     send(&server, &request.header("Accept", accept)).status != 400

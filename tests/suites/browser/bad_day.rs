@@ -36,6 +36,11 @@ fn watchers_and_clients_are_shown_as_text() {
     dashboard.put("/app/mode", "fast");
     page.wait_text("Watched by 1, 1 behind (127.0.0.1:");
     page.screenshot("key-watchers");
+    let markup = AGENT.replace(' ', "+").replace('<', "%3C").replace('>', "%3E");
+    let target = format!("/kv/app/mode?wait&timeout=1&since=3&watcher={markup}&rejected={markup}!");
+    Client::new(dashboard.server.client_addr()).send(&Request::new("GET", &target)).unwrap();
+    page.wait_text(&format!("1 rejected ({AGENT}: {AGENT}!)"));
+    assert!(!page.shows("main img"));
 
     page.click(link("Cluster"));
     page.wait(link("/app/mode"));
@@ -43,6 +48,8 @@ fn watchers_and_clients_are_shown_as_text() {
     assert!(page.text_of("[aria-labelledby=clients-title]").contains(AGENT));
     let watcher = page.text_of("[aria-labelledby=watchers-title] tbody tr");
     assert!(watcher.contains(AGENT) && watcher.contains("behind, between polls"), "{watcher}");
+    let named = page.text_of("[aria-labelledby=named-title] tbody tr");
+    assert!(named.contains("rejected") && named.contains(&format!("{AGENT}!")), "{named}");
     assert!(!page.shows("main img"));
     page.set_size(1280, 2400);
     page.screenshot("cluster-activity");

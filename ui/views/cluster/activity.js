@@ -32,7 +32,13 @@ async function poll(element, signal) {
         reports.push(await (await peek(`/${route}?limit=${ROWS_MAX}`, { signal })).json());
       }
       const [clients, usage, watchers] = reports;
-      update(element, clientsPanel(clients), usagePanels(usage), watchersPanel(watchers));
+      update(
+        element,
+        clientsPanel(clients),
+        usagePanels(usage),
+        watchersPanel(watchers),
+        namedPanel(watchers.named),
+      );
     } catch (error) {
       if (signal.aborted) return;
       if ([401, 403].includes(error.status)) return deny();
@@ -150,4 +156,21 @@ function watchersPanel({ watchers, total, behind, unavailable }) {
     rows,
     unavailable,
   );
+}
+
+/** Returns nothing if no watcher has a name, or if the member is older than 0.8.0. */
+function namedPanel(named) {
+  if (!named?.watchers.length) return null;
+  const rows = named.watchers.map(({ name, user, member, state, reason, absent_seconds }) => [
+    [displayText(name), user && h("div", { class: "note" }, displayText(user))],
+    displayText(member),
+    [
+      state === "rejected" ? h("span", { class: "bad" }, state) : state,
+      absent_seconds >= 1 && `, last seen ${formatDuration(absent_seconds)} ago`,
+    ],
+    displayText(reason ?? ""),
+  ]);
+  const states = ["applied", "pending", "rejected"];
+  const counts = states.map((state) => `${formatNumber(named[state])} ${state}`).join(", ");
+  return panel("named", "Named watchers", counts, ["Name", "Member", "State", "Reason"], rows);
 }

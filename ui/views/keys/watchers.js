@@ -1,7 +1,8 @@
-// The line that says how many clients watch a key, and whether they have been sent its last change.
+// The line that says how many clients watch a key, and what has become of its last change.
 
 import { peek } from "../../api/client.js";
-import { isRoot } from "../../api/permissions.js";
+import { writeAccess } from "../../api/permissions.js";
+import { isReadingLocally } from "../../api/quorum.js";
 import { h, update } from "../../util/dom.js";
 import { formatNumber } from "../../util/format.js";
 import { displayText } from "../../util/keys.js";
@@ -22,7 +23,7 @@ export function watchersLine(key, signal) {
 }
 
 async function poll(element, key, signal) {
-  if (!(await isRoot())) return;
+  if (!isReadingLocally() && !(await writeAccess()).allowsKey(key)) return;
   while (!signal.aborted) {
     await waitUntilVisible(signal);
     try {
@@ -36,7 +37,7 @@ async function poll(element, key, signal) {
   }
 }
 
-function describe({ total, behind, watchers, unavailable }) {
+function describe({ total, behind, watchers, named, unavailable }) {
   const names = watchers.filter((watcher) => watcher.behind).map(({ address }) => address);
   const more = behind > names.length ? ", …" : "";
   const missing = unavailable.map(({ member }) => displayText(member)).join(", ");
@@ -46,6 +47,21 @@ function describe({ total, behind, watchers, unavailable }) {
       : "all current";
   return [
     total === 0 ? (missing ? "No known watchers" : "Not watched") : [`Watched by ${formatNumber(total)}, `, state],
+    named?.watchers.length > 0 && describeNamed(named),
     missing && h("span", { class: "warning" }, ` (no report from ${missing})`),
   ];
+}
+
+function describeNamed(named) {
+  const part = (state) => {
+    const listed = named.watchers.filter((watcher) => watcher.state === state);
+    const names = listed.map(({ name, reason }) =>
+      displayText(state === "rejected" && reason ? `${name}: ${reason}` : name),
+    );
+    const more = named[state] > names.length ? "; …" : "";
+    const who = names.length > 0 ? ` (${names.join("; ")}${more})` : "";
+    const text = `${formatNumber(named[state])} ${state}${who}`;
+    return named[state] > 0 && [", ", h("span", state === "rejected" ? { class: "bad" } : {}, text)];
+  };
+  return ["applied", "pending", "rejected"].map(part);
 }

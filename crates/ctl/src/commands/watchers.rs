@@ -17,6 +17,7 @@ use callboard_client::{
 use callboard_common::{
     activity::{WatcherStatus, WatchersReport},
     go_values::format_duration,
+    named_watchers::{NamedWatcher, NamedWatchers},
 };
 
 use crate::cluster::{
@@ -28,8 +29,9 @@ use crate::cluster::{
 ///
 /// Combines the watches and long polls of all members and APIs. A watcher is behind if a change to
 /// these keys has not been sent to it. "Sent" means written to its connection, not applied by its
-/// program. Exits with status 1 if a member does not respond. With authentication enabled, this
-/// needs root.
+/// program. A second table shows whether each named watcher has applied or rejects the keys. Exits
+/// with status 1 if a member does not respond. With authentication enabled, this needs the
+/// permission to write the whole prefix.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard watchers /app/
@@ -105,6 +107,22 @@ fn table(report: &WatchersReport) -> Table {
     Table { headings: headings.map(str::to_owned).into(), rows }.without_empty_columns()
 }
 
+fn named_table(named: &NamedWatchers) -> Table {
+    let row = |watcher: &NamedWatcher| {
+        let absence = watcher.absent_seconds.filter(|seconds| *seconds >= 1.0);
+        let absence = absence.map(|seconds| format!(", last seen {seconds:.0}s ago"));
+        vec![
+            one_line(&watcher.name),
+            one_line(&watcher.user),
+            one_line(&watcher.member),
+            format!("{}{}", watcher.state.name(), absence.unwrap_or_default()),
+            one_line(watcher.reason.as_deref().unwrap_or_default()),
+        ]
+    };
+    let headings = ["Name", "User", "Member", "State", "Reason"].map(str::to_owned).into();
+    Table { headings, rows: named.watchers.iter().map(row).collect() }.without_empty_columns()
+}
+
 /// The result of `watchers`.
 struct WatcherList<'a>(&'a WatchersReport);
 
@@ -127,6 +145,16 @@ impl Report for WatcherList<'_> {
         if let Some(distinct) = self.0.distinct.filter(|distinct| *distinct < self.0.total) {
             text.line(&format!(
                 "Some belong to the same process, so --at-least counts {distinct}."
+            ));
+        }
+        if let Some(named) = self.0.named.as_ref().filter(|named| named.total() > 0) {
+            text.line("");
+            text.table(&named_table(named), |heading, content| {
+                (heading == "State" && content.starts_with("rejected")).then_some(TextColor::Red)
+            });
+            let NamedWatchers { applied, pending, rejected, .. } = named;
+            text.line(&format!(
+                "Named: {applied} applied, {pending} pending, {rejected} rejected."
             ));
         }
     }
