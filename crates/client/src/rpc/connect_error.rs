@@ -91,13 +91,10 @@ pub fn advice(endpoint: &str, cause: &str) -> &'static str {
     }
 }
 
-/// Whether the cause of a failed attempt is the TLS handshake.
-pub(super) fn is_tls_failure(cause: &str) -> bool {
-    cause.starts_with("TLS handshake failed")
-}
-
-/// Whether the cause of a failed attempt is that the server rejects the client's certificate.
+/// Whether the cause of a failed attempt is that the server has revoked the client's certificate, or
+/// does not allow its name. Expiry, a wrong clock and an unknown CA cause other alerts, except on
+/// servers that send `bad certificate` for everything.
 pub(super) fn is_certificate_rejection(cause: &str) -> bool {
-    let alert = cause.split_once("remote error: tls:").map_or("", |(_, alert)| alert);
-    alert.contains("certificate") || alert.contains("access denied")
+    let alert = cause.split_once("remote error: tls: ").map_or("", |(_, alert)| alert);
+    ["bad certificate", "revoked certificate", "access denied"].iter().any(|it| alert.contains(it))
 }

@@ -5,10 +5,7 @@ use std::{fmt::Display, path::PathBuf, time::Duration};
 use callboard_common::tls::TlsError;
 use tonic::Code;
 
-use super::{
-    connect_error::{is_certificate_rejection, is_tls_failure},
-    server_error::ServerErrorKind,
-};
+use super::{connect_error::is_certificate_rejection, server_error::ServerErrorKind};
 
 /// Why an RPC failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -150,16 +147,12 @@ impl RpcError {
         }
     }
 
-    /// Returns `None` if the error is neither an outage nor a denial. That includes a server with an
-    /// untrusted certificate, which may belong to another cluster.
+    /// Returns `None` if the error is neither an outage nor a denial.
     pub fn kind(&self) -> Option<FailureKind> {
-        if let RpcError::Timeout { attempts, .. } | RpcError::Unreachable { attempts } = self {
-            if attempts.iter().any(|(_, cause)| is_certificate_rejection(cause)) {
-                return Some(FailureKind::Denial);
-            }
-            if attempts.iter().any(|(_, cause)| is_tls_failure(cause)) {
-                return None;
-            }
+        if let RpcError::Timeout { attempts, .. } | RpcError::Unreachable { attempts } = self
+            && attempts.iter().any(|(_, cause)| is_certificate_rejection(cause))
+        {
+            return Some(FailureKind::Denial);
         }
         if self.is_temporary() || self.is(ServerErrorKind::Corrupt) {
             return Some(FailureKind::Outage);

@@ -94,9 +94,17 @@ pub async fn run(
     finish(&start(command, variables, input)?).await
 }
 
-/// Runs a shell command without input. After `limit`, it is stopped with all its descendants.
-pub async fn run_shell(command: &str, limit: Option<Duration>) -> Result<(), ProgramError> {
-    let program = start(&["sh".into(), "-c".into(), command.into()], &[], Input::Nothing)?;
+/// Runs a shell command without input, and with `errors` as its standard error. After `limit`, it is
+/// stopped with all its descendants.
+pub async fn run_shell(
+    command: &str,
+    limit: Option<Duration>,
+    errors: Stdio,
+) -> Result<(), ProgramError> {
+    let program = Program::start(
+        Command::new("sh").args(["-c", command]).stdin(Stdio::null()).stderr(errors),
+    );
+    let program = program.map_err(|error| not_started("sh".as_ref(), &error))?;
     if let Some(limit) = limit
         && timeout(limit, program.wait()).await.is_err()
     {

@@ -224,7 +224,7 @@ pub struct Program {
     pid: Pid,
     /// The program's standard input, if it is a pipe.
     pub stdin: Option<ChildStdin>,
-    /// Whether [`Program::supervise`] has forwarded a signal.
+    /// Whether [`Program::supervise`] has received a signal.
     is_signaled: Cell<bool>,
 }
 
@@ -275,10 +275,16 @@ impl Program {
                 }
             }
         };
-        if signals.clear() || self.is_signaled.get() || status.signal().is_some() {
+        self.is_signaled.set(signals.clear() || self.is_signaled());
+        if self.is_signaled() || status.signal().is_some() {
             stop_all(grace).await;
         }
         status
+    }
+
+    /// Whether this process has received a signal during [`Program::supervise`].
+    pub fn is_signaled(&self) -> bool {
+        self.is_signaled.get()
     }
 }
 

@@ -1,8 +1,10 @@
 //! TLS configuration errors and descriptions of failed handshakes. Every message is a single line.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, sync::Arc};
 
-use rustls::{AlertDescription, CertificateError, Error, PeerMisbehaved, pki_types::ServerName};
+use rustls::{
+    AlertDescription, CertificateError, Error, OtherError, PeerMisbehaved, pki_types::ServerName,
+};
 
 use super::pem::PemError;
 
@@ -18,6 +20,14 @@ pub(super) fn rejected_certificate(text: String) -> Error {
     })
 }
 
+/// Like [`rejected_certificate`], but sends `certificate_unknown`. That tells a client that its access
+/// has not been withdrawn: a clock or a CA file may be wrong.
+pub(super) fn unverifiable_certificate(text: String) -> Error {
+    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(CertificateRejected(
+        text,
+    )))))
+}
+
 /// Describes a failed handshake for the log. If this side rejected a certificate, the message says
 /// which one and why. If the peer sent an alert, the message matches Go's.
 pub fn handshake_failure(error: &io::Error) -> String {
@@ -26,6 +36,7 @@ pub fn handshake_failure(error: &io::Error) -> String {
             presented,
             ..
         })) => presented.concat(),
+        Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
         Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
         Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
             "the client's TLS server name (SNI) is not a host name, and may include a port; \

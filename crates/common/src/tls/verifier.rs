@@ -16,7 +16,7 @@ use super::{
     TlsConfig,
     chain::{Purpose, TrustStore},
     der::parse_certificate,
-    error::{TlsError, rejected_certificate},
+    error::{TlsError, rejected_certificate, unverifiable_certificate},
     identity::{AllowedNames, NameNotAllowed, identity_of},
     revocation::{CertificateId, RevocationList},
 };
@@ -181,7 +181,10 @@ fn handshake_error(certificate: &CertificateDer<'_>, reason: &Rejection) -> Erro
         }
         Err(_) => format!("malformed certificate: {reason}"),
     };
-    rejected_certificate(text)
+    match reason {
+        Rejection::Chain(_, Purpose::Client) => unverifiable_certificate(text),
+        _ => rejected_certificate(text),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod cache;
 pub(crate) mod changes;
 pub(crate) mod comparison;
+mod confirmer;
 mod cursor;
 pub(crate) mod deletion;
 pub(crate) mod directories;

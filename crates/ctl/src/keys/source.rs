@@ -29,8 +29,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(clap::Args, Debug)]
 pub struct CacheArgs {
-    /// Keep the keys in this private file, and start from it if no member can serve them and it is
-    /// within --max-stale. Give each command a separate file
+    /// Keep the last accepted keys in this private file, and start from it if no member can serve them
+    /// and it is within --max-stale. Give each command a separate file
     #[arg(long, value_name = "FILE", requires = "max_stale")]
     pub cache: Option<PathBuf>,
 }
@@ -112,8 +112,10 @@ pub struct KeySource<'a> {
     context: &'a Context,
     cache: Option<CacheFile>,
     phase: Phase,
-    /// The result of the last read.
-    ranges: Vec<CachedRange>,
+    /// The result of the last read from the cluster, until the command accepts it.
+    latest: Option<CachedKeys>,
+    /// The last keys that the command has accepted, which are those in the cache.
+    accepted: Vec<CachedRange>,
     /// The last problem with the cache, which is not reported again.
     last_warning: Option<&'static str>,
 }
@@ -122,7 +124,14 @@ impl<'a> KeySource<'a> {
     pub fn new(context: &'a Context, args: &CacheArgs) -> Result<KeySource<'a>, CommandError> {
         let cache = args.cache.as_ref().map(|path| CacheFile::new(path, &context.global));
         let (cache, phase) = (cache.transpose()?, Phase::Starting);
-        Ok(KeySource { context, cache, phase, ranges: Vec::new(), last_warning: None })
+        Ok(KeySource {
+            context,
+            cache,
+            phase,
+            latest: None,
+            accepted: Vec::new(),
+            last_warning: None,
+        })
     }
 
     /// Whether the last keys came from the cache. Their revision is then no start for a watch.
@@ -144,7 +153,7 @@ impl<'a> KeySource<'a> {
                 if mem::replace(&mut self.phase, Phase::Connected) == Phase::Cached {
                     self.context.note("a member serves the keys again; no longer using the cache");
                 }
-                self.save(reader.record);
+                self.latest = self.cache.is_some().then_some(reader.record);
                 return Ok(result);
             }
             Err(error) => error,
@@ -167,8 +176,24 @@ impl<'a> KeySource<'a> {
                 format_duration(age)
             ));
         }
-        self.ranges = reader.record.ranges;
+        self.accepted = reader.record.ranges;
         Ok(result)
+    }
+
+    /// Writes the keys that were last read to the cache, if they are those of `revision`.
+    pub fn accept(&mut self, revision: i64) {
+        if let Some(record) = self.latest.take_if(|record| record.revision == revision) {
+            self.save(record);
+        }
+    }
+
+    /// Runs `work` on the cache, if there is one that may be used.
+    pub async fn read_cache<T>(
+        &self,
+        work: impl AsyncFn(&mut RangeReader<'a>) -> Result<T, CommandError>,
+    ) -> Option<T> {
+        let (record, _) = self.cache.as_ref()?.load().ok()?;
+        work(&mut RangeReader { context: self.context, record, is_cached: true }).await.ok()
     }
 
     /// Waits until the keys should be read again: after a change or, if they came from the cache,
@@ -214,10 +239,10 @@ impl<'a> KeySource<'a> {
         }
     }
 
-    /// Reads the last ranges from the cluster into the cache.
+    /// Reads the accepted ranges from the cluster, and renews the cache if they have not changed.
     async fn refresh(&mut self) -> Result<(), CommandError> {
         let mut reader = self.cluster_reader();
-        for CachedRange { key, range_end, is_denied, .. } in self.ranges.clone() {
+        for CachedRange { key, range_end, is_denied, .. } in self.accepted.clone() {
             let request = RangeRequest { key, range_end, ..RangeRequest::default() };
             let result = if is_denied {
                 reader.read_if_permitted(&request).await.map(drop)
@@ -227,7 +252,9 @@ impl<'a> KeySource<'a> {
             result.inspect_err(|error| self.check_denial(error))?;
         }
         self.check_not_older(&reader.record)?;
-        self.save(reader.record);
+        if reader.record.ranges == self.accepted {
+            self.save(reader.record);
+        }
         Ok(())
     }
 
@@ -255,7 +282,7 @@ impl<'a> KeySource<'a> {
             Ok(()) => self.last_warning = None,
             Err(cause) => self.warn("cannot write", &cause),
         }
-        self.ranges = record.ranges;
+        self.accepted = record.ranges;
     }
 
     fn check_denial(&mut self, error: &CommandError) {
@@ -265,7 +292,7 @@ impl<'a> KeySource<'a> {
     }
 
     fn discard(&mut self) {
-        self.phase = Phase::Connected;
+        (self.phase, self.latest) = (Phase::Connected, None);
         match self.cache.as_ref().map(CacheFile::discard) {
             Some(Ok(true)) => self.warn("removed", &"access was denied"),
             Some(Err(cause)) => self.warn("cannot remove", &cause),

@@ -1,6 +1,6 @@
-//! Waits for a change in any of several key ranges.
+//! Waits for a change in any of several key ranges, and meanwhile reports on the last one.
 
-use std::{pin::pin, time::Duration};
+use std::{future::pending, pin::pin, time::Duration};
 
 use callboard_client::{
     context::Context,
@@ -10,25 +10,60 @@ use callboard_client::{
 use futures_util::future::select_all;
 use tokio::time::timeout;
 
-use crate::keys::watcher::{WatchUpdate, Watcher};
+use crate::keys::{
+    confirmer::Confirmer,
+    watcher::{WatchUpdate, Watcher},
+};
 
 /// The debounce interval: changes this close together count as one.
 const QUIET_TIME: Duration = Duration::from_millis(100);
 /// The maximum debounce delay when changes keep arriving.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a command that is about to exit keeps reporting its verdict.
+const FLUSH_TIME: Duration = Duration::from_millis(500);
 
 /// Ranges of keys that are watched. The watches stay open while a command acts on a change, so that
 /// `--wait-for-watchers` does not overlook the command.
-#[derive(Default)]
 pub struct WatchedRanges<'a> {
     watchers: Vec<Watcher<'a>>,
     /// The watched ranges, or `None` if the watches have to be created again.
     requests: Option<Vec<RangeRequest>>,
     /// A change or an error that the caller has not been told of.
     unreported: Option<Result<(), CommandError>>,
+    /// `None` unless the command has a name.
+    confirmer: Option<Confirmer<'a>>,
+    /// Whether the watches have received nothing that the reported verdict may lack.
+    is_verdict_current: bool,
 }
 
 impl<'a> WatchedRanges<'a> {
+    /// Creates an empty set of ranges. `name` is the value of `--watcher`.
+    pub fn new(context: &'a Context, name: Option<&str>) -> WatchedRanges<'a> {
+        WatchedRanges {
+            watchers: Vec::new(),
+            requests: None,
+            unreported: None,
+            confirmer: name.map(|name| Confirmer::new(context, name)),
+            is_verdict_current: false,
+        }
+    }
+
+    /// Reports, until the next change, that the command has applied the state of `requests` at
+    /// `revision`, or why it rejects that state. Does nothing without a name.
+    pub fn report(&mut self, requests: &[RangeRequest], revision: i64, rejection: Option<&str>) {
+        self.is_verdict_current = self.unreported.is_none();
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.report(requests, revision, rejection);
+        }
+    }
+
+    /// Gives the last report time to reach a member, which remembers it after the command has exited.
+    pub async fn flush(&mut self) {
+        if let Some(confirmer) = &mut self.confirmer {
+            _ = timeout(FLUSH_TIME, confirmer.repeat(0)).await;
+        }
+    }
+
     /// Watches the ranges of `requests` for changes after `revision`, or from now on if it is 0.
     /// Intact watches of the same ranges are kept.
     pub async fn watch(
@@ -67,12 +102,13 @@ impl<'a> WatchedRanges<'a> {
     }
 
     /// Waits until the keys may have changed, and then for changes to settle. Waits forever if there
-    /// are no ranges.
+    /// are no ranges. Cancel safe.
     pub async fn changed(&mut self) -> Result<(), CommandError> {
         match self.unreported.take() {
             Some(result) => result?,
             None => self.next().await?,
         }
+        self.unreported = Some(Ok(()));
         _ = timeout(WAIT_MAX, async {
             while let Ok(result) = timeout(QUIET_TIME, self.next()).await {
                 if result.is_err() {
@@ -81,15 +117,28 @@ impl<'a> WatchedRanges<'a> {
             }
         })
         .await;
+        self.unreported = None;
         Ok(())
     }
 
     async fn next(&mut self) -> Result<(), CommandError> {
-        if self.watchers.is_empty() {
-            return std::future::pending().await;
-        }
-        let next = self.watchers.iter_mut().map(|watcher| Box::pin(watcher.next_update()));
-        let update = select_all(next).await.0;
+        let update = loop {
+            let received = self.watchers.iter().map(Watcher::next_revision).min();
+            let unchanged_until = received.filter(|_| self.is_verdict_current).unwrap_or(0) - 1;
+            let WatchedRanges { watchers, confirmer, .. } = self;
+            let update = async {
+                if watchers.is_empty() {
+                    return pending().await;
+                }
+                select_all(watchers.iter_mut().map(|it| Box::pin(it.next_update()))).await.0
+            };
+            let Some(confirmer) = confirmer else { break update.await };
+            tokio::select! {
+                update = update => break update,
+                () = confirmer.repeat(unchanged_until) => {}
+            }
+        };
+        self.confirmer.iter_mut().for_each(Confirmer::pause);
         let result = match update {
             Ok(WatchUpdate::Response(response)) if !response.canceled => return Ok(()),
             Ok(WatchUpdate::Response(response)) if response.compact_revision == 0 => {

@@ -89,7 +89,8 @@ fn peers_without_a_valid_certificate_are_rejected() {
         fixture.cluster[rejected].spawn();
         let is_rejected = poll(SETTLE, || (rejections(&mut fixture) > before).then_some(()));
         assert!(is_rejected.is_some(), "{name}: the member is not refused");
-        let alert = "remote error: tls: bad certificate";
+        let alert =
+            if name == "other-name" { "tls: bad certificate" } else { "tls: unknown certificate" };
         let logged = poll(SETTLE, || fixture.cluster[rejected].log().contains(alert).then_some(()));
         assert!(logged.is_some(), "{name}: the member does not log the reason");
         let value = round.to_string();

@@ -3,6 +3,7 @@
 mod filters;
 mod functions;
 mod reload;
+mod shell;
 mod template;
 
 use std::{
@@ -19,15 +20,15 @@ use callboard_client::{
     settings::parse_duration,
     system::{
         atomic_file::{self, AtomicFile, is_stream},
-        subprocess::{self, ProgramError},
+        subprocess::ProgramError,
         supervisor,
     },
 };
-use callboard_common::services::DEFAULT_PREFIX;
+use callboard_common::{named_watchers::parse_watcher_name, services::DEFAULT_PREFIX};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use self::{reload::Reload, template::Template};
+use self::{reload::Reload, shell::Shell, template::Template};
 use super::services::parse_prefix;
 use crate::keys::{
     source::{CacheArgs, KeySource},
@@ -80,6 +81,10 @@ pub struct RenderArgs {
     /// Render the file once and exit
     #[arg(long)]
     once: bool,
+    /// Confirm each change under this name once --check and --reload have succeeded, or reject it
+    /// with their error, for --applied-by
+    #[arg(long, value_name = "NAME", conflicts_with = "once", value_parser = parse_watcher_name)]
+    watcher: Option<String>,
     #[command(flatten)]
     pub stale: StaleArgs,
     #[command(flatten)]
@@ -116,6 +121,9 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     {
         return Err(CommandError::arguments("--cache must differ from the file to write"));
     }
+    if args.watcher.is_some() && args.is_stream() {
+        return Err(CommandError::arguments("--watcher needs a file that is kept up to date"));
+    }
     let mut source = KeySource::new(context, &args.cache)?;
     let task = Box::pin(async {
         if args.is_stream() {
@@ -140,7 +148,9 @@ async fn print(
     device: &Path,
     template: &Template,
 ) -> Result<(), CommandError> {
-    let text = source.read(async |reader| template.render(context, reader).await).await?.text?;
+    let rendered = source.read(async |reader| template.render(context, reader).await).await?;
+    let text = rendered.text?;
+    source.accept(rendered.revision);
     if device == Path::new("-") {
         return context.output.write(text.as_bytes());
     }
@@ -154,9 +164,10 @@ async fn keep_current(
     args: &RenderArgs,
     template: &Template,
 ) -> Result<(), CommandError> {
-    let mut reload = Reload::new(args.reload.as_deref(), args.exec_timeout(), &args.file);
+    let shell = Shell::new(args.exec_timeout(), args.watcher.is_some());
+    let mut reload = Reload::new(args.reload.as_deref(), &shell, &args.file);
     let (mut is_first, mut revision) = (true, 0);
-    let mut ranges = WatchedRanges::default();
+    let mut ranges = WatchedRanges::new(context, args.watcher.as_deref());
     loop {
         let rendering = source.read(async |reader| template.render(context, reader).await);
         let rendered = match ranges.during(rendering).await {
@@ -172,28 +183,45 @@ async fn keep_current(
             continue;
         }
         revision = rendered.revision;
+        // The revision of a cache may be from before a restore.
+        let requests = if source.is_cached() { Vec::new() } else { rendered.requests };
         if !args.once && !source.is_cached() {
-            ranges.watch(context, rendered.requests, rendered.revision).await?;
+            ranges.watch(context, requests.clone(), revision).await?;
         }
         let mut may_retry = false;
         let result = match rendered.text {
             Ok(text) => {
-                ranges.during(write(context, args, &text, &mut reload, &mut may_retry)).await
+                ranges
+                    .during(write(context, args, &shell, &text, &mut reload, &mut may_retry))
+                    .await
             }
             Err(error) => Err(error),
         };
-        match result {
-            Err(error) if is_first => return Err(error),
+        let rejection = result.as_ref().err().map(|error| shell.with_errors(&error.message));
+        if let Err(error) = result {
+            ranges.report(&requests, revision, rejection.as_deref());
+            if is_first {
+                ranges.flush().await;
+                return Err(error);
+            }
             // Keep the old file. The next change may fix the error.
-            Err(error) => context.note_error(&error),
-            Ok(()) => is_first = false,
+            context.note_error(&error);
+        }
+        is_first = false;
+        let reloaded = ranges.during(reload.run_if_pending()).await;
+        let failure = reloaded.as_ref().err().map(|error| shell.with_errors(&error.message));
+        if rejection.is_none() {
+            if failure.is_none() {
+                source.accept(revision);
+            }
+            ranges.report(&requests, revision, failure.as_deref());
         }
         if args.once {
-            return reload.run_if_pending().await.map_err(|error| {
+            return reloaded.map_err(|error| {
                 error.with_hint("the next run retries the reload, even if the file is unchanged")
             });
         }
-        let retry_delay = ranges.during(reload.run_if_pending()).await.err().map(|error| {
+        let retry_delay = reloaded.err().map(|error| {
             let delay = reload.retry_delay();
             context.note_error(&error.with_hint(format!("retrying in {delay:?}")));
             delay
@@ -221,6 +249,7 @@ async fn keep_current(
 async fn write(
     context: &Context,
     args: &RenderArgs,
+    shell: &Shell,
     text: &str,
     reload: &mut Reload<'_>,
     may_retry: &mut bool,
@@ -235,7 +264,7 @@ async fn write(
         let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
         file.write_all(text.as_bytes()).map_err(failed)?;
         let command = with_path(check, file.path());
-        subprocess::run_shell(&command, args.exec_timeout()).await.map_err(|error| {
+        shell.run(&command).await.map_err(|error| {
             *may_retry = matches!(error, ProgramError::TimedOut(_));
             let error =
                 CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use callboard_client::{error::CommandError, system::subprocess};
+use callboard_client::error::CommandError;
+
+use super::shell::Shell;
 
 /// The delay after the first failure. It doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -17,7 +19,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Tracks whether a reload is pending.
 pub struct Reload<'a> {
     command: Option<&'a str>,
-    timeout: Option<Duration>,
+    shell: &'a Shell,
     file: &'a Path,
     /// A hidden file that exists while a reload is pending. Without it, the next run would find the
     /// rendered file up to date and never reload. It is omitted in a read-only directory.
@@ -28,12 +30,12 @@ pub struct Reload<'a> {
 
 impl<'a> Reload<'a> {
     /// Prepares the reloads for `file`. One is pending if an earlier run did not complete it.
-    pub fn new(command: Option<&'a str>, timeout: Option<Duration>, file: &'a Path) -> Reload<'a> {
+    pub fn new(command: Option<&'a str>, shell: &'a Shell, file: &'a Path) -> Reload<'a> {
         let mut name = OsString::from(".");
         name.push(file.file_name().unwrap_or_default());
         name.push(".reload-pending");
         let marker = file.with_file_name(name);
-        Reload { command, timeout, file, is_pending: marker.exists(), marker, failures: 0 }
+        Reload { command, shell, file, is_pending: marker.exists(), marker, failures: 0 }
     }
 
     /// Calls `write`, and makes a reload pending if it succeeds.
@@ -50,7 +52,7 @@ impl<'a> Reload<'a> {
 
     pub async fn run_if_pending(&mut self) -> Result<(), CommandError> {
         let (Some(command), true) = (self.command, self.is_pending) else { return Ok(()) };
-        if let Err(error) = subprocess::run_shell(command, self.timeout).await {
+        if let Err(error) = self.shell.run(command).await {
             self.failures += 1;
             let name = self.file.display();
             let message = format!("{name} was written, but --reload failed: {error}");

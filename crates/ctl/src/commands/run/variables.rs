@@ -1,6 +1,8 @@
 //! Converts the keys in a folder to environment variables.
 
-use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _};
+use std::{
+    collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _, process::Command,
+};
 
 use bytes::Bytes;
 use callboard_client::{
@@ -60,6 +62,13 @@ impl Variables {
             )));
         }
         Ok(variables)
+    }
+
+    /// Prepares to run a program and its arguments with these variables.
+    pub fn command(&self, words: &[OsString]) -> Command {
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).envs(&self.values);
+        command
     }
 }
 

@@ -39,7 +39,7 @@ pub struct CacheOrigin {
     /// The sorted endpoints, or the domain and the name for DNS discovery.
     #[prost(string, repeated, tag = "1")]
     pub endpoints: Vec<String>,
-    /// The SHA-256 digest of `--cacert`.
+    /// The SHA-256 digest of `--cacert`. Only 0.7.0 compares it.
     #[prost(bytes = "vec", tag = "2")]
     pub ca_digest: Vec<u8>,
     #[prost(string, tag = "3")]

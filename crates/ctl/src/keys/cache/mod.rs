@@ -13,7 +13,7 @@ use std::{
 use callboard_client::{error::CommandError, settings::GlobalArgs};
 use callboard_common::platform::{self, Boot};
 use callboard_common::{go_values::format_duration, tls::summary::CertificateSummary};
-use rustix::process::geteuid;
+use rustix::process::{getegid, geteuid, getgroups};
 use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
@@ -31,7 +31,7 @@ pub enum CacheError {
     NotPrivate,
     #[error("it is corrupt, or from a later release")]
     Corrupt,
-    #[error("it was written for other endpoints, another CA or another user")]
+    #[error("it was written for other endpoints or another user")]
     OtherOrigin,
     #[error("its age is unknown, because this host's clock has gone back")]
     UnknownAge,
@@ -66,14 +66,15 @@ impl CacheFile {
         self.check_contents()?;
         // A file that cannot be written could have outlived a denial.
         let mut file = File::options().read(true).write(true).open(&self.path)?;
-        let metadata = file.metadata()?;
-        if metadata.uid() != geteuid().as_raw() || metadata.mode() & 0o022 != 0 {
+        if !is_private(&file.metadata()?) {
             return Err(CacheError::NotPrivate);
         }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let keys = CachedKeys::from_file(&bytes).ok_or(CacheError::Corrupt)?;
-        if keys.origin != self.origin {
+        // A CA file changes whenever a CA is renewed or added.
+        let ca_digest = self.origin.ca_digest.clone();
+        if (CacheOrigin { ca_digest, ..keys.origin.clone() }) != self.origin {
             return Err(CacheError::OtherOrigin);
         }
         let age = keys.age(&now()).ok_or(CacheError::UnknownAge)?;
@@ -142,6 +143,14 @@ impl CacheFile {
     fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
+}
+
+/// Whether only this user can write to a file, or also one of its groups. Kubernetes gives a pod's
+/// `fsGroup` that permission each time that it mounts the volume.
+fn is_private(metadata: &fs::Metadata) -> bool {
+    let mut groups = getgroups().unwrap_or_default().into_iter().chain([getegid()]);
+    let others = if groups.any(|group| group.as_raw() == metadata.gid()) { 0o002 } else { 0o022 };
+    metadata.uid() == geteuid().as_raw() && metadata.mode() & others == 0
 }
 
 fn origin(global: &GlobalArgs) -> Result<CacheOrigin, CommandError> {
