@@ -11,6 +11,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{
     ApiContext,
     activity::trace,
@@ -26,21 +28,23 @@ use crate::{
             State,
             auth::{EffectivePermissions, KeySpan},
         },
-        v3::{self, V3Error},
+        v3::{self, MissingPermission},
     },
     types::LeaseId,
 };
 
 mod denial;
+mod explanation;
 mod priority;
 
 pub use denial::Confirm;
+pub use explanation::Denial;
 
 /// The key that `etcdctl endpoint health` and similar checks read.
 const HEALTH_KEY: &str = "health";
 
 /// The reason why access was denied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     /// The request has no token, certificate or password.
     #[error("user name is empty")]
@@ -53,16 +57,18 @@ pub enum AccessError {
     OldRevision,
     /// The user's roles do not permit the operation.
     #[error("permission denied")]
+    Denied(Box<Denial>),
+    /// Like `Denied`, without an explanation.
+    #[error("permission denied")]
     PermissionDenied,
     /// A denial could not be confirmed.
     #[error(transparent)]
     Failed(#[from] RequestError),
 }
 
-impl From<V3Error> for AccessError {
-    /// Permission checks in storage only fail with `PermissionDenied`.
-    fn from(_: V3Error) -> AccessError {
-        AccessError::PermissionDenied
+impl AccessError {
+    fn lacks(user: &VerifiedUser, permission: MissingPermission) -> AccessError {
+        AccessError::Denied(Box::new(Denial::Lacks { user: Arc::clone(&user.name), permission }))
     }
 }
 
@@ -79,6 +85,13 @@ impl AuthorizedUser {
     /// Rejects an outdated token, because key access requires a current one.
     fn for_keys(self) -> Result<AuthorizedUser, AccessError> {
         if self.is_outdated { Err(AccessError::OldRevision) } else { Ok(self) }
+    }
+
+    fn check(
+        &self,
+        permits: impl FnOnce(&State, &EffectivePermissions) -> Result<(), MissingPermission>,
+    ) -> Result<(), AccessError> {
+        permits(&self.state, &self.permissions).map_err(|it| AccessError::lacks(&self.user, it))
     }
 }
 
@@ -101,13 +114,13 @@ impl StreamAuthorization {
     pub fn recheck(&self) -> Result<(), AccessError> {
         match &self.access {
             Access::Read(keys) => self.api.reauthorize_watch(self.user.as_ref(), keys),
-            Access::Root => {
-                let permissions = self.api.current_permissions(self.user.as_ref())?;
-                let is_allowed = permissions.is_none_or(|permissions| permissions.is_root());
-                if is_allowed { Ok(()) } else { Err(AccessError::PermissionDenied) }
-            }
+            Access::Root => self.api.recheck(self.user.as_ref(), permits_root),
         }
     }
+}
+
+fn permits_root(_: &State, permissions: &EffectivePermissions) -> Result<(), MissingPermission> {
+    if permissions.is_root() { Ok(()) } else { Err(MissingPermission::Root) }
 }
 
 fn has_only_certificate(caller: &RequestContext) -> bool {
@@ -151,7 +164,8 @@ impl ApiContext {
             (None, None) => {
                 let user =
                     VerifiedUser::by_certificate(certificate).ok_or(AccessError::UserEmpty)?;
-                (user.permissions(auth).ok_or(AccessError::PermissionDenied)?, user)
+                let unknown = || AccessError::Denied(Denial::UnknownUser(user.name.clone()).into());
+                (user.permissions(auth).ok_or_else(unknown)?, user)
             }
         };
         let (user, permissions) = (user.with_certificate(certificate), Arc::clone(permissions));
@@ -215,7 +229,7 @@ impl ApiContext {
         };
         let has_keys = matches!(op, V3Op::Put(_) | V3Op::DeleteRange(_) | V3Op::Txn(_));
         let found = if has_keys { found.for_keys()? } else { found };
-        v3::permits(&found.state, &found.permissions, op)?;
+        found.check(|state, held| v3::permits(state, held, op))?;
         Ok(Some(found.user.into_auth_info(found.state.auth())))
     }
 
@@ -227,7 +241,7 @@ impl ApiContext {
     ) -> Result<(), AccessError> {
         match self.authenticate(caller) {
             Ok(None) => Ok(()),
-            Ok(Some(found)) => Ok(v3::permits_read(&found.for_keys()?.permissions, keys)?),
+            Ok(Some(found)) => found.for_keys()?.check(|_, held| v3::permits_read(held, keys)),
             // Health checks accept only this error. For other keys, a certificate without a name
             // gets `UserEmpty`, after which clients that have a password log in.
             Err(_) if has_only_certificate(caller) && keys.key == HEALTH_KEY => {
@@ -244,8 +258,14 @@ impl ApiContext {
         keys: &KeySpan,
     ) -> Result<Vec<KeySpan>, AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(vec![keys.clone()]) };
-        let readable = found.for_keys()?.permissions.readable_part(keys);
-        if readable.is_empty() { Err(AccessError::PermissionDenied) } else { Ok(readable) }
+        let found = found.for_keys()?;
+        let readable = found.permissions.readable_part(keys);
+        if readable.is_empty() {
+            let range_end = keys.to.clone().unwrap_or(Bytes::from_static(&[0]));
+            let keys = KeyRange { key: keys.from.clone(), range_end };
+            return Err(AccessError::lacks(&found.user, MissingPermission::Read(keys)));
+        }
+        Ok(readable)
     }
 
     /// Authorizes every operation in both branches of a transaction. As in etcd, anyone may send an
@@ -255,8 +275,7 @@ impl ApiContext {
             return Ok(());
         }
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        let found = found.for_keys()?;
-        Ok(v3::permits_txn(&found.state, &found.permissions, txn)?)
+        found.for_keys()?.check(|state, held| v3::permits_txn(state, held, txn))
     }
 
     /// Requires a user, or a client certificate with any name, as probes have.
@@ -302,10 +321,7 @@ impl ApiContext {
 
     /// Authorizes users with the `root` role.
     pub fn authorize_root(&self, caller: &RequestContext) -> Result<(), AccessError> {
-        match self.authenticate(caller)? {
-            Some(found) if !found.permissions.is_root() => Err(AccessError::PermissionDenied),
-            _ => Ok(()),
-        }
+        self.authenticate(caller)?.map_or(Ok(()), |found| found.check(permits_root))
     }
 
     /// Authorizes listing the watchers of some keys, which requires write access to all of them.
@@ -323,9 +339,9 @@ impl ApiContext {
     /// Authorizes listing all leases, which requires read access to the keys of every lease.
     pub fn authorize_lease_list(&self, caller: &RequestContext) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        let AuthorizedUser { state, permissions, .. } = found;
-        let mut leases = state.leases();
-        Ok(leases.try_for_each(|lease| v3::permits_lease_keys(&state, &permissions, lease.id))?)
+        found.check(|state, held| {
+            state.leases().try_for_each(|lease| v3::permits_lease_keys(state, held, lease.id))
+        })
     }
 
     /// Returns the user of a newly authorized stream for later rechecks, because a stream may
@@ -353,8 +369,20 @@ impl ApiContext {
         user: Option<&VerifiedUser>,
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
-        let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
-        Ok(v3::permits_read(&permissions, keys)?)
+        self.recheck(user, |_, held| v3::permits_read(held, keys))
+    }
+
+    /// Checks that a user may read the keys that were found for a lease. A denial names none of them.
+    pub fn reauthorize_lease_keys(
+        &self,
+        user: Option<&VerifiedUser>,
+        keys: &[Bytes],
+    ) -> Result<(), AccessError> {
+        keys.iter().try_for_each(|key| {
+            self.recheck(user, |_, held| {
+                held.may_read_key(key).then_some(()).ok_or(MissingPermission::ReadKeysOfLease)
+            })
+        })
     }
 
     /// Checks keep-alives for these leases against the current users, roles and keys. Renewing a
@@ -364,22 +392,23 @@ impl ApiContext {
         user: Option<&VerifiedUser>,
         leases: &[i64],
     ) -> Result<(), AccessError> {
-        let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
-        let state = self.published.state.load();
-        let mut leases = leases.iter().map(|&id| LeaseId(id));
-        Ok(leases.try_for_each(|lease| v3::permits_lease(&state, &permissions, lease))?)
+        self.recheck(user, |state, held| {
+            leases.iter().try_for_each(|&id| v3::permits_lease(state, held, LeaseId(id)))
+        })
     }
 
-    /// Returns a user's current permissions, or `None` if authentication is disabled.
-    fn current_permissions(
+    /// Checks a user's current permissions, unless authentication is disabled.
+    fn recheck(
         &self,
         user: Option<&VerifiedUser>,
-    ) -> Result<Option<Arc<EffectivePermissions>>, AccessError> {
+        permits: impl FnOnce(&State, &EffectivePermissions) -> Result<(), MissingPermission>,
+    ) -> Result<(), AccessError> {
         let state = self.published.state.load();
         if !state.auth().enabled() {
-            return Ok(None);
+            return Ok(());
         }
-        let permissions = user.ok_or(AccessError::UserEmpty)?.permissions(state.auth()).cloned();
-        permissions.map(Some).ok_or(AccessError::InvalidToken)
+        let user = user.ok_or(AccessError::UserEmpty)?;
+        let permissions = user.permissions(state.auth()).ok_or(AccessError::InvalidToken)?;
+        permits(&state, permissions).map_err(|it| AccessError::lacks(user, it))
     }
 }

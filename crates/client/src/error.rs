@@ -10,6 +10,9 @@ use crate::rpc::{
     server_error::{ServerErrorKind, is_unknown_outcome},
 };
 
+/// The last line of the explanation of a denial.
+pub const LOG_IN_HINT: &str = "\nuse --user to log in as a user who has this permission";
+
 /// The exit status of a command. The numbers are etcdctl's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitStatus {
@@ -180,7 +183,10 @@ impl From<RpcError> for CommandError {
             _ => ExitStatus::Error,
         };
         let explanation = match &error {
-            RpcError::Rejected { endpoint, code, message } => {
+            RpcError::Rejected { endpoint, message, denial: Some(denial), .. } => {
+                Some(format!("{message}\n{denial}\nreported by {endpoint}{LOG_IN_HINT}"))
+            }
+            RpcError::Rejected { endpoint, code, message, denial: None } => {
                 Some(explain_rejection(endpoint, *code, message))
             }
             RpcError::Login { endpoint, message } if error.is_temporary() => {
@@ -225,9 +231,7 @@ fn explain_rejection(endpoint: &str, code: Code, message: &str) -> String {
         (Some(ServerErrorKind::Compacted | ServerErrorKind::FutureRevision), _) => {
             "\n`callboard status` shows the current revision"
         }
-        (_, Code::Unauthenticated | Code::PermissionDenied) => {
-            "\nuse --user to log in as a user who has this permission"
-        }
+        (_, Code::Unauthenticated | Code::PermissionDenied) => LOG_IN_HINT,
         (_, Code::Unimplemented) => "\nthis server does not support the command",
         (_, Code::ResourceExhausted) => "\n`callboard doctor` suggests a fix",
         _ if is_unknown_outcome(message) => {

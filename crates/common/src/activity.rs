@@ -15,6 +15,8 @@ pub const TOP_AGENT: &str = "callboard-top";
 pub const REGISTER_AGENT: &str = "callboard-register";
 /// The metadata of a command's streams that has a random number for its process.
 pub const PROCESS_METADATA: &str = "callboard-process";
+/// The metadata of an error that explains a denial to a command.
+pub const DENIAL_METADATA: &str = "callboard-denial";
 
 /// The number of transferred bytes that count as much as one request when sorting by load.
 const BYTES_PER_REQUEST: f64 = 10_000.0;

@@ -244,7 +244,7 @@ mod tests {
             ("auth: user name is empty", false),
         ] {
             let (endpoint, message) = (String::new(), message.to_owned());
-            let error = RpcError::Rejected { endpoint, code: Code::Unknown, message };
+            let error = RpcError::Rejected { endpoint, code: Code::Unknown, message, denial: None };
             assert_eq!(is_temporary(&error), expected, "{error}");
         }
     }

@@ -79,6 +79,7 @@ pub fn start(
     // etcd accepts no connections before it has caught up, so its clients expect no errors then.
     let is_catching_up = context.api.published.freshness.state() == FreshnessState::CatchingUp;
     responder.refusable = (is_catching_up && !metadata.caller.is_callboard).then(|| open.clone());
+    responder.explains_denials = metadata.caller.is_callboard;
     responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
     if is_reset {

@@ -32,6 +32,7 @@ use crate::{
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const STALE: HeaderName = HeaderName::from_static("callboard-stale");
+const DENIAL: HeaderName = HeaderName::from_static(callboard_common::activity::DENIAL_METADATA);
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -62,6 +63,8 @@ pub struct GrpcResponder {
     is_client_before_3_6: bool,
     /// The age in seconds, if the response has stale data.
     pub stale_age: Option<u64>,
+    /// Whether a denial is explained in the metadata, which only Callboard's commands read.
+    pub explains_denials: bool,
     /// If set, `no leader` refuses this call's stream and releases its connection. gRPC libraries then
     /// repeat the call on another member, even if it is a write.
     pub refusable: Option<OpenCall>,
@@ -81,6 +84,7 @@ impl GrpcResponder {
             metrics: None,
             is_client_before_3_6,
             stale_age: None,
+            explains_denials: false,
             refusable: None,
         }
     }
@@ -200,8 +204,12 @@ impl GrpcResponder {
         if error.is_rejection() || code == Code::ResourceExhausted {
             trace::mark(Counter::Rejections);
         }
+        let denial = error.denial().filter(|_| self.explains_denials);
+        let denial =
+            denial.and_then(|it| Some((DENIAL, HeaderValue::try_from(it.to_string()).ok()?)));
         if let Some(stream) = &mut self.stream {
             let mut trailers = HeaderMap::with_capacity(2);
+            trailers.extend(denial);
             put_status(&mut trailers, code, error.message());
             return Ok(stream.send_trailers(trailers)?);
         }
@@ -211,6 +219,7 @@ impl GrpcResponder {
             return Ok(());
         }
         put_status(head.headers_mut(), code, error.message());
+        head.headers_mut().extend(denial);
         self.respond.send_response(head, true)?;
         Ok(())
     }

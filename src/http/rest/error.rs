@@ -59,7 +59,8 @@ impl RestError {
 impl From<RpcError> for RestError {
     fn from(error: RpcError) -> RestError {
         let is_temporary = matches!(error, RpcError::TooManyRequests);
-        RestError { is_temporary, ..RestError::new(status(&error), error.to_string()) }
+        let text = error.denial().map_or_else(|| error.to_string(), |it| format!("{error}\n{it}"));
+        RestError { is_temporary, ..RestError::new(status(&error), text) }
     }
 }
 
@@ -94,7 +95,7 @@ fn status(error: &RpcError) -> StatusCode {
         | RpcError::AuthOldRevision
         | RpcError::AuthFailed => StatusCode::BAD_REQUEST,
         RpcError::InvalidAuthToken | RpcError::UserEmpty => StatusCode::UNAUTHORIZED,
-        RpcError::PermissionDenied => StatusCode::FORBIDDEN,
+        RpcError::PermissionDenied | RpcError::Denied(_) => StatusCode::FORBIDDEN,
         RpcError::LeaseNotFound | RpcError::MemberNotFound => StatusCode::NOT_FOUND,
         RpcError::Compacted => StatusCode::GONE,
         RpcError::RequestTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

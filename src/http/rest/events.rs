@@ -226,6 +226,10 @@ impl SseStream {
         }
         let mut text = b"event: error\ndata: {\"message\":".to_vec();
         json::push_string(&mut text, error.message().as_bytes());
+        if let Some(denial) = error.denial() {
+            text.extend_from_slice(b",\"denial\":");
+            json::push_string(&mut text, denial.to_string().as_bytes());
+        }
         text.extend_from_slice(b"}\n\n");
         Some(Bytes::from(text))
     }

@@ -120,7 +120,7 @@ impl RestRequest {
             RangeRequest { key: put.key.clone(), count_only: true, ..RangeRequest::default() };
         let ops = vec![op(Request::RequestRange(existing)), op(Request::RequestPut(put.clone()))];
         let txn = match self.write_if(&put.key, None, ops).await {
-            Err(RpcError::PermissionDenied) if self.conditions.is_empty() => {
+            Err(RpcError::PermissionDenied | RpcError::Denied(_)) if self.conditions.is_empty() => {
                 // A client with write-only access to the key must not learn whether it existed.
                 let put = self.rpcs.put(&self.caller, put).await?;
                 return Ok(write_response(StatusCode::OK, put.header.as_ref()));

@@ -83,10 +83,11 @@ impl RestRequest {
         let key = Bytes::copy_from_slice(&self.key);
         let authorize = || {
             let read_access = self.api.authorize_read(&self.caller, &KeyRange::one(key.clone()));
+            let may_read = read_access.is_ok();
             if !self.conditions.is_empty() {
                 read_access?;
             }
-            self.authorize_put(&key, 0).map(|()| read_access.is_ok())
+            self.authorize_put(&key, 0).map(|()| may_read)
         };
         let may_read = self.api.confirm_denial(Confirm::Always, authorize).await?;
         let ttl = ttl.max(self.rpcs.ttl_min());

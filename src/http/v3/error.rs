@@ -8,7 +8,7 @@ use crate::{
     actors::mailbox::MailboxError,
     published::CatalogError,
     service::{
-        access::AccessError,
+        access::{AccessError, Denial},
         admission::AdmissionError,
         auth::{HashError, PasswordError},
         error::{RequestError, TimeoutCause},
@@ -21,6 +21,8 @@ use crate::{
         v3::V3Error,
     },
 };
+
+const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 
 /// gRPC's status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,12 +63,14 @@ pub enum Code {
 
 /// Declares [`RpcError`] from a table of variants, each with its code and message.
 macro_rules! errors {
-    ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $code:ident $text:expr;)*) => {
         /// Why an RPC has failed.
         #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
         #[error("{}", self.message())]
         pub enum RpcError {
             $($(#[$doc])* $name,)*
+            /// `PermissionDenied` with an explanation, which is not part of the message.
+            Denied(Box<Denial>),
             /// An error that is only reported to the client, and never handled.
             Other(Code, Cow<'static, str>),
             /// An error that is reported with another code, because clients act on the code.
@@ -78,6 +82,7 @@ macro_rules! errors {
             pub fn code(&self) -> Code {
                 match self {
                     $(RpcError::$name => Code::$code,)*
+                    RpcError::Denied(_) => Code::PermissionDenied,
                     RpcError::Other(code, _) | RpcError::Recoded(code, _) => *code,
                 }
             }
@@ -86,6 +91,7 @@ macro_rules! errors {
             pub fn message(&self) -> &str {
                 match self {
                     $(RpcError::$name => $text,)*
+                    RpcError::Denied(_) => PERMISSION_DENIED,
                     RpcError::Other(_, message) => message,
                     RpcError::Recoded(_, error) => error.message(),
                 }
@@ -180,7 +186,7 @@ errors! {
     /// The token is unknown or has expired.
     InvalidAuthToken = Unauthenticated "etcdserver: invalid auth token";
     /// The user lacks permission for the request.
-    PermissionDenied = PermissionDenied "etcdserver: permission denied";
+    PermissionDenied = PermissionDenied PERMISSION_DENIED;
     /// The password is longer than bcrypt can process.
     PasswordTooLong = InvalidArgument "etcdserver: password length exceeds 72 bytes";
     AuthNotEnabled = FailedPrecondition "etcdserver: authentication is not enabled";
@@ -213,6 +219,14 @@ impl RpcError {
     #[must_use]
     pub fn with_code(self, code: Code) -> RpcError {
         RpcError::Recoded(code, Box::new(self))
+    }
+
+    /// Returns the explanation of a denial, if there is one.
+    pub fn denial(&self) -> Option<&Denial> {
+        if let RpcError::Recoded(_, error) = self {
+            return error.denial();
+        }
+        if let RpcError::Denied(denial) = self { Some(denial) } else { None }
     }
 
     /// Whether credentials are missing or wrong, permission is denied, or a limit is exceeded. The
@@ -338,6 +352,7 @@ impl From<AccessError> for RpcError {
             AccessError::UserEmpty => RpcError::UserEmpty,
             AccessError::InvalidToken => RpcError::InvalidAuthToken,
             AccessError::OldRevision => RpcError::AuthOldRevision,
+            AccessError::Denied(denial) => RpcError::Denied(denial),
             AccessError::PermissionDenied => RpcError::PermissionDenied,
         }
     }

@@ -30,7 +30,7 @@ use crate::{
         lease_keeper::{LeaderLeaseRequest, LeaseRequestError},
         store::ListLeaseExpiries,
     },
-    command::{KeyRange, V3Op},
+    command::V3Op,
     service::{
         access::Confirm,
         auth::{Credential, VerifiedUser},
@@ -122,9 +122,7 @@ impl RpcHandlers {
             let (revision, keys) = found.message;
             response.header = self.header(revision);
             let Some(keys) = keys else { return Ok(response.into()) }; // it has since expired
-            for key in &keys {
-                self.api.reauthorize_watch(user.as_ref(), &KeyRange::one(key.clone()))?;
-            }
+            self.api.reauthorize_lease_keys(user.as_ref(), &keys)?;
             (response.keys, permit) = (keys, found.permit);
         }
         (response.granted_ttl, response.ttl) = (granted as i64, left as i64);

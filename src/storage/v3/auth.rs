@@ -15,6 +15,17 @@ use crate::{
     types::{ClusterVersion, LeaseId},
 };
 
+/// The first permission that a request lacks. The caller sees it, so it has only keys that the
+/// request names, and never those of a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MissingPermission {
+    Read(KeyRange),
+    Write(KeyRange),
+    ReadKeysOfLease,
+    WriteKeysOfLease,
+    Root,
+}
+
 /// Checks that the caller of a command may execute it. Commands that the member proposes internally
 /// need no permission. Neither does a login, whose user is not authenticated yet.
 pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Error> {
@@ -32,6 +43,7 @@ pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Erro
     let caller = command.caller.as_ref().ok_or(V3Error::Auth(AuthError::UserEmpty))?;
     let permissions = auth.permissions_of(&caller.user, caller.auth_revision);
     permits(state, permissions.ok_or(V3Error::AuthOldRevision)?, &command.op)
+        .map_err(|_| V3Error::PermissionDenied)
 }
 
 /// Checks that `permissions` allow `op`.
@@ -39,7 +51,7 @@ pub fn permits(
     state: &State,
     permissions: &EffectivePermissions,
     op: &V3Op,
-) -> Result<(), V3Error> {
+) -> Result<(), MissingPermission> {
     match op {
         V3Op::Put(put) => permits_put(state, permissions, put),
         V3Op::DeleteRange(delete) => permits_delete(permissions, delete),
@@ -50,18 +62,24 @@ pub fn permits(
         | V3Op::LeaseExpire { .. }
         | V3Op::LeaseCheckpoint { .. }
         | V3Op::ReleaseContender { .. }
-        | V3Op::Auth(_) => require(permissions.is_root()),
+        | V3Op::Auth(_) => require(permissions.is_root(), || MissingPermission::Root),
     }
 }
 
 /// Checks that `permissions` allow reading a range.
-pub fn permits_range(permissions: &EffectivePermissions, query: &V3Range) -> Result<(), V3Error> {
+pub fn permits_range(
+    permissions: &EffectivePermissions,
+    query: &V3Range,
+) -> Result<(), MissingPermission> {
     permits_read(permissions, &query.keys)
 }
 
 /// Checks that `permissions` allow reading these keys.
-pub fn permits_read(permissions: &EffectivePermissions, keys: &KeyRange) -> Result<(), V3Error> {
-    require(permissions.may_read(keys))
+pub fn permits_read(
+    permissions: &EffectivePermissions,
+    keys: &KeyRange,
+) -> Result<(), MissingPermission> {
+    require(permissions.may_read(keys), || MissingPermission::Read(keys.clone()))
 }
 
 /// Checks that `permissions` allow every operation in both branches of a transaction, including nested
@@ -70,9 +88,9 @@ pub fn permits_txn(
     state: &State,
     permissions: &EffectivePermissions,
     txn: &V3Txn,
-) -> Result<(), V3Error> {
+) -> Result<(), MissingPermission> {
     for compare in &txn.compare {
-        require(permissions.may_read(&compare.keys))?;
+        permits_read(permissions, &compare.keys)?;
     }
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
         V3RequestOp::Range(query) => permits_range(permissions, query),
@@ -88,8 +106,9 @@ pub fn permits_lease(
     state: &State,
     permissions: &EffectivePermissions,
     lease: LeaseId,
-) -> Result<(), V3Error> {
-    require(permissions.may_write_each(|from| state.key_of_lease_from(lease, from)))
+) -> Result<(), MissingPermission> {
+    let is_allowed = permissions.may_write_each(|from| state.key_of_lease_from(lease, from));
+    require(is_allowed, || MissingPermission::WriteKeysOfLease)
 }
 
 /// Checks that `permissions` allow returning the keys of a lease.
@@ -97,30 +116,35 @@ pub fn permits_lease_keys(
     state: &State,
     permissions: &EffectivePermissions,
     lease: LeaseId,
-) -> Result<(), V3Error> {
-    require(permissions.may_read_each(|from| state.key_of_lease_from(lease, from)))
+) -> Result<(), MissingPermission> {
+    let is_allowed = permissions.may_read_each(|from| state.key_of_lease_from(lease, from));
+    require(is_allowed, || MissingPermission::ReadKeysOfLease)
 }
 
 fn permits_put(
     state: &State,
     permissions: &EffectivePermissions,
     put: &V3Put,
-) -> Result<(), V3Error> {
-    require(permissions.may_write_key(&put.key))?;
-    require(!put.prev_kv || permissions.may_read_key(&put.key))?;
+) -> Result<(), MissingPermission> {
+    let key = || KeyRange::one(put.key.clone());
+    require(permissions.may_write_key(&put.key), || MissingPermission::Write(key()))?;
+    require(!put.prev_kv || permissions.may_read_key(&put.key), || MissingPermission::Read(key()))?;
     if put.lease.0 == 0 { Ok(()) } else { permits_lease(state, permissions, put.lease) }
 }
 
 fn permits_delete(
     permissions: &EffectivePermissions,
     delete: &V3DeleteRange,
-) -> Result<(), V3Error> {
-    require(permissions.may_write(&delete.keys))?;
-    require(!delete.prev_kv || permissions.may_read(&delete.keys))
+) -> Result<(), MissingPermission> {
+    require(permissions.may_write(&delete.keys), || MissingPermission::Write(delete.keys.clone()))?;
+    if delete.prev_kv { permits_read(permissions, &delete.keys) } else { Ok(()) }
 }
 
-fn require(allowed: bool) -> Result<(), V3Error> {
-    if allowed { Ok(()) } else { Err(V3Error::PermissionDenied) }
+fn require(
+    is_allowed: bool,
+    missing: impl FnOnce() -> MissingPermission,
+) -> Result<(), MissingPermission> {
+    if is_allowed { Ok(()) } else { Err(missing()) }
 }
 
 /// Changes users and roles.

@@ -22,7 +22,8 @@ mod write_txn;
 pub use apply::{apply, discard_from_largest, raise_revision, track};
 pub(super) use apply::{apply_unchecked, apply_with};
 pub use auth::{
-    permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
+    MissingPermission, permits, permits_lease, permits_lease_keys, permits_range, permits_read,
+    permits_txn,
 };
 pub use browse::{FolderEntry, Page, count_keys, list_folder, search_keys};
 pub use change_list::{ListedChange, Selection, list_changes};

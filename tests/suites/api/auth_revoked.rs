@@ -162,6 +162,14 @@ impl OpenStreams {
         assert!(rest.contains("event: error") && rest.contains(reason), "{rest}");
         let (status, text) = self.wait.join().unwrap();
         assert!(matches!(status, 401 | 403) && text.contains(reason), "{status} {text}");
+        if reason == DENIED {
+            assert_eq!(
+                text,
+                format!("{DENIED}\nuser bob lacks read permission for the key /in/k\n")
+            );
+            let denial = r#""denial":"user bob lacks read permission for the prefix /in/w/"}"#;
+            assert!(rest.contains(denial), "{rest}");
+        }
     }
 }
 

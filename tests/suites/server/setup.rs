@@ -2,6 +2,7 @@
 //! the hosts.
 
 mod applications;
+mod denials;
 
 use std::{
     env, fs,

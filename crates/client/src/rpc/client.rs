@@ -457,8 +457,7 @@ impl Client {
             }
             // The texts are those of Go's gRPC client.
             let message = format!("{what} message larger than max ({bytes} vs. {bytes_max})");
-            let endpoint = endpoint.to_owned();
-            Err(RpcError::Rejected { endpoint, code: Code::ResourceExhausted, message })
+            Err(RpcError::rejected(endpoint, Code::ResourceExhausted, message))
         };
         too_large("trying to send", request.message.len(), self.request_bytes_max)?;
         let channel = SingleFrameChannel(self.ready_connection(endpoint).await?);
@@ -535,7 +534,7 @@ impl Client {
                     Ok(None)
                 }
                 // etcd 3.4 gives no code to its own timeouts.
-                Err(RpcError::Rejected { endpoint, code, message })
+                Err(RpcError::Rejected { endpoint, code, message, .. })
                     if code != Code::Unavailable && message != "context deadline exceeded" =>
                 {
                     Err(RpcError::Login { endpoint, message })

@@ -41,11 +41,8 @@ pub(crate) struct EncodedResponse {
 
 impl EncodedResponse {
     pub fn decode<M: prost::Message + Default>(self) -> Result<M, RpcError> {
-        M::decode(self.message).map_err(|error| RpcError::Rejected {
-            endpoint: self.endpoint,
-            code: Code::Internal,
-            message: error.to_string(),
-        })
+        M::decode(self.message)
+            .map_err(|error| RpcError::rejected(&self.endpoint, Code::Internal, error.to_string()))
     }
 }
 

@@ -19,6 +19,9 @@ pub enum RpcError {
         code: Code,
         /// The server's message, like `etcdserver: requested lease not found`.
         message: String,
+        /// The user and the missing permission, if the server has explained a denial. etcd and
+        /// releases before 0.8.0 do not.
+        denial: Option<String>,
     },
     /// A server rejected the username or password.
     #[error("{message}")]
@@ -99,6 +102,11 @@ fn go_message(code: Code, message: &str) -> String {
 }
 
 impl RpcError {
+    /// Creates the error for a rejection without further explanation.
+    pub fn rejected(endpoint: &str, code: Code, message: String) -> RpcError {
+        RpcError::Rejected { endpoint: endpoint.to_owned(), code, message, denial: None }
+    }
+
     /// Creates the error for one endpoint that cannot be reached.
     pub fn unreachable(endpoint: &str, cause: impl Display) -> RpcError {
         RpcError::Unreachable { attempts: vec![(endpoint.to_owned(), cause.to_string())] }

@@ -20,7 +20,7 @@ pub(super) fn warn_of_timeout(error: &RpcError) {
 /// Logs, once, that the login failed because authentication is disabled.
 pub(super) fn warn_of_ignored_credentials(error: &RpcError) {
     static ONCE: Once = Once::new();
-    if let RpcError::Rejected { endpoint, code, message } = error {
+    if let RpcError::Rejected { endpoint, code, message, .. } = error {
         ONCE.call_once(|| warn(endpoint, &format!("rpc error: code = {code:?} desc = {message}")));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{error::Error, iter::successors};
 
+use callboard_common::activity::DENIAL_METADATA;
 use http::StatusCode;
 use tonic::{Code, Status};
 
@@ -14,7 +15,7 @@ const TRUNCATED: [&str; 3] =
 
 /// Converts the status of a failed request or stream.
 pub(super) fn classify(endpoint: &str, status: &Status) -> RpcError {
-    let rejected = |code, message| RpcError::Rejected { endpoint: endpoint.into(), code, message };
+    let rejected = |code, message| RpcError::rejected(endpoint, code, message);
     if let Some(error) = sources(status).find_map(|error| error.downcast_ref::<NotGrpc>()) {
         return match error.0 {
             StatusCode::UNAUTHORIZED => rejected(Code::Unauthenticated, error.to_string()),
@@ -33,7 +34,13 @@ pub(super) fn classify(endpoint: &str, status: &Status) -> RpcError {
     if TRUNCATED.iter().any(|text| status.message().starts_with(text)) {
         return RpcError::unreachable(endpoint, "the response was cut off, possibly by a proxy");
     }
-    rejected(status.code(), status.message().to_owned())
+    let denial = status.metadata().get(DENIAL_METADATA).and_then(|text| text.to_str().ok());
+    RpcError::Rejected {
+        endpoint: endpoint.to_owned(),
+        code: status.code(),
+        message: status.message().to_owned(),
+        denial: denial.map(str::to_owned),
+    }
 }
 
 /// Whether a request failed because its connection had already been closed.

@@ -352,6 +352,7 @@ mod tests {
                 endpoint: "a:1".to_owned(),
                 code: tonic::Code::InvalidArgument,
                 message: "etcdserver: user name is empty".to_owned(),
+                denial: None,
             };
             EndpointReport {
                 metrics,

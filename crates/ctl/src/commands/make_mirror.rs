@@ -245,7 +245,12 @@ impl Mirror<'_> {
                 ));
             }
             if response.canceled {
-                return Err(CommandError::watch_ended(response.cancel_reason));
+                let denial = watcher.explain_denial(&response).await;
+                let error = CommandError::watch_ended(response.cancel_reason);
+                return Err(match denial {
+                    Some(denial) => error.with_hint(denial),
+                    None => error,
+                });
             }
             let mut events = response.events.into_iter().peekable();
             while let Some(revision) = events.peek().map(revision_of) {

@@ -9,8 +9,8 @@ use callboard_client::{
         RpcError,
         api::{
             etcdserverpb::{
-                ResponseHeader, StatusRequest, WatchCreateRequest, WatchProgressRequest,
-                WatchRequest, WatchResponse, watch_request::RequestUnion,
+                RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest,
+                WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
             },
             mvccpb::Event,
         },
@@ -181,6 +181,29 @@ impl<'a> Watcher<'a> {
             } else if self.wants_progress {
                 return Ok(WatchUpdate::Response(response));
             }
+        }
+    }
+
+    /// Returns the user and the missing permission, if the server has canceled the watch for lack of
+    /// one. A cancellation has only etcd's text, so this provokes the same denial with a read.
+    pub async fn explain_denial(&self, canceled: &WatchResponse) -> Option<String> {
+        let reason = ServerErrorKind::parse(&canceled.cancel_reason);
+        if reason != Some(ServerErrorKind::PermissionDenied) {
+            return None;
+        }
+        // Only a watch accepts an empty key.
+        let WatchCreateRequest { key, range_end, .. } = self.request.clone();
+        let key = if key.is_empty() { vec![0].into() } else { key };
+        let read = RangeRequest {
+            key,
+            range_end,
+            count_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        match self.client.call(read, self.context.global.command_timeout()).await {
+            Err(RpcError::Rejected { denial, .. }) => denial,
+            _ => None,
         }
     }
 

@@ -13,7 +13,7 @@ use std::{
 
 use callboard_client::{
     context::Context,
-    error::{CommandError, ExitStatus},
+    error::{CommandError, ExitStatus, LOG_IN_HINT},
     input::arguments::parse_option_number,
     output::go_quoted,
     rpc::{
@@ -238,9 +238,13 @@ async fn follow(
             }
             Ok(WatchUpdate::Reconnected { .. }) => continue,
             Ok(WatchUpdate::Response(ended)) => {
-                return print_end(context, Ok(ended), watcher.next_revision());
+                let denial = match context.program {
+                    Program::Callboard => watcher.explain_denial(&ended).await,
+                    _ => None,
+                };
+                return print_end(context, Ok(ended), denial, watcher.next_revision());
             }
-            Err(error) => return print_end(context, Err(error), watcher.next_revision()),
+            Err(error) => return print_end(context, Err(error), None, watcher.next_revision()),
         };
         if is_progress(&response) {
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -266,8 +270,10 @@ async fn next_request(requests: &mut mpsc::UnboundedReceiver<()>) {
 fn print_end(
     context: &Context,
     ended: Result<WatchResponse, RpcError>,
+    denial: Option<String>,
     next_revision: i64,
 ) -> Result<WatchEnd, CommandError> {
+    let denial = denial.map(|it| format!("\n{it}")).unwrap_or_default();
     let (cause, response) = match ended {
         Ok(response) if response.compact_revision != 0 => {
             let cause = "etcdserver: mvcc: required revision has been compacted";
@@ -276,7 +282,9 @@ fn print_end(
         Ok(WatchResponse { created: true, cancel_reason, .. }) => {
             (cancel_reason, WatchResponse { canceled: true, ..WatchResponse::default() })
         }
-        Ok(response) => return Ok(WatchEnd { explanation: Some(response.cancel_reason) }),
+        Ok(response) => {
+            return Ok(WatchEnd { explanation: Some(response.cancel_reason + &denial) });
+        }
         Err(
             error @ (RpcError::Login { .. }
             | RpcError::InvalidConfig(_)
@@ -297,12 +305,8 @@ fn print_end(
         0 => {
             let cause = cause.rsplit(" desc = ").next().unwrap_or_default();
             let is_denied = server_error == Some(ServerErrorKind::PermissionDenied);
-            let next_step = if is_denied {
-                "\nuse --user to log in as a user who has this permission"
-            } else {
-                ""
-            };
-            format!("the server ended the watch: {cause}{next_step}")
+            let next_step = if is_denied { LOG_IN_HINT } else { "" };
+            format!("the server ended the watch: {cause}{denial}{next_step}")
         }
         oldest => format!(
             "revision {next_revision} has been compacted\n\
