@@ -2,6 +2,7 @@
 //! and data files.
 
 mod adoption;
+mod application_guide;
 mod audit_log;
 mod backups;
 mod config_errors;
