@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 // Prints the keys under a prefix, and then their changes. Usage: watch.mjs [URL[,URL...] [PREFIX]]
-// Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY and _MAX_STALE.
+// Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY, _MAX_STALE and _WATCHER.
 
 import { readFileSync } from "node:fs";
 import http from "node:http";
@@ -13,9 +13,15 @@ import { setTimeout as sleep } from "node:timers/promises";
 const [urls = "http://127.0.0.1:2379", prefix = "/app/"] = process.argv.slice(2);
 const servers = urls.split(/,(?=https?:\/\/)/); // the first one is in use
 const folder = `key=${encodeURIComponent(prefix)}&prefix&values=text&wait&timeout=30s`;
+const name = env.CALLBOARD_WATCHER;
 
-// Handles a new state of the folder. Both arguments map percent-encoded keys to values.
-function update(old, values) {
+// Handles a new state of the folder, or throws to reject it. Both arguments map percent-encoded
+// keys to values.
+async function update(old, values) {
+  for (const [key, value] of values) {
+    const isPort = key.endsWith("/port");
+    if (name && isPort && !/^"\d+"$/.test(value)) throw new Error(`${key} is not a number`);
+  }
   for (const key of old.keys()) if (!values.has(key)) console.log("delete", unescape(key));
   for (const [key, value] of values) {
     if (old.get(key) !== value) console.log("put", unescape(key), value);
@@ -41,28 +47,36 @@ async function get(query, headers) {
   });
   const [status, body] = [response.statusCode, await text(response)];
   if (status < 300 || status === 304) return { status, body, headers: response.headers };
-  throw Object.assign(new Error(`${status} ${body.trim()}`), { status });
+  throw new Error(`${status} ${body.trim()}`);
 }
 
-// Waits until the folder differs from `tag`. At startup, old keys are better than none.
-function poll(tag) {
+// Waits until the folder differs from `tag`. A named watcher confirms or rejects that tag.
+function poll(tag, rejected) {
+  // At startup, old keys are better than none.
   const query = tag === '"0"' ? `${folder}&max_stale=${env.CALLBOARD_MAX_STALE || "24h"}` : folder;
-  return get(`${query}&tag=${encodeURIComponent(tag)}`).catch((error) => {
-    if (error.status === 400) return get(query, { "If-None-Match": tag }); // Callboard 0.6.0
-    throw error;
+  const report = name && { watcher: name, ...(rejected && { rejected }) };
+  return get(`${query}&${new URLSearchParams({ ...report, tag })}`).catch((error) => {
+    if (!error.message.startsWith("400 unknown parameter")) throw error;
+    return get(query, { "If-None-Match": tag }); // before Callboard 0.8.0
   });
 }
 
-let [tag, known] = ['"0"', new Map()];
+let [tag, rejected, known] = ['"0"', "", new Map()];
 while (true) {
   try {
-    const { status, body, headers } = await poll(tag);
+    const { status, body, headers } = await poll(tag, rejected);
     if (status !== 200) continue;
     const age = headers["callboard-stale"];
     if (age) console.error(`the keys were current ${age} seconds ago`);
     const values = new Map(JSON.parse(body).keys.map((item) => [item.key, valueOf(item)]));
-    update(known, values);
-    [tag, known] = [headers.etag, values];
+    tag = headers.etag;
+    try {
+      await update(known, values);
+      [rejected, known] = ["", values];
+    } catch (error) {
+      rejected = String(error).slice(0, 200);
+      console.error(`${rejected}; keeping the previous keys`);
+    }
   } catch (error) {
     console.error(`${error.cause ?? error}; retrying`);
     servers.push(servers.shift());

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the keys under a prefix, and then their changes. Usage: watch.py [URL[,URL...] [PREFIX]]
 
-Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY and _MAX_STALE.
+Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY, _MAX_STALE and _WATCHER.
 """
 
 import json
@@ -19,10 +19,17 @@ from urllib.request import Request, urlopen
 
 servers = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:2379"
 prefix = sys.argv[2] if len(sys.argv) > 2 else "/app/"
+name = getenv("CALLBOARD_WATCHER")
 
 
 def update(old, new):
-    """Handles a new state of the folder. Both arguments map percent-encoded keys to values."""
+    """Handles a new state of the folder, or raises an exception to reject it.
+
+    Both arguments map percent-encoded keys to values.
+    """
+    for key, value in new.items():
+        if name and key.endswith("/port") and not re.fullmatch('"[0-9]+"', value):
+            raise ValueError(f"{key} is not a number")
     for key in sorted(old.keys() - new.keys()):
         print("delete", unquote(key))
     for key, value in sorted(new.items() - old.items()):
@@ -51,39 +58,55 @@ def get(server, tls, query, headers):
     if login:
         request.add_unredirected_header("Authorization", b"Basic " + b64encode(login.encode()))
     try:
-        return urlopen(request, timeout=40, context=tls)
-    except HTTPError as response:
-        return response
+        response = urlopen(request, timeout=40, context=tls)
+    except HTTPError as error:
+        response = error
+    return response.code, response.headers, response.read()
+
+
+def poll(server, tls, tag, rejected):
+    """Waits until the folder differs from `tag`. A named watcher confirms or rejects that tag."""
+    query = {"key": prefix, "prefix": 1, "values": "text", "wait": 1, "timeout": "30s"}
+    if tag == '"0"':  # at startup, old keys are better than none
+        query["max_stale"] = getenv("CALLBOARD_MAX_STALE") or "24h"
+    report = {"watcher": name} if name else {}
+    if name and rejected:
+        report["rejected"] = rejected
+    status, headers, body = get(server, tls, {**query, **report, "tag": tag}, {})
+    if status == 400 and body.startswith(b"unknown parameter"):  # before Callboard 0.8.0
+        return get(server, tls, query, {"If-None-Match": tag})
+    return status, headers, body
 
 
 def watch():
-    """Yields each state of the folder, and moves to the next server after an error."""
-    tag = '"0"'
+    """Passes each state of the folder to `update`, and moves to the next server after an error."""
+    tag, rejected, values = '"0"', None, {}
     for server in cycle(re.split(r",(?=https?://)", servers)):
         try:
             tls = tls_context()
             while True:
-                query = {"key": prefix, "prefix": 1, "values": "text", "wait": 1, "timeout": "30s"}
-                if tag == '"0"':  # at startup, old keys are better than none
-                    query["max_stale"] = getenv("CALLBOARD_MAX_STALE") or "24h"
-                response = get(server, tls, {**query, "tag": tag}, {})
-                if response.code == 400:  # Callboard 0.6.0
-                    response = get(server, tls, query, {"If-None-Match": tag})
-                if response.code == 200:
-                    age = response.headers["Callboard-Stale"]
-                    if age:
-                        print(f"the keys were current {age} seconds ago", file=sys.stderr)
-                    yield {item["key"]: value_of(item) for item in json.load(response)["keys"]}
-                    tag = response.headers["ETag"]
-                elif response.code not in (204, 304):
-                    raise ValueError(f"{response.code} {response.read().decode().strip()}")
+                status, headers, body = poll(server, tls, tag, rejected)
+                if status in (204, 304):
+                    continue
+                if status != 200:
+                    raise ValueError(f"{status} {body.decode().strip()}")
+                age = headers["Callboard-Stale"]
+                if age:
+                    print(f"the keys were current {age} seconds ago", file=sys.stderr)
+                folder = {item["key"]: value_of(item) for item in json.loads(body)["keys"]}
+                tag = headers["ETag"]
+                try:
+                    update(values, folder)
+                    values, rejected = folder, None
+                except BrokenPipeError:
+                    sys.exit(1)  # the reader of the output has exited
+                except Exception as error:
+                    rejected = f"{type(error).__name__}: {error}"[:200]
+                    print(f"{rejected}; keeping the previous keys", file=sys.stderr)
         except (OSError, HTTPException, ValueError, KeyError) as error:
             print(f"{error}; retrying", file=sys.stderr)
             time.sleep(1)
 
 
 sys.stdout.reconfigure(encoding="utf-8", line_buffering=True)
-values = {}
-for folder in watch():
-    update(values, folder)
-    values = folder
+watch()

@@ -1,6 +1,8 @@
 //! Prints the keys under a prefix, and then their changes. Usage: `watch [URL[,URL...] [PREFIX]]`
 //!
-//! Reads the variables `CALLBOARD_USER`, `_PASSWORD`, `_CACERT`, `_CERT`, `_KEY` and `_MAX_STALE`.
+//! Reads the variables `CALLBOARD_USER`, `_PASSWORD`, `_CACERT`, `_CERT`, `_KEY`, `_MAX_STALE`
+//! and `_WATCHER`.
+//!
 //! Needs `cargo add percent-encoding reqwest serde serde_json tokio -F serde/derive,tokio/full`.
 #![allow(clippy::print_stdout, reason = "printing is its purpose")]
 
@@ -27,14 +29,20 @@ struct Item {
     value_base64: Option<String>,
 }
 
-/// Handles a new state of the folder.
-fn update(old: &Values, new: &Values) {
+/// Handles a new state of the folder, or fails to reject it.
+fn update(old: &Values, new: &Values) -> Result<()> {
+    for (key, value) in new.iter().filter(|(key, _)| key.ends_with("/port")) {
+        if setting("WATCHER").is_some() && value.trim_matches('"').parse::<u64>().is_err() {
+            return Err(format!("{key} is not a number").into());
+        }
+    }
     for key in old.keys().filter(|key| !new.contains_key(*key)) {
         println!("delete {}", percent_decode_str(key).decode_utf8_lossy());
     }
     for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
         println!("put {} {value}", percent_decode_str(key).decode_utf8_lossy());
     }
+    Ok(())
 }
 
 fn setting(name: &str) -> Option<String> {
@@ -55,14 +63,17 @@ fn client() -> Result<Client> {
 }
 
 /// Waits until the folder differs from `tag`. Returns its tag and values, or `None` at the timeout.
+/// The parameters in `report` confirm or reject `tag`.
 async fn poll(
     client: &Client,
     server: &str,
     prefix: &str,
     tag: &str,
+    report: &[(&str, &str)],
 ) -> Result<Option<(String, Values)>> {
     let url = format!("{}/kv?prefix&values=text&wait&timeout=30s", server.trim_end_matches('/'));
-    let mut url = Url::parse_with_params(&url, [("key", prefix), ("tag", tag)])?;
+    let mut url = Url::parse_with_params(&url, report)?;
+    url.query_pairs_mut().append_pair("key", prefix).append_pair("tag", tag);
     if tag == "0" {
         // At startup, old keys are better than none.
         let bound = setting("MAX_STALE");
@@ -77,7 +88,13 @@ async fn poll(
     match response.status() {
         StatusCode::OK => {}
         StatusCode::NO_CONTENT => return Ok(None),
-        status => return Err(format!("{status}: {}", response.text().await?.trim()).into()),
+        status => {
+            let text = response.text().await?;
+            if text.starts_with("unknown parameter") && !report.is_empty() {
+                return Box::pin(poll(client, server, prefix, tag, &[])).await; // Callboard 0.7.0
+            }
+            return Err(format!("{status}: {}", text.trim()).into());
+        }
     }
     if let Some(age) = response.headers().get("Callboard-Stale") {
         eprintln!("the keys were current {} seconds ago", age.to_str()?);
@@ -97,11 +114,23 @@ async fn main() -> Result<()> {
     let prefix = env::args().nth(2).unwrap_or_else(|| "/app/".to_owned());
     let mut servers: Vec<&str> = servers.split(',').collect();
     let (client, mut tag, mut values) = (client()?, "0".to_owned(), Values::new());
+    let (name, mut rejected) = (setting("WATCHER"), None::<String>);
     loop {
-        match poll(&client, servers[0], &prefix, &tag).await {
+        let mut report = Vec::new();
+        if let Some(name) = &name {
+            report.push(("watcher", name.as_str()));
+            report.extend(rejected.as_deref().map(|reason| ("rejected", reason)));
+        }
+        match poll(&client, servers[0], &prefix, &tag, &report).await {
             Ok(Some((new_tag, new_values))) => {
-                update(&values, &new_values);
-                (tag, values) = (new_tag, new_values);
+                tag = new_tag;
+                rejected = update(&values, &new_values)
+                    .err()
+                    .map(|it| format!("error: {:.200}", it.to_string()));
+                match &rejected {
+                    Some(reason) => eprintln!("{reason}; keeping the previous keys"),
+                    None => values = new_values,
+                }
             }
             Ok(None) => {}
             Err(error) => {

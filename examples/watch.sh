@@ -1,14 +1,20 @@
 #!/usr/bin/env bash
 # Prints the keys under a prefix, and then their changes. Usage: watch.sh [URL[,URL...] [PREFIX]]
-# Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY and _MAX_STALE.
+# Reads the variables CALLBOARD_USER, _PASSWORD, _CACERT, _CERT, _KEY, _MAX_STALE and _WATCHER.
 set -u
 
 # The first server is in use.
 mapfile -t servers < <(sed -E 's|,(https?://)|\n\1|g' <<< "${1:-http://127.0.0.1:2379}")
-prefix=${2-/app/} tag='"0"' known={}
+prefix=${2-/app/} tag='"0"' known={} name=${CALLBOARD_WATCHER-} rejected=
 
 # Handles a new state of the folder: update OLD NEW. Both map percent-encoded keys to values.
+# To reject the state, it fails, and may set `rejected` to the reason.
 update() {
+    if [ "$name" ]; then
+        rejected=$(jq -r 'first(to_entries[] | select(.key | endswith("/port"))
+            | select(.value | test("^\"[0-9]+\"$") | not) | "\(.key) is not a number")' <<< "$2")
+        [ -z "$rejected" ] || return 1
+    fi
     jq -rn 'input as $old | input | . as $new | ($old | keys[] | select(in($new) | not) | "delete \(.)"),
         (to_entries[] | select(.value != $old[.key]) | "put \(.key) \(.value)")' <<< "$1 $2" |
         while read -r action key value; do
@@ -35,16 +41,24 @@ send() {
 to_values='[input.keys[] | .value = if .value then .value | tojson else "base64:" + .value_base64 end]
     | from_entries'
 while :; do
-    response=$(send --data-urlencode "tag=$tag")
-    [[ $response = *'unknown parameter "tag"'* ]] && response=$(send -H "If-None-Match: $tag") # Callboard 0.6.0
+    # A named watcher confirms or rejects its tag.
+    response=$(send ${name:+--data-urlencode "watcher=$name" ${rejected:+--data-urlencode "rejected=$rejected"}} \
+        --data-urlencode "tag=$tag")
+    [[ $response = 'unknown parameter'* ]] && response=$(send -H "If-None-Match: $tag") # before Callboard 0.8.0
     read -r status new_tag age < <(tail -n 1 <<< "$response")
     if [ "$status" = 200 ] && values=$(jq -cn "$to_values" <<< "$response"); then
         [ "$age" ] && echo "the keys were current $age seconds ago" >&2
-        update "$known" "$values"
-        tag=$new_tag known=$values
+        tag=$new_tag rejected=
+        if update "$known" "$values"; then
+            known=$values rejected=
+        else
+            printf -v rejected %.200s "${rejected:-update failed}"
+            echo "$rejected; keeping the previous keys" >&2
+        fi
     elif [ "$status" != 204 ] && [ "$status" != 304 ]; then
-        [ "$status" = 200 ] && response=incomplete
-        echo "status $status $(head -n 1 <<< "$response"); retrying" >&2
+        reason=$(sed '$d' <<< "$response" | grep -m 2 .)
+        [ "$status" = 200 ] && reason=incomplete
+        echo "status $status $reason; retrying" >&2
         servers=("${servers[@]:1}" "${servers[0]}")
         sleep 1
     fi

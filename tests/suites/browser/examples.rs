@@ -101,11 +101,30 @@ fn the_page_pauses_and_changes_the_server_after_every_error() {
     }
 
     // Callboard 0.6.0 does not have the parameter.
-    respond(first, "400 Bad Request", "");
+    respond(first, "400 Bad Request", r#"unknown parameter "tag""#);
     let request = next_get(&servers[0]);
     assert_eq!(request.header("If-None-Match"), Some("\"0\""));
     respond(request, "200 OK\r\nCallboard-Stale: 9", r#"{"revision":7,"keys":[]}"#);
     page.wait_text("at revision 7, current 9 seconds ago");
+}
+
+#[test]
+fn a_named_page_confirms_and_rejects() {
+    let (browser, member) = (Browser::shared(), FakeEndpoint::new());
+    let page = browser.open(&(page_url(&member.addr().to_string()) + "&watcher=tv"));
+    let mut request = next_get(&member);
+    for (port, report, shown) in [
+        ("80", "", "80"),
+        ("http", "&rejected=Error%3A+%2Fport+is+not+a+number", "80"),
+        ("81", "", "81"),
+    ] {
+        let body = json!({"revision": 5, "keys": [{"key": "/port", "value": port}]});
+        respond(request, &format!("200 OK\r\nETag: {port}"), &body.to_string());
+        request = next_get(&member);
+        let line = request.line();
+        assert!(line.ends_with(&format!("&watcher=tv{report}&tag={port}")), "{line}");
+        wait_for_keys(&page, &[&format!("/port \"{shown}\"")]);
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use test_support::{
@@ -19,6 +19,7 @@ use test_support::{
     cluster::Cluster,
     fake::FakeEndpoint,
     http::{Request, Response, escape},
+    matrix,
     process::{Process, WAIT, free_addr},
     programs::{previous_release, require, require_built},
     recipes::documented,
@@ -26,17 +27,36 @@ use test_support::{
 };
 
 const RUST: &str = "watch.rs";
+const GO: &str = "watch.go";
+const JAVA: &str = "Watch.java";
+/// All command-line watchers.
+pub const FILES: [&str; 6] = ["watch.sh", "watch.py", "watch.mjs", RUST, GO, JAVA];
 const PREFIX: &str = "/ä +&/";
 
 /// Has characters that are special in a URL, in a list of URLs, and in the shell.
 const PASSWORD: &str = r#"s3cret ,:@/#?"\n$ä s3cret"#;
 
-fn command(file: &str, urls: &str) -> Command {
+/// Returns the command for a watcher, without its arguments.
+pub fn program(file: &str) -> Command {
     let mut command = Command::new(match file {
+        GO => require_built("examples", "debug/examples/watch-go"),
+        JAVA => require("java"),
         RUST => require_built("examples", "debug/examples/watch"),
         _ => path::absolute(format!("examples/{file}")).unwrap(),
     });
-    command.args([urls, PREFIX]).env("no_proxy", "*").process_group(0).stderr(Stdio::null());
+    if file == JAVA {
+        let class = require_built("examples", "debug/examples/java/Watch.class");
+        // These options save CPU time at startup.
+        command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp"]);
+        command.arg(class.parent().unwrap()).arg("Watch").env("LC_ALL", "C.UTF-8");
+    }
+    command.env("no_proxy", "*");
+    command
+}
+
+fn command(file: &str, urls: &str) -> Command {
+    let mut command = program(file);
+    command.args([urls, PREFIX]).process_group(0).stderr(Stdio::null());
     command
 }
 
@@ -77,6 +97,7 @@ fn follows_changes(file: &str) {
     for (name, value, shown) in [
         ("größe 🔑", "Grüße €  🎉".as_bytes(), r#""Grüße €  🎉""#),
         (r#"$(x)'"]*\n%41"#, b" \"a\"\n\\%s ", r#"" \"a\"\n\\%s ""#),
+        ("port", b"only a named watcher checks it", r#""only a named watcher checks it""#),
         ("binary", b"\xff\0", "base64:/wA="),
     ] {
         send(&server, "PUT", &target(name), value);
@@ -150,9 +171,44 @@ fn continues_on_the_next_server(file: &str) {
         let request = endpoint.next();
         let line = request.line();
         assert!(line.starts_with("GET /kv?") && line.ends_with("tag=first"), "{line}");
+        assert!(!line.contains("watcher"), "{line}");
         assert!(!line.contains("max_stale") && request.header("Authorization").is_none());
         request.respond("503 Service Unavailable", "no leader");
     }
+}
+
+fn reports_each_state_if_it_has_a_name(file: &str) {
+    let endpoint = FakeEndpoint::new();
+    let mut command = command(file, &format!("http://{}", endpoint.addr()));
+    let watcher = Process::spawn_piped(command.env("CALLBOARD_WATCHER", "web &1"));
+    let mut request = endpoint.next();
+    // Each row has a response, and the state that the next poll reports.
+    for (status, keys, tag, is_rejected) in [
+        ("200 OK\r\nETag: good", &[("/port", "80")][..], "good", false),
+        ("200 OK\r\nETag: bad", &[("/a", "1"), ("/port", "http")], "bad", true),
+        ("204 No Content", &[], "bad", true),
+        ("503 Service Unavailable", &[], "bad", true),
+        ("200 OK\r\nETag: fixed", &[("/a", "1"), ("/port", "80")], "fixed", false),
+    ] {
+        let is_text = request.line().contains("values=text");
+        let keys = keys.iter().map(|&(key, value)| {
+            json!({"key": key, "value": if is_text { value.into() } else { STANDARD.encode(value) }})
+        });
+        let body = json!({"keys": keys.collect::<Vec<_>>()}).to_string();
+        request.respond(status, if status.starts_with("200") { &body } else { "" });
+        request = endpoint.next();
+        let line = request.line().replace('+', " ");
+        let line = percent_decode_str(&line).decode_utf8_lossy();
+        assert!(
+            line.contains("&watcher=web &1&") && line.ends_with(&format!("&tag={tag}")),
+            "{line}"
+        );
+        assert_eq!(line.contains("&rejected="), is_rejected, "{line}");
+        assert_eq!(line.contains("/port is not a number"), is_rejected, "{line}");
+    }
+    // The last state is compared with the first, because the second was not applied.
+    expect(&watcher, [r#"put /port "80""#]);
+    expect(&watcher, [r#"put /a "1""#]);
 }
 
 fn starts_without_a_quorum(file: &str) {
@@ -171,7 +227,9 @@ fn follows_the_previous_release(file: &str) {
     let mut server = Server::prepare(&[]);
     server.set_binary(&previous_release());
     let server = server.started();
-    let watcher = start(file, server.client_addr());
+    // Callboard 0.7.0 rejects the parameter with the name.
+    let mut command = command(file, &format!("http://{}", server.client_addr()));
+    let watcher = Process::spawn_piped(command.env("CALLBOARD_WATCHER", "web-1"));
     for value in ["1", "2", "3"] {
         send(&server, "PUT", &target("k"), value);
         expect(&watcher, [format!("put k \"{value}\"")]);
@@ -234,7 +292,11 @@ fn check(file: &str, programs: &[&str]) {
         require(program);
     }
     follows_changes(file);
+    reports_each_state_if_it_has_a_name(file);
     pauses_after_every_error(file);
+    if file == JAVA && !matrix::is_complete() {
+        return; // each start takes a second of CPU time
+    }
     continues_on_the_next_server(file);
     starts_without_a_quorum(file);
     follows_the_previous_release(file);
@@ -260,6 +322,16 @@ fn the_node_watcher_keeps_watching() {
 #[test]
 fn the_rust_watcher_keeps_watching() {
     check(RUST, &[]);
+}
+
+#[test]
+fn the_go_watcher_keeps_watching() {
+    check(GO, &[]);
+}
+
+#[test]
+fn the_java_watcher_keeps_watching() {
+    check(JAVA, &[]);
 }
 
 #[test]

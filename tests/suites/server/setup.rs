@@ -3,6 +3,7 @@
 
 mod applications;
 mod denials;
+mod watchers;
 
 use std::{
     env, fs,
