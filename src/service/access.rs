@@ -331,7 +331,9 @@ impl ApiContext {
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
         match self.authenticate(caller)? {
-            Some(found) if !found.permissions.may_write(keys) => Err(AccessError::PermissionDenied),
+            Some(found) if !found.permissions.may_write(keys) => {
+                Err(AccessError::lacks(&found.user, MissingPermission::Write(keys.clone())))
+            }
             _ => Ok(()),
         }
     }

@@ -83,11 +83,19 @@ impl ActivityClient {
             let body = String::from_utf8_lossy(response.body());
             one_line(&body.trim().chars().take(200).collect::<String>())
         };
+        // The second line of a denial names the user and the missing permission.
+        let denial = || {
+            let body = String::from_utf8_lossy(response.body());
+            let mut lines =
+                body.lines().map(|it| one_line(&it.chars().take(1000).collect::<String>()));
+            let error = CommandError::failure(lines.next().unwrap_or_default());
+            lines.take(1).fold(error, CommandError::with_hint)
+        };
         match response.status() {
             StatusCode::OK => serde_json::from_slice(response.body())
                 .map_err(|error| unserved(format!("invalid response: {error}"))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err(CommandError::failure(text()).with_hint("this needs root; use --user root"))
+                Err(denial().with_hint("this needs root; use --user root"))
             }
             StatusCode::BAD_REQUEST => Err(CommandError::failure(text())),
             StatusCode::NOT_FOUND => {

@@ -67,6 +67,8 @@ fn denials_are_explained_on_kv_and_in_the_commands() {
         (&format!("lease keep-alive {lease}"), "write permission for a key attached to the lease"),
         ("lease list", "read permission for a key attached to a lease"),
         ("user list", "the role root"),
+        ("clients", "the role root"),
+        ("watchers /app/", "write permission for the prefix /app/"),
     ] {
         let output = run("callboard", arguments);
         let expected = format!("{DENIED}\n  user web lacks {missing}");
