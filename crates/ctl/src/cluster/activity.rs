@@ -95,7 +95,12 @@ impl ActivityClient {
             StatusCode::OK => serde_json::from_slice(response.body())
                 .map_err(|error| unserved(format!("invalid response: {error}"))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err(denial().with_hint("this needs root; use --user root"))
+                let hint = if target.starts_with("/watchers") {
+                    "this needs the permission to write all of these keys, or root"
+                } else {
+                    "this needs root; use --user root"
+                };
+                Err(denial().with_hint(hint))
             }
             StatusCode::BAD_REQUEST => Err(CommandError::failure(text())),
             StatusCode::NOT_FOUND => {

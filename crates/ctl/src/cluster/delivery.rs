@@ -17,19 +17,20 @@ use tokio::time::{sleep, timeout_at};
 use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
 
 /// The interval between two checks.
-const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the last check may take beyond the timeout. It covers a member's wait for the others.
-const LAST_CHECK: Duration = Duration::from_secs(5);
+pub(super) const LAST_CHECK: Duration = Duration::from_secs(5);
 /// The maximum number of watchers that an error names.
-const NAMED_MAX: usize = 20;
+pub(super) const NAMED_MAX: usize = 20;
 
-/// How long to wait, and for how many watchers. The command's option to wait has the ID `wait`.
+/// How long to wait, and for how many watchers. The command's option to wait, or the group of
+/// them, has the ID `wait`.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitOptions {
     /// How long to wait for the watchers
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "wait")]
     #[arg(value_parser = parse_duration)]
-    timeout: Duration,
+    pub timeout: Duration,
     /// Fail unless there are at least this many watchers (by default, one). With this option, the
     /// command does not wait for further watchers that a restarted member may have forgotten
     #[arg(long, value_name = "N", requires = "wait")]
@@ -60,9 +61,11 @@ impl DeliveryWait {
     pub async fn before_write(
         context: &Context,
         options: WaitOptions,
+        keys: &str,
     ) -> Result<DeliveryWait, CommandError> {
         let client = ActivityClient::new(context).await?;
-        let probe = client.get::<WatchersReport>("/watchers?key=%00&revision=0&limit=1").await;
+        let probe =
+            client.get::<WatchersReport>(&format!("/watchers?{keys}&revision=0&limit=1")).await;
         probe.map_err(|error| {
             let hint = "nothing was written, because the watchers cannot be listed";
             CommandError { status: ExitStatus::Error, ..error }.with_hint(hint)

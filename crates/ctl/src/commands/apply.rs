@@ -12,13 +12,16 @@ use callboard_client::{
     rpc::api::etcdserverpb::RangeRequest,
 };
 
+use super::deployment::{Deployment, DeploymentArgs};
 use crate::{
-    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter, prefix_parameter},
+    cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
     documents::source::{self, SourceOptions},
     keys::{
         changes::{self, PendingWrite, PlannedChange},
         folders::folder_prefix,
         kept,
+        transactions::WriteLease,
+        undo::{self, ReplacedKey},
         writer::OnConflict,
     },
 };
@@ -33,7 +36,7 @@ use crate::{
 #[command(after_help = "Examples:
   callboard apply app.yaml /app/
   callboard apply app.yaml /app/ --prune --dry-run
-  callboard apply app.yaml /app/ --yes --wait-for-watchers
+  callboard apply app.yaml /app/ --yes --applied-by 3 --revert-on-failure
   callboard apply all.yaml --yes    # with full keys in the file, like /app/version: 2")]
 pub struct ApplyArgs {
     /// A file, a directory with one file per key, or - for standard input
@@ -41,7 +44,7 @@ pub struct ApplyArgs {
     /// The destination folder. If omitted, names in the file are treated as full keys
     folder: Option<OsString>,
     /// Show the differences without applying them
-    #[arg(long)]
+    #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     /// Delete keys missing from the file, in FOLDER or else in the file's top-level folders. Keys
     /// that expire are kept
@@ -50,14 +53,22 @@ pub struct ApplyArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Wait until the changes have been written to the connection of every watcher of their keys.
-    /// With authentication enabled, this needs root
-    #[arg(id = "wait", long = "wait-for-watchers", conflicts_with = "dry_run")]
-    wait_for_watchers: bool,
     #[command(flatten)]
-    wait_options: WaitOptions,
+    deployment: DeploymentArgs,
     #[command(flatten)]
     options: SourceOptions,
+}
+
+/// A file, and how the store differs from it.
+struct Plan {
+    /// The argument `FOLDER`.
+    folder: Option<Bytes>,
+    /// The keys of the file, in order.
+    keys: Vec<Bytes>,
+    /// The folders in which other keys are deleted.
+    pruned: Vec<Bytes>,
+    /// The changes that make the store match the file.
+    changes: Vec<PlannedChange>,
 }
 
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError> {
@@ -71,56 +82,71 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError>
 }
 
 async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> {
-    let (scope, changes) = find_changes(context, args).await?;
+    let plan = find_changes(context, args).await?;
+    let DeploymentArgs { wait_for_watchers, applied_by, revert_on_failure, options } =
+        args.deployment;
+    let changes = &plan.changes;
     if changes.is_empty() {
         context.note("no differences");
-        return if args.wait_for_watchers {
-            wait_unchanged(context, args, scope).await
+        return if wait_for_watchers || applied_by.is_some() {
+            Box::pin(wait_unchanged(context, args, &plan)).await
         } else {
             Ok(())
         };
     }
-    for change in &changes {
+    for change in changes {
         let mut text = context.output.text();
         change.difference().print(&context.output, &mut text);
         context.output.write(&text.into_bytes())?;
     }
-    let summary = changes::summary(&changes);
+    let summary = changes::summary(changes);
     if args.dry_run {
         context.note(format_args!("dry run: would write these changes ({summary})"));
         let mut differences = CommandError::failure("");
         differences.program_status = Some(2);
         return Err(differences);
     }
-    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
-    note_if_untracked(context, args, &changes).await;
+    let pending = PendingWrite::prepare(context, changes, OnConflict::KeepAtomic).await?;
+    let replaced: Vec<_> = changes.iter().map(replaced_key).collect();
+    if revert_on_failure && (pending.is_split() || !undo::fits(context, &replaced).await?) {
+        let message = "--revert-on-failure requires that the change and its reversal each fit in \
+                       one transaction";
+        return Err(CommandError::failure(message).with_hint("nothing was written"));
+    }
+    note_if_untracked(context, &plan).await;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));
     }
-    let wait = if args.wait_for_watchers {
-        Some(DeliveryWait::before_write(context, args.wait_options).await?)
+    let keys = covering_parameter(changes.iter().map(|change| &change.key));
+    let wait = if wait_for_watchers {
+        Some(DeliveryWait::before_write(context, options, &keys).await?)
     } else {
         None
     };
+    let deployment = prepare_deployment(context, args, &plan).await?;
     let report = pending.write().await?;
     report.check()?;
     context.note(format_args!("written: {summary}"));
-    let (Some(wait), Some(revisions)) = (wait, report.revisions) else { return Ok(()) };
-    let keys = covering_parameter(changes.iter().map(|change| &change.key));
+    let Some(revisions) = report.revisions else { return Ok(()) };
+    if let Some(deployment) = deployment {
+        return Box::pin(deployment.after_write(&replaced, revisions)).await;
+    }
+    let Some(wait) = wait else { return Ok(()) };
     let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
     wait.after_write(context, &parameters, *revisions.end()).await
 }
 
+/// Returns the longest folder that contains all keys from `first` to `last`.
+fn common_folder(first: &Bytes, last: &Bytes) -> Bytes {
+    let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    first.slice(..first[..common].iter().rposition(|&it| it == b'/').map_or(0, |at| at + 1))
+}
+
 /// Suggests `track` on a terminal, if the server offers it.
-async fn note_if_untracked(context: &Context, args: &ApplyArgs, changes: &[PlannedChange]) {
-    let folder = if let Some(folder) = &args.folder {
-        folder_prefix(&to_bytes(source::order_arguments(&args.file, folder).1))
-    } else {
-        let (first, last) = (&changes[0].key, &changes[changes.len() - 1].key);
-        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        first.slice(..first[..common].iter().rposition(|&it| it == b'/').map_or(0, |at| at + 1))
-    };
+async fn note_if_untracked(context: &Context, Plan { folder, changes, .. }: &Plan) {
+    let of_changes = || common_folder(&changes[0].key, &changes[changes.len() - 1].key);
+    let folder = folder.clone().unwrap_or_else(of_changes);
     if io::stderr().is_terminal() && kept::is_tracked(context, &folder).await == Some(false) {
         let folder = if folder.is_empty() { "''".to_owned() } else { shown(&folder) };
         context.note(format_args!(
@@ -129,19 +155,59 @@ async fn note_if_untracked(context: &Context, args: &ApplyArgs, changes: &[Plann
     }
 }
 
+/// Prepares to wait for the named watchers of the whole folder, so that their number does not depend
+/// on the changes.
+async fn prepare_deployment<'a>(
+    context: &'a Context,
+    args: &ApplyArgs,
+    Plan { folder, keys, .. }: &Plan,
+) -> Result<Option<Deployment<'a>>, CommandError> {
+    let of_keys = || Some(common_folder(keys.first()?, keys.last()?)).filter(|it| it.len() > 1);
+    match folder.clone().or_else(of_keys) {
+        Some(folder) => {
+            Deployment::before_write(context, args.deployment, prefix_parameter(&folder)).await
+        }
+        // The watchers of unrelated keys would count.
+        None if args.deployment.applied_by.is_some() => {
+            Err(CommandError::arguments("--applied-by requires keys that are in one folder"))
+        }
+        None => Ok(None),
+    }
+}
+
 /// Waits for the watchers of keys that already match the file. The command may be repeating one
 /// whose wait has failed.
 async fn wait_unchanged(
     context: &Context,
     args: &ApplyArgs,
-    scope: Option<(Bytes, String)>,
+    plan: &Plan,
 ) -> Result<(), CommandError> {
-    let wait = DeliveryWait::new(args.wait_options);
-    let (key, parameter) =
-        scope.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
+    let wait = DeliveryWait::new(args.deployment.options);
+    let key = plan.keys.first().cloned();
+    let key = key.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
     let read = context.call(RangeRequest { key, count_only: true, ..RangeRequest::default() });
     let revision = read.await?.header.map_or(0, |header| header.revision);
-    wait.after_write(context, &parameter, revision).await
+    let Some(deployment) = prepare_deployment(context, args, plan).await? else {
+        let parameter = covering_parameter(plan.keys.iter().chain(&plan.pruned));
+        return wait.after_write(context, &parameter, revision).await;
+    };
+    let unchanged = |key: &Bytes| ReplacedKey {
+        key: key.clone(),
+        before: None,
+        lease: WriteLease::Keep,
+        is_kept: true,
+    };
+    let keys: Vec<_> = plan.keys.iter().map(unchanged).collect();
+    deployment.after_write(&keys, revision + 1..=revision).await
+}
+
+fn replaced_key(PlannedChange { key, before, after }: &PlannedChange) -> ReplacedKey {
+    ReplacedKey {
+        key: key.clone(),
+        before: before.as_ref().map(|before| before.value.clone()),
+        lease: WriteLease::of(before.as_ref()),
+        is_kept: after.is_some(),
+    }
 }
 
 /// Returns the parameter of `/watchers` for the only key, or for the keys' common prefix.
@@ -154,12 +220,8 @@ fn covering_parameter<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> Stri
     prefix_parameter(&first[..first.iter().zip(&last).take_while(|(a, b)| a == b).count()])
 }
 
-/// Returns the changes that make the store match the file. If the file has keys, also returns one of
-/// them and the parameter of `/watchers` for all keys that the command may change.
-async fn find_changes(
-    context: &Context,
-    args: &ApplyArgs,
-) -> Result<(Option<(Bytes, String)>, Vec<PlannedChange>), CommandError> {
+/// Compares the file with the store.
+async fn find_changes(context: &Context, args: &ApplyArgs) -> Result<Plan, CommandError> {
     let (path, folder) = match &args.folder {
         Some(folder) => {
             let (path, folder) = source::order_arguments(&args.file, folder);
@@ -211,7 +273,6 @@ async fn find_changes(
         changes.retain(|change| change.after.is_some() || !is_skipped(&change.key));
         changes.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    let pruned = if args.prune { &folders[..] } else { &[] };
-    let scope = |key: &Bytes| (key.clone(), covering_parameter(keys.iter().chain(pruned)));
-    Ok((keys.first().map(scope), changes))
+    let pruned = if args.prune { folders } else { Vec::new() };
+    Ok(Plan { folder: args.folder.is_some().then_some(folder), keys, pruned, changes })
 }

@@ -14,6 +14,7 @@ mod context;
 mod cp;
 mod defrag;
 mod del;
+mod deployment;
 mod diff;
 mod doctor;
 mod downgrade;

@@ -13,9 +13,13 @@ use callboard_client::{
     rpc::api::etcdserverpb::{PutRequest, RangeRequest},
 };
 
+use super::deployment::{Deployment, DeploymentArgs};
 use crate::{
-    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter},
-    keys::{expiring::put_with_ttl, lease_ids::resolve_lease_id},
+    cluster::delivery::{DeliveryWait, key_parameter},
+    keys::{
+        expiring::put_with_ttl, lease_ids::resolve_lease_id, transactions::WriteLease,
+        undo::ReplacedKey,
+    },
 };
 
 /// Store a value under a key
@@ -29,6 +33,7 @@ Examples:
   callboard put /services/web/1 10.0.0.5:8080 --ttl 10s
   callboard put /app/config < config.yaml
   callboard put /app/mode fast --wait-for-watchers --at-least 3
+  callboard put /app/port 8080 --applied-by 3 --revert-on-failure
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
 pub struct PutArgs {
@@ -36,7 +41,7 @@ pub struct PutArgs {
     #[arg(value_names = ["KEY", "VALUE"], hide_possible_values = true)]
     arguments: Vec<OsString>,
     /// Delete the key after this time, in seconds or as a duration such as 10m
-    #[arg(long, value_parser = parse_seconds)]
+    #[arg(long, value_parser = parse_seconds, conflicts_with = "revert_on_failure")]
     pub ttl: Option<i64>,
     /// Attach the key to this lease, whose ID is hexadecimal or decimal
     #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true)]
@@ -50,12 +55,8 @@ pub struct PutArgs {
     /// Keep the current lease
     #[arg(long)]
     ignore_lease: bool,
-    /// Wait until the change has been written to the connection of every watcher of the key. With
-    /// authentication enabled, this needs root
-    #[arg(id = "wait", long = "wait-for-watchers")]
-    pub wait_for_watchers: bool,
     #[command(flatten)]
-    wait_options: WaitOptions,
+    pub deployment: DeploymentArgs,
 }
 
 impl PutArgs {
@@ -101,14 +102,16 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         return Err(CommandError::arguments(message));
     }
     let is_callboard = !context.global.is_etcdctl;
-    let request = args.request(is_callboard, || read_value(context.is_interactive()))?;
-    let wait = if args.wait_for_watchers {
-        Some(DeliveryWait::before_write(context, args.wait_options).await?)
+    let mut request = args.request(is_callboard, || read_value(context.is_interactive()))?;
+    request.prev_kv |= args.deployment.revert_on_failure;
+    let (key, keys) = (request.key.clone(), key_parameter(&request.key));
+    let wait = if args.deployment.wait_for_watchers {
+        Some(DeliveryWait::before_write(context, args.deployment.options, &keys).await?)
     } else {
         None
     };
-    let key = request.key.clone();
-    let response = match args.ttl {
+    let deployment = Deployment::before_write(context, args.deployment, keys.clone()).await?;
+    let mut response = match args.ttl {
         Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
         Some(_) if request.lease != 0 || request.ignore_lease => {
             let message = "--ttl cannot be combined with --lease or --ignore-lease";
@@ -126,12 +129,23 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
             response
         }
     };
+    let before = response.prev_kv.clone();
+    response.prev_kv.take_if(|_| !args.prev_kv);
     context.print(&response)?;
-    let Some(wait) = wait else { return Ok(()) };
     let revision = response.header.map_or(0, |header| header.revision);
     // `--ttl` may only renew the lease, which changes nothing.
+    if let Some(deployment) = deployment {
+        let lease = match &before {
+            Some(before) if !args.ignore_lease => WriteLease::Attach(before.lease),
+            before => WriteLease::of(before.as_ref()),
+        };
+        let key = ReplacedKey { key, before: before.map(|it| it.value), lease, is_kept: true };
+        let first = revision + i64::from(args.ttl.is_some());
+        return Box::pin(deployment.after_write(&[key], first..=revision)).await;
+    }
+    let Some(wait) = wait else { return Ok(()) };
     let changed = args.ttl.is_none().then(|| format!("&changed_after={}", revision - 1));
-    wait.after_write(context, &(key_parameter(&key) + &changed.unwrap_or_default()), revision).await
+    wait.after_write(context, &(keys + &changed.unwrap_or_default()), revision).await
 }
 
 /// Whether a key has a lease. Only checked on a terminal: scripts make one request, as with etcdctl.

@@ -149,6 +149,11 @@ impl<'a> PendingWrite<'a> {
         Ok(PendingWrite { context, changes, plan, limits, is_split })
     }
 
+    /// Whether the changes need several transactions.
+    pub fn is_split(&self) -> bool {
+        self.is_split
+    }
+
     /// Writes the changes in as few transactions as possible.
     pub async fn write(self) -> Result<WriteReport, CommandError> {
         let PendingWrite { context, changes, plan, limits, is_split } = self;

@@ -155,7 +155,10 @@ fn parse_operation(line: &[u8], is_strict: bool) -> Result<RequestOp, CommandErr
             let error = CommandError::arguments("--ttl cannot be used in a transaction");
             return Err(error.with_hint("grant a lease first, and use --lease"));
         }
-        Operation::Put(args) if args.wait_for_watchers => {
+        Operation::Put(args) if args.deployment.applied_by.is_some() => {
+            return Err(CommandError::arguments("--applied-by cannot be used in a transaction"));
+        }
+        Operation::Put(args) if args.deployment.wait_for_watchers => {
             let error =
                 CommandError::arguments("--wait-for-watchers cannot be used in a transaction");
             return Err(error.with_hint("use `callboard watchers --wait-for` afterwards"));
