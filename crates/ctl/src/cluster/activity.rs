@@ -96,7 +96,7 @@ impl ActivityClient {
                 .map_err(|error| unserved(format!("invalid response: {error}"))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let hint = if target.starts_with("/watchers") {
-                    "this needs the permission to write all of these keys, or root"
+                    "this needs root, or the permission to write all of these keys"
                 } else {
                     "this needs root; use --user root"
                 };

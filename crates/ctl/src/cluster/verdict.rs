@@ -55,8 +55,11 @@ impl<'a> VerdictWait<'a> {
         let probe =
             client.get::<NamedReport>(&format!("/watchers?{keys}&revision=0&limit=1")).await;
         probe.map_err(|error| {
-            let hint =
-                "nothing was written, because no member of 0.8.0 or later lists the watchers";
+            let hint = if error.status == ExitStatus::BadConnection {
+                "nothing was written, because no member of 0.8.0 or later lists the watchers"
+            } else {
+                "nothing was written, because the watchers cannot be listed"
+            };
             CommandError { status: ExitStatus::Error, ..error }.with_hint(hint)
         })?;
         Ok(VerdictWait { context, client, keys, expected, timeout, created: Instant::now() })
