@@ -263,7 +263,7 @@ fn every_rpc_over_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 69] = [
+const ROUTES: [(&str, &str, &str, Access); 71] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),
@@ -316,7 +316,9 @@ const ROUTES: [(&str, &str, &str, Access); 69] = [
     ("GET", "/clients", "", Access::Root),
     ("GET", "/clients/certificates", "", Access::Root),
     ("GET", "/usage", "", Access::Root),
-    ("GET", "/watchers?prefix=/in/", "", Access::Root),
+    ("GET", "/watchers?prefix=/in/", "", Access::Bob),
+    ("GET", "/watchers?prefix=/i", "", Access::Root),
+    ("GET", "/watchers", "", Access::Root),
     ("GET", "/services", "", Access::Root),
     ("GET", "/services/web?wait&since=99999999", "", Access::Root),
     ("PUT", "/kv/in/a", "v", Access::Bob),

@@ -3,6 +3,7 @@
 mod activity;
 mod connections;
 mod contexts;
+mod deployments;
 mod documents;
 mod etcdctl_options;
 mod expiring_keys;

@@ -3,6 +3,7 @@
 
 mod applications;
 mod denials;
+mod deployments;
 mod watchers;
 
 use std::{

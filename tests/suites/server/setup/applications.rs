@@ -72,7 +72,6 @@ fn commands_start_from_their_own_cache_and_catch_up() {
         (run.replace("users/app", "admin"), "another user"),
         (with("--user root:x"), "another user"),
         (with("--endpoints https://$NET.21:1"), "other endpoints"),
-        (with("--cacert prod/n1/peer-ca.crt"), "another CA"),
         (run.replace("1h", "1ms"), "exceeds --max-stale"),
         (run.replace("--max-stale 1h", ""), "--max-stale"),
         (format!("echo >> before; {}", run.replace("c/run", "before")), "corrupt"),
@@ -80,6 +79,9 @@ fn commands_start_from_their_own_cache_and_catch_up() {
     ] {
         station.fails(&script, reason);
     }
+    // Kubernetes makes a volume writable for the pod's group, and CA files are replaced.
+    station.ok("chmod 660 c/run; cat prod/n1/peer-ca.crt >> prod/users/app/ca.crt");
+    assert!(station.ok(&run).ends_with("green\n"));
 
     let restarting = with("--restart").replace("printenv COLOR", "sh -c 'echo $COLOR; sleep 600'");
     let (run, render) = (spawn(&station, "1", &restarting), spawn(&station, "2", &render));
@@ -151,17 +153,44 @@ fn a_cache_is_renewed_until_access_is_denied() {
 }
 
 #[test]
-fn a_rejected_certificate_removes_the_cache() {
+fn a_revoked_certificate_removes_the_cache_but_other_tls_failures_are_outages() {
     let (station, mut member) = start(23);
+    // `setup revoke` also deletes the user, so only its revocation list is kept.
+    member.kill();
+    station.ok("mkdir saved; cp -a prod n1.etcd saved/");
+    member = station.serve("n1");
+    station.eventually("callboard get /app/color");
+    station.ok("callboard setup revoke app --no-ssh && cp prod/n1/client.crl revoked.crl");
+    member.kill();
+    station.ok("rm -r prod n1.etcd; cp -a saved/* .");
+    member = station.serve("n1");
+    station.eventually("callboard get /app/color");
+
     let render = format!("./app render app.j2 out --max-stale 1h --cache c/render {CERTIFICATE}");
     let render = spawn(&station, "1", &render);
-    wait_for(&render, "wrote");
-    station.ok(&run_cached(CERTIFICATE));
+    station.eventually("test -e c/render");
+    let run = run_cached(CERTIFICATE);
+    station.ok(&run);
+    let uses_cache = |script: &str| {
+        let output = station.ok(script);
+        assert!(output.contains("using the cache") && output.ends_with("green\n"), "{output}");
+    };
+    // The client cannot verify the member.
+    uses_cache(&run_cached(&format!("{CERTIFICATE} --cacert prod/n1/peer-ca.crt")));
+
+    // The member cannot verify the client.
     member.kill();
     station.ok("cd prod/n1; cp peer-ca.crt client-ca.crt; sed -i /client-crl/d callboard.toml");
+    member = station.serve("n1");
+    station.eventually(&format!("./app get /app/color {CERTIFICATE} 2>&1 | grep 'remote error'"));
+    uses_cache(&run);
+    station.ok("test -e c/render");
+
+    member.kill();
+    station.ok("cp saved/prod/n1/* prod/n1/; cp revoked.crl prod/n1/client.crl");
     let _member = station.serve("n1");
     wait_for(&render, "removed the cache");
-    station.fails(&run_cached(CERTIFICATE), "removed the cache");
+    station.fails(&run, "removed the cache");
 }
 
 #[test]
