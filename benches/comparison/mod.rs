@@ -19,6 +19,7 @@ mod leases;
 mod load;
 mod long_polls;
 mod mailboxes;
+mod named;
 mod overhead;
 mod probe;
 mod reconnect;
@@ -134,6 +135,9 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("overhead-features") {
         overhead::features(bench).await;
+    }
+    if is_wanted("named") {
+        named::run(bench).await;
     }
     if is_wanted("tracking") {
         tracking::run(bench).await;

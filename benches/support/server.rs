@@ -32,7 +32,7 @@ pub enum Kind {
 pub struct Program {
     /// The name in the tables.
     pub name: String,
-    path: PathBuf,
+    pub path: PathBuf,
     pub kind: Kind,
     /// Flags that follow those of the workload.
     extra_flags: Vec<String>,
