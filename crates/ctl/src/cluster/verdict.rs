@@ -118,7 +118,9 @@ impl<'a> VerdictWait<'a> {
         unavailable.retain(|member| !member.has_restarted());
         let missing = missing_parts(&unavailable);
         if named.applied >= self.expected {
-            missing.iter().for_each(|line| self.context.note(line));
+            for line in &missing {
+                self.context.note(line);
+            }
             return Ok(Ok(named.applied));
         }
         let applied = count_watchers(named.applied);
