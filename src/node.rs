@@ -33,12 +33,12 @@ mod root_password;
 mod runtime;
 mod signals;
 mod stop;
+mod threads;
 mod timed_disk;
 mod wiring;
 
 use std::{pin::pin, time::Duration};
 
-use actix::Arbiter;
 use futures_util::FutureExt as _;
 
 use self::{member::RunningMember, stop::StopReason};
@@ -218,9 +218,9 @@ async fn serve(
     let found = machine::FoundData::lock(config)?;
     let has_data = found.exists();
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
-    let arbiter = Arbiter::new();
+    let threads = threads::ActorThreads::start();
     let opened = tokio::select! {
-        opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found, &arbiter) => match opened {
+        opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found, &threads.store) => match opened {
             Ok(opened) => *opened,
             Err(machine::NoMember::Proxy(urls)) => return Ok(RunOutcome::Proxy(urls)),
             Err(machine::NoMember::Failed(error)) => return Err(error),
@@ -232,7 +232,7 @@ async fn serve(
     };
     let (founders, root_password) = (opened.founders.clone(), opened.root_password.clone());
     let member =
-        RunningMember::start(config, opened, &mut ports, dialer, &metrics, arbiter, telemetry)
+        RunningMember::start(config, opened, &mut ports, dialer, &metrics, threads, telemetry)
             .await?;
 
     let mut publishing = pin!(member.publish(founders, root_password));

@@ -1,6 +1,7 @@
 //! The member's published state: the applied keyspace, the Raft status and the peer status.
 //!
-//! Actors write it, and any code can read it without a lock or a mailbox.
+//! Actors write it, and any code can read it without a mailbox. The keyspace and the Raft status
+//! need no lock either. The other parts hold theirs only to copy or update a value.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +28,7 @@ pub use self::{
 use crate::{
     memory::MemoryStatus,
     storage::{mvcc::State, roster::Roster},
-    types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos, Version},
+    types::{ClusterId, Index, Leadership, MemberId, Revision, Term, UnixNanos, Version},
     wire::introduction::Acquaintances,
 };
 
@@ -48,7 +49,7 @@ pub struct MemberIdentity {
     pub name: String,
 }
 
-/// The lock-free view of the running member.
+/// The view of the running member.
 #[derive(Debug)]
 pub struct PublishedState {
     /// The state after the last applied batch.
@@ -143,28 +144,36 @@ impl PublishedState {
 
     /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
-        self.raft.leader() == Some(self.identity.member_id)
+        self.leader_term().is_some()
+    }
+
+    /// Returns the current term if this member is its leader.
+    pub fn leader_term(&self) -> Option<Term> {
+        let Leadership { leader, term } = self.raft.leadership();
+        (leader == Some(self.identity.member_id)).then_some(term)
     }
 }
 
 /// The Raft status as of the end of `RaftNode`'s last turn.
 #[derive(Debug, Default)]
 pub struct RaftStatus {
-    pub term: AtomicU64,
+    leadership: ArcSwap<Leadership>,
     /// Highest index known to be committed.
     pub commit: AtomicU64,
     /// Highest index applied and published.
-    pub applied: AtomicU64,
+    applied: AtomicU64,
+    /// Whether RaftNode needs a message when that index advances.
+    is_applied_awaited: AtomicBool,
     /// The index of the last membership change in the log, which may not be applied yet.
     pub membership_change: AtomicU64,
-    /// The leader's ID, or 0 if there is none.
-    pub leader: AtomicU64,
     /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
     /// How often the leader appeared to have exited.
     pub leaders_suspected: AtomicU64,
     /// Leadership transfers that this member started because of its disk.
     pub disk_transfers: AtomicU64,
+    /// Leadership transfers that this member started because its Store made no progress.
+    pub store_transfers: AtomicU64,
     /// Proposals waiting to be applied.
     pub pending: AtomicU64,
     /// Failed proposals.
@@ -316,8 +325,22 @@ impl PeerStatus {
 }
 
 impl RaftStatus {
+    /// Returns the leader together with its term.
+    pub fn leadership(&self) -> Leadership {
+        **self.leadership.load()
+    }
+
+    /// Replaces the leader and term, and returns the previous ones. Only RaftNode may call this.
+    pub fn set_leadership(&self, leadership: Leadership) -> Leadership {
+        let before = self.leadership();
+        if before != leadership {
+            self.leadership.store(Arc::new(leadership));
+        }
+        before
+    }
+
     pub fn term(&self) -> Term {
-        Term(self.term.load(Ordering::Acquire))
+        self.leadership().term
     }
 
     /// Returns the highest index that is known to be committed.
@@ -327,12 +350,24 @@ impl RaftStatus {
 
     /// Returns the highest applied and published index.
     pub fn applied(&self) -> Index {
-        Index(self.applied.load(Ordering::Acquire))
+        Index(self.applied.load(Ordering::SeqCst))
+    }
+
+    /// Advances that index. Returns whether RaftNode awaits that. Only Store may call this.
+    pub fn set_applied(&self, index: Index) -> bool {
+        self.applied.store(index.0, Ordering::SeqCst);
+        self.is_applied_awaited.swap(false, Ordering::SeqCst)
+    }
+
+    /// Requests a message for the next applied index. RaftNode must then read the index again: either
+    /// it sees a concurrent change, or Store sees the request.
+    pub fn await_applied(&self) {
+        self.is_applied_awaited.store(true, Ordering::SeqCst);
     }
 
     /// Returns the leader, if one is known.
     pub fn leader(&self) -> Option<MemberId> {
-        Some(self.leader.load(Ordering::Acquire)).filter(|&id| id != 0).map(MemberId)
+        self.leadership().leader
     }
 }
 

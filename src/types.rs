@@ -181,3 +181,11 @@ impl ConnectionId {
     /// Stands for the work that no single connection has asked for.
     pub const MEMBER: ConnectionId = ConnectionId(0);
 }
+
+/// The leader that a member knows, and the member's term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// `None` while no leader is known.
+    pub leader: Option<MemberId>,
+    pub term: Term,
+}

@@ -131,14 +131,20 @@ impl MailboxLimiter {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return Err(MailboxError::Full);
         }
-        Ok(MailboxPermit { limiter: Arc::clone(self), bytes: 0, is_exempt: true, since: now() })
+        Ok(MailboxPermit { limiter: Arc::clone(self), bytes: 0, slots: 0, since: now() })
     }
 
     /// Acquires a permit regardless of the capacity. For a sole sender that has checked
     /// [`Self::is_full`] and can no longer back out if the mailbox has shrunk since.
     pub fn force_acquire(self: &Arc<Self>) -> MailboxPermit {
-        self.peak.record(self.depth.fetch_add(1, Ordering::Relaxed) + 1);
-        MailboxPermit { limiter: Arc::clone(self), bytes: 0, is_exempt: false, since: now() }
+        self.force_acquire_many(1)
+    }
+
+    /// Like [`Self::force_acquire`], for a message that takes several slots, and at least one.
+    pub fn force_acquire_many(self: &Arc<Self>, slots: usize) -> MailboxPermit {
+        let slots = slots.max(1);
+        self.peak.record(self.depth.fetch_add(slots, Ordering::Relaxed) + slots);
+        MailboxPermit { limiter: Arc::clone(self), bytes: 0, slots, since: now() }
     }
 
     /// Acquires a permit for a message of the given size. A message larger than the limit is
@@ -181,7 +187,7 @@ impl MailboxLimiter {
             return None;
         };
         self.peak.record(depth + 1);
-        Some(MailboxPermit { limiter: Arc::clone(self), bytes, is_exempt: false, since: now() })
+        Some(MailboxPermit { limiter: Arc::clone(self), bytes, slots: 1, since: now() })
     }
 }
 
@@ -248,7 +254,8 @@ fn now() -> Instant {
 pub struct MailboxPermit {
     limiter: Arc<MailboxLimiter>,
     bytes: usize,
-    is_exempt: bool,
+    /// The share of the capacity, which is 0 for an exempt request.
+    slots: usize,
     since: Instant,
 }
 
@@ -261,9 +268,9 @@ impl Drop for MailboxPermit {
         limiter.waited_buckets[bucket].fetch_add(1, Ordering::Relaxed);
         limiter.waited_nanos.fetch_add(waited.as_nanos() as u64, Ordering::Relaxed);
         limiter.handled.fetch_add(1, Ordering::Relaxed);
-        if self.is_exempt {
+        if self.slots == 0 {
             limiter.exempt.fetch_sub(1, Ordering::Relaxed);
-        } else if limiter.depth.fetch_sub(1, Ordering::Relaxed) == 1 {
+        } else if limiter.depth.fetch_sub(self.slots, Ordering::Relaxed) == self.slots {
             limiter.burst_rejected.store(0, Ordering::Relaxed);
         }
         if self.bytes > 0 {

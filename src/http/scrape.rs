@@ -169,6 +169,11 @@ fn server(page: &mut Page, api: &ApiContext) {
         "Leadership transfers that this member started because its disk was full or stalled.",
         load(&raft.disk_transfers),
     );
+    page.counter(
+        "callboard_store_leader_transfers_total",
+        "Leadership transfers that this member started because it had stopped applying entries.",
+        load(&raft.store_transfers),
+    );
     let help = "1 while this member cannot serve, with the reason.";
     let reason = published.availability().reason().map(|reason| (reason.name(), 1));
     page.family(Gauge, Unavailable::METRIC, help).by("reason", reason);

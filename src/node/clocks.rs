@@ -50,7 +50,7 @@ impl Clocks {
                 || raft_node::Tick,
                 count_late_heartbeats(published, heartbeat),
             )),
-            tokio::spawn(ticks(store_interval, store, || store::Tick, || {})),
+            tokio::spawn(ticks(store_interval, store, store_tick, || {})),
             tokio::spawn(check_snapshots),
         ])
     }
@@ -59,6 +59,11 @@ impl Clocks {
     pub fn stop(&self) {
         self.0.iter().for_each(JoinHandle::abort);
     }
+}
+
+#[allow(clippy::disallowed_methods, reason = "this is the Store's clock")]
+fn store_tick() -> store::Tick {
+    store::Tick { sent: Instant::now() }
 }
 
 fn tick_interval(period: Duration) -> tokio::time::Interval {

@@ -89,7 +89,7 @@ impl BoundDns {
             let mailbox = Mailbox::new(server.start().recipient(), limiter);
             serve(sockets, &DnsTransport { mailbox, status })
         };
-        let handle = DnsHandle(Arbiter::new());
+        let handle = DnsHandle(super::threads::named("dns-server"));
         let (started, result) = oneshot::channel();
         handle.0.spawn_fn(move || _ = started.send(start()));
         let result = result.await.unwrap_or_else(|error| Err(io::Error::other(error)));

@@ -84,7 +84,7 @@ pub fn raft_driver(
     config: &Config,
     recovered: Recovered,
     published: &Arc<PublishedState>,
-    wal_limiter: Arc<MailboxLimiter>,
+    [wal_limiter, apply_limiter]: [Arc<MailboxLimiter>; 2],
     wal_status: Arc<WalStatus>,
     freshness: FreshnessEngine,
 ) -> Result<RaftDriver, raft::Error> {
@@ -92,6 +92,7 @@ pub fn raft_driver(
     let driver_config = RaftDriverConfig {
         published: Arc::clone(published),
         wal_limiter,
+        apply_limiter,
         wal_status,
         freshness,
         corruption_checker: corruption_checker(config),

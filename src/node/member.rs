@@ -17,6 +17,7 @@ use super::{
     signals::Signals,
     stop::StopReason,
     system,
+    threads::{self, ActorThreads},
 };
 use crate::{
     command::PasswordHash,
@@ -52,14 +53,14 @@ pub(super) struct ClientServer {
 }
 
 impl<'a> RunningMember<'a> {
-    /// Starts the actors, the peer port, the backup and DNS. RaftNode and Store run on `arbiter`.
+    /// Starts the actors, the peer port, the backup and DNS.
     pub(super) async fn start(
         config: &'a Config,
         opened: OpenedStorage,
         ports: &mut Ports,
         dialer: Arc<Dialer>,
         metrics: &Arc<Metrics>,
-        arbiter: Arbiter,
+        threads: ActorThreads,
         telemetry: Telemetry,
     ) -> Result<Self, RunError> {
         if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
@@ -69,7 +70,7 @@ impl<'a> RunningMember<'a> {
         let dns = BoundDns::bind(config)?;
         let peers =
             PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
-        let runtime = MemberRuntime::start(config, opened, metrics, peers, arbiter)?;
+        let runtime = MemberRuntime::start(config, opened, metrics, peers, threads)?;
 
         let authenticator = http_setup::authenticator(config)?;
         let audit = http_setup::open_audit_log(config)?;
@@ -86,7 +87,7 @@ impl<'a> RunningMember<'a> {
 
         drivers::log_capacity(config);
         let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
-        runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
+        runtime.threads.store.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
         actix::spawn(machine::report_promotion(Arc::clone(&api)));
         // DNS needs no leader, so it starts as soon as the data is loaded.
         let dns = match dns {
@@ -146,13 +147,13 @@ impl<'a> RunningMember<'a> {
     ) -> Result<ClientServer, RunError> {
         let RunningMember { api, runtime, .. } = self;
         // This thread sends the ticks, so work that grows with the number of clients gets another.
-        let client_arbiter = Arbiter::new();
+        let client_arbiter = threads::named("http-server");
         let server = {
             let api = Arc::clone(api);
             HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
         };
         let guarded = Arc::clone(api);
-        runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
+        runtime.threads.store.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
         // A member without data that finds changes in the store may be replacing another.
         if has_data || api.published.state.load().revision > Revision(1) {
             api.monitoring.activity.watchers.record_restart();

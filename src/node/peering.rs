@@ -103,7 +103,7 @@ impl PeerRuntime {
             metrics.register_mailbox(Arc::clone(&limiter));
             limiter
         };
-        let arbiter = Arbiter::new();
+        let arbiter = super::threads::named("peers");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         PeerRuntime {
             streams_arbiter: if cores < 4 { raft_arbiter.handle() } else { arbiter.handle() },

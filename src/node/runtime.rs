@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use actix::{Addr, Arbiter};
+use actix::Addr;
 use callboard_common::capacity::capacity;
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     boot, clocks, directory_watch, drivers, listening, orphan, peering, signals,
     stop::{StopReason, StopSignal},
     system,
+    threads::ActorThreads,
     timed_disk::TimedDisk,
     wiring::{Actors, Wiring},
 };
@@ -49,7 +50,7 @@ pub(super) struct PeerTransport {
 
 /// The running actors, threads and clocks of a member.
 pub(super) struct MemberRuntime {
-    pub(super) arbiter: Arbiter,
+    pub(super) threads: ActorThreads,
     pub(super) actors: Actors,
     leases: Addr<LeaseKeeper>,
     snapshot_receiver: JoinHandle<()>,
@@ -69,7 +70,7 @@ impl MemberRuntime {
         opened: boot::OpenedStorage,
         metrics: &Arc<Metrics>,
         peers: PeerTransport,
-        arbiter: Arbiter,
+        threads: ActorThreads,
     ) -> Result<MemberRuntime, RunError> {
         let boot::OpenedStorage {
             locked,
@@ -95,8 +96,14 @@ impl MemberRuntime {
             ));
         }
         let received = TimedDisk::received_snapshots(&locked.shared_disk(), &snapshots, metrics);
-        let peering =
-            peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
+        let peering = peering::PeerRuntime::new(
+            config,
+            received,
+            &published,
+            metrics,
+            dialer,
+            &threads.raft_node,
+        );
         let wiring = Wiring {
             config,
             locked: &locked,
@@ -104,7 +111,7 @@ impl MemberRuntime {
             stats: &stats,
             metrics,
             stop: &stop,
-            arbiter: &arbiter,
+            threads: &threads,
         };
         let actors = wiring.start_actors(recovered, wal, snapshots, &peering)?;
         let leases = wiring.start_lease_keeper(&actors);
@@ -133,7 +140,7 @@ impl MemberRuntime {
             actors.snapshotter.clone(),
         );
         Ok(MemberRuntime {
-            arbiter,
+            threads,
             actors,
             leases,
             snapshot_receiver,
@@ -289,7 +296,7 @@ impl MemberRuntime {
             }
         });
         _ = joined.await;
-        self.arbiter.stop();
+        self.threads.stop();
         if let Some(StopReason::AddedAgain(cluster, member)) = self.stop.reason() {
             orphan::replace_files(config, &self.locked, &self.published, (cluster, member))?;
         }

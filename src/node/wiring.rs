@@ -5,7 +5,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use actix::{Actor as _, Addr, Arbiter};
+use actix::{Actor as _, Addr};
 
 use super::{
     RunError,
@@ -14,6 +14,7 @@ use super::{
     peering::PeerRuntime,
     stop::{StopReason, StopSignal},
     system,
+    threads::ActorThreads,
     timed_disk::TimedDisk,
 };
 use crate::{
@@ -97,8 +98,7 @@ pub(super) struct Wiring<'a> {
     pub(super) stats: &'a Arc<V2Stats>,
     pub(super) metrics: &'a Arc<Metrics>,
     pub(super) stop: &'a StopSignal,
-    /// Runs RaftNode, Store and LeaseKeeper. A message between threads would cost a wake-up.
-    pub(super) arbiter: &'a Arbiter,
+    pub(super) threads: &'a ActorThreads,
 }
 
 impl Wiring<'_> {
@@ -113,6 +113,7 @@ impl Wiring<'_> {
         let Wiring { config, published, metrics, .. } = *self;
         let raft_limiter = self.limiter("raft-node", config.mailbox_raft_node);
         let wal_limiter = self.limiter("wal-writer", config.mailbox_wal_writer);
+        let apply_limiter = self.limiter("apply", config.mailbox_apply);
         let store_limiter = self.limiter("store", config.mailbox_store);
         let (snapshotter, commands) =
             SnapshotterHandle::channel(self.limiter("snapshotter", config.mailbox_snapshotter));
@@ -132,12 +133,13 @@ impl Wiring<'_> {
             config,
             recovered,
             published,
-            wal_limiter,
+            [wal_limiter, apply_limiter],
             Arc::clone(&status),
             freshness,
         )?;
-        let arbiter = self.arbiter.handle();
-        let store = Store::start_in_arbiter(&arbiter, move |_| Store::new(store_driver));
+        let store = Store::start_in_arbiter(&self.threads.store.handle(), move |_| {
+            Store::new(store_driver)
+        });
         let stop = self.stop.clone();
         let deps = RaftNodeDeps {
             store: store.clone(),
@@ -147,7 +149,9 @@ impl Wiring<'_> {
             wal_reader: WalReader::new(self.locked.shared_disk(), self.locked.dir.wal().to_owned()),
             removed: Box::new(move || stop.trigger(StopReason::Removed)),
         };
-        let raft_node = RaftNode::start_in_arbiter(&arbiter, |_| RaftNode::new(raft_driver, deps));
+        let raft_node = RaftNode::start_in_arbiter(&self.threads.raft_node.handle(), |_| {
+            RaftNode::new(raft_driver, deps)
+        });
         peering.connect_raft_node(raft_node.clone());
         connect_store(&store, raft_node.clone());
 
@@ -185,7 +189,9 @@ impl Wiring<'_> {
             to_peers: actors.raft_node.clone().recipient(),
         };
         let engine = LeaseKeeperEngine::new(self.published.identity.member_id, wall_clock().0);
-        LeaseKeeper::start_in_arbiter(&self.arbiter.handle(), |_| LeaseKeeper::new(engine, deps))
+        LeaseKeeper::start_in_arbiter(&self.threads.raft_node.handle(), |_| {
+            LeaseKeeper::new(engine, deps)
+        })
     }
 
     fn limiter(&self, name: &'static str, capacity: usize) -> Arc<MailboxLimiter> {

@@ -156,7 +156,7 @@ impl PublishedState {
         // A new member can call before Store has applied the entry that adds it.
         let is_settled =
             state.applied_index.0 >= self.raft.membership_change.load(Ordering::Acquire);
-        let is_current = self.is_leader() && state.applied_term == self.raft.term() && is_settled;
+        let is_current = self.leader_term() == Some(state.applied_term) && is_settled;
         self.history.update(|it| it.compare(from, theirs, &state, is_current))
     }
 
@@ -205,10 +205,9 @@ mod tests {
             name: String::new(),
         };
         let state = State::new(vec![Member { id: MemberId(1), ..Member::default() }]);
-        let (index, term) = (state.applied_index.0, state.applied_term.0);
+        let (index, term) = (state.applied_index.0, state.applied_term);
         let published = PublishedState::new(identity, state);
-        published.raft.leader.store(1, Ordering::Release);
-        published.raft.term.store(term, Ordering::Release);
+        published.raft.set_leadership(crate::types::Leadership { leader: Some(MemberId(1)), term });
         assert_eq!(published.compare_history(MemberId(2), None), Kinship::Different);
         published.raft.membership_change.store(index + 1, Ordering::Release);
         assert_eq!(published.compare_history(MemberId(2), None), Kinship::Unknown);

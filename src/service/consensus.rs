@@ -219,7 +219,8 @@ mod tests {
             name: "m1".to_owned(),
         };
         let published = PublishedState::new(identity, State::new(members.collect()));
-        published.raft.leader.store(leader, Ordering::Release);
+        let leader = Some(MemberId(leader)).filter(|id| id.0 != 0);
+        published.raft.set_leadership(crate::types::Leadership { leader, ..<_>::default() });
         published.raft.leader_since.store(led_since * SECOND, Ordering::Release);
         let peers = active.iter().zip(2..).map(|(since, id)| {
             let status = PeerStatus::default();

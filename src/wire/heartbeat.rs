@@ -33,7 +33,13 @@ impl DiskLatency {
     }
 }
 
-/// The applied index in the heartbeat response of a learner.
+/// Returns the applied index in the heartbeat response of a voter. Releases before 0.8.0 send none.
+pub fn applied_index(message: &Message) -> Option<Index> {
+    let is_response = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+    message.index.checked_sub(1).filter(|_| is_response).map(Index)
+}
+
+/// The applied index in a heartbeat response, which decides whether a learner has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LearnerProgress {
     pub applied: Index,

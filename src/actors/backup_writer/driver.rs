@@ -35,9 +35,10 @@ pub trait BackupOutput {
 /// Returns the engine's view of a member.
 pub fn observe(published: &PublishedState, uptime: Duration, wall_clock: UnixNanos) -> Observation {
     let state = published.state.load_full();
-    let role = match published.raft.leader() {
+    let leadership = published.raft.leadership();
+    let role = match leadership.leader {
         Some(leader) if leader != published.identity.member_id => Role::Follower,
-        Some(_) if state.applied_term == published.raft.term() => Role::Leader,
+        Some(_) if state.applied_term == leadership.term => Role::Leader,
         _ => Role::Undecided,
     };
     Observation { uptime, wall_clock, role, state }

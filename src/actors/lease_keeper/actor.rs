@@ -9,7 +9,7 @@ use actix::{
 
 use super::{
     LeaderLeaseRequest, LeaseRequestError, PeerLeaseMessage, PeerLeaseMessageReceived,
-    engine::{Leadership, LeaseKeeperEffect, LeaseKeeperEngine, LeaseKeeperInput, RequestId},
+    engine::{LeaseKeeperEffect, LeaseKeeperEngine, LeaseKeeperInput, RequestId},
 };
 use crate::{
     actors::{
@@ -54,8 +54,7 @@ impl LeaseKeeper {
     }
 
     fn handle_input(&mut self, input: LeaseKeeperInput, ctx: &mut Context<Self>) {
-        let raft = &self.deps.published.raft;
-        let now = Leadership { leader: raft.leader(), term: raft.term() };
+        let now = self.deps.published.raft.leadership();
         batch_wakes(|| {
             for effect in self.engine.handle(input, now) {
                 self.perform(effect, ctx);

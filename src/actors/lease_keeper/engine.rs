@@ -17,7 +17,7 @@ use super::LeaseRequestError;
 use crate::{
     actors::store::engine::LocalLeaseResponse,
     command::{Command, V3Command, V3Op},
-    types::{LeaseId, MemberId, Term},
+    types::{Leadership, LeaseId, MemberId, Term},
     wire::{
         LeaseRequest, LeaseRequestBatch, LeaseResponseBatch, LeaseState, lease::LEASE_REQUESTS_MAX,
     },
@@ -35,14 +35,6 @@ const CHECKPOINT_LEASES_MAX: usize = 1000;
 /// Identifies an in-flight request from a local client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
-
-/// The leader and term most recently published by RaftNode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leadership {
-    /// `None` while no leader is known.
-    pub leader: Option<MemberId>,
-    pub term: Term,
-}
 
 /// An event that the engine handles.
 #[derive(Debug)]

@@ -16,14 +16,11 @@ use super::{
 };
 use crate::{
     actors::{
-        ascending_map::AscendingMap,
         mailbox::{ReplySender, thread_waker::WakingSender},
         peer::{Network, OutboundMessage},
-        proposal::{ProposeError, ProposeReply},
+        proposal::ProposeError,
         snapshotter::{SnapshotterCommand, SnapshotterHandle},
-        store::{
-            ApplyBatch, CheckpointLeases, FailWaiting, Install, actor::Store, engine::Committed,
-        },
+        store::{ApplyBatch, CheckpointLeases, FailWaiting, Install, actor::Store},
         wal_writer::Append,
     },
     clock::{steady_clock, wall_clock},
@@ -111,8 +108,8 @@ impl RaftOutput for ActorOutput<'_> {
         }
     }
 
-    fn apply(&mut self, entries: Vec<Committed>, callers: AscendingMap<ProposalId, ProposeReply>) {
-        self.deps.store.do_send(ApplyBatch { entries, waiting: callers });
+    fn apply(&mut self, batch: ApplyBatch) {
+        self.deps.store.do_send(batch);
     }
 
     fn fail_proposal(&mut self, id: ProposalId, error: ProposeError) {
@@ -121,6 +118,10 @@ impl RaftOutput for ActorOutput<'_> {
 
     fn install(&mut self, state: State) {
         self.deps.store.do_send(Install(state));
+    }
+
+    fn discard(&mut self, state: State) {
+        tokio::task::spawn_blocking(move || drop(state));
     }
 
     fn checkpoint_leases(&mut self, transfer: Transfer) {
@@ -182,6 +183,10 @@ impl RaftOutput for ActorOutput<'_> {
             Notice::SteppingAside { to, fault } => tracing::warn!(
                 peer = format!("{to:x}"), reason = %fault,
                 "transferring leadership to a member with a healthy disk"
+            ),
+            Notice::StoreStalled { to } => tracing::warn!(
+                peer = format!("{to:x}"),
+                "this member is not applying entries; transferring leadership to one that is ahead"
             ),
         }
     }

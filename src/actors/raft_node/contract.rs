@@ -212,6 +212,11 @@ pub enum Notice {
         to: MemberId,
         fault: DiskFault,
     },
+    /// This member transfers leadership, because its Store makes no progress.
+    StoreStalled {
+        /// The successor.
+        to: MemberId,
+    },
 }
 
 /// Why a member cannot write to its WAL.

@@ -7,6 +7,7 @@
 
 mod freshness;
 mod handover;
+mod status;
 
 use std::{
     collections::BTreeMap,
@@ -34,11 +35,12 @@ use crate::{
         mailbox::{MailboxLimiter, ReplySender, wake_batch},
         peer::{InboundMessage, OutboundMessage},
         proposal::{ProposeError, ProposeReply},
-        store::engine::Committed,
+        store::{ApplyBatch, engine::Committed},
         wal_writer::{Append, WalStatus},
     },
     command::{AlarmKind, Command, MemberChange, Proposal, ProposalId},
     freshness::{FreshnessEngine, FreshnessInput},
+    metrics::MailboxMetrics as _,
     published::PublishedState,
     storage::mvcc::State,
     types::{Index, MemberId, Term, UnixNanos},
@@ -60,6 +62,8 @@ pub struct RaftDriverConfig {
     pub published: Arc<PublishedState>,
     /// Limits the batches queued for WalWriter.
     pub wal_limiter: Arc<MailboxLimiter>,
+    /// Limits the entries that are committed but not applied.
+    pub apply_limiter: Arc<MailboxLimiter>,
     /// Reports whether the disk is full.
     pub wal_status: Arc<WalStatus>,
     /// Compares the members' states while this member is the leader.
@@ -148,6 +152,9 @@ impl RaftDriver {
 
     /// Handles one input of the engine within the turn.
     pub fn handle(&mut self, input: RaftInput, output: &mut impl RaftOutput) {
+        if self.turn_inputs == 0 {
+            self.check_applied();
+        }
         self.engine.handle(input);
         self.turn_inputs += 1;
         if self.turn_inputs >= TURN_INPUTS_MAX || self.turn_bytes >= TURN_BYTES_MAX {
@@ -155,6 +162,18 @@ impl RaftDriver {
         } else if !mem::replace(&mut self.is_turn_scheduled, true) {
             output.schedule_end_turn();
         }
+    }
+
+    /// Tells the engine how far the Store is. The Store sends a message only on request, because that
+    /// costs a wake-up. Returns whether it has made progress.
+    fn check_applied(&mut self) -> bool {
+        self.engine.set_backlog_limit(self.config.apply_limiter.capacity());
+        let index = self.config.published.raft.applied();
+        let is_new = index > self.engine.applied_index();
+        if is_new {
+            self.engine.handle(RaftInput::Applied { index });
+        }
+        is_new
     }
 
     /// Ends the turn scheduled by [`RaftOutput::schedule_end_turn`].
@@ -188,6 +207,15 @@ impl RaftDriver {
             if effects.is_empty() {
                 if is_full && self.engine.has_batch() {
                     self.config.wal_limiter.count_delay();
+                }
+                if self.engine.awaits_store() {
+                    self.config.published.raft.await_applied();
+                    if self.check_applied() {
+                        continue;
+                    }
+                }
+                if self.engine.is_holding_back() {
+                    self.config.apply_limiter.count_delay();
                 }
                 break;
             }
@@ -233,6 +261,9 @@ impl RaftDriver {
                 });
             }
             RaftEffect::Apply(entries) => {
+                // The applied index must never be seen ahead of the commit index.
+                status.commit.store(self.engine.commit().0, Ordering::Release);
+                let permit = self.config.apply_limiter.force_acquire_many(entries.len());
                 let entries = entries.into_iter().map(|entry| Committed {
                     index: Index(entry.index),
                     term: Term(entry.term),
@@ -241,7 +272,8 @@ impl RaftDriver {
                         EntryConfChange | EntryConfChangeV2 => entry.context,
                     },
                 });
-                output.apply(entries.collect(), mem::take(&mut self.proposing));
+                let (entries, waiting) = (entries.collect(), mem::take(&mut self.proposing));
+                output.apply(ApplyBatch { entries, waiting, permit });
             }
             RaftEffect::Reject(id, error) => {
                 status.failed.fetch_add(1, Ordering::Relaxed);
@@ -285,6 +317,7 @@ impl RaftDriver {
                 let counter = match notice {
                     Notice::LeaderDown(_) => &status.leaders_suspected,
                     Notice::SteppingAside { .. } => &status.disk_transfers,
+                    Notice::StoreStalled { .. } => &status.store_transfers,
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 output.notice(notice);
@@ -310,39 +343,6 @@ impl RaftDriver {
         }
     }
 
-    /// Publishes the Raft status. Returns the change of the leader, if there is one.
-    fn publish(&self, output: &impl RaftOutput) -> Option<FreshnessInput> {
-        let retained_from = self.engine.retained_from().map_or(0, |index| index.0);
-        self.config.wal_status.retained_from.store(retained_from, Ordering::Release);
-        let status = &self.config.published.raft;
-        status.term.store(self.engine.term().0, Ordering::Release);
-        status.commit.store(self.engine.commit().0, Ordering::Release);
-        let change = self.engine.last_membership_change().0;
-        if status.membership_change.swap(change, Ordering::AcqRel) != change {
-            // Until the next tick, a promoted learner would look like a voter that is behind.
-            self.publish_progress();
-        }
-        let leader = self.engine.leader().map_or(0, |id| id.0);
-        if status.leader.swap(leader, Ordering::AcqRel) == leader {
-            return None;
-        }
-        if leader == 0 {
-            tracing::warn!(term = %self.engine.term(), "lost leader");
-            return Some(FreshnessInput::LeaderLost);
-        }
-        status.leader_changes.fetch_add(1, Ordering::Relaxed);
-        status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
-        let leader = MemberId(leader);
-        tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
-        Some(FreshnessInput::LeaderFound)
-    }
-
-    fn publish_fingerprints(&mut self) {
-        for found in self.engine.take_fingerprints() {
-            self.config.published.history.update_fingerprints(|all| all.record(found));
-        }
-    }
-
     /// Tells the engine about the state of the disk. Returns whether it is full.
     fn update_disk_fault(&mut self) -> bool {
         let published = &self.config.published;
@@ -352,18 +352,6 @@ impl RaftDriver {
         let detached = published.disk.is_detached().then_some(DiskFault::Detached);
         self.engine.set_disk_fault(detached.or(is_full.then_some(DiskFault::Full)));
         is_full
-    }
-
-    fn publish_disk(&self) {
-        let fault = self.engine.unwritable();
-        if !self.config.published.disk.set_unwritable(fault.is_some()) {
-            return;
-        }
-        if let Some(reason) = fault {
-            tracing::error!(%reason, "cannot write to the WAL; sending clients to other members");
-        } else {
-            tracing::info!("no longer sending clients to other members");
-        }
     }
 
     /// Proposes a command and returns the proposal ID. `caller` gets a response when it is applied
@@ -472,13 +460,6 @@ impl RaftDriver {
         self.publish_progress();
     }
 
-    fn publish_progress(&self) {
-        for (&id, peer) in self.config.published.peers.load().iter() {
-            peer.set_receiving_snapshot(self.engine.is_sending_snapshot_to(id));
-            peer.set_lag_ticks(self.engine.replica_lag(id));
-        }
-    }
-
     /// Proposes a checkpoint when a state comparison is due, and an alarm for each diverging
     /// member. An alarm stops all writes, so a diverging replica is removed instead.
     fn check_for_corruption(&mut self, now: UnixNanos) {
@@ -549,13 +530,16 @@ impl RaftDriver {
         output: &mut impl RaftOutput,
     ) {
         if self.engine.has_snapshot_to_install() {
-            return; // the previous one is not installed yet; the leader resends this one if needed
+            // The previous one is not installed yet. The leader resends this one if needed.
+            return output.discard(state);
         }
         let membership = Arc::clone(state.membership());
         self.received_state = Some(state);
         self.handle(RaftInput::Snapshot { message, membership }, output);
-        if !self.engine.has_snapshot_to_install() {
-            self.received_state = None; // already installed, or rejected
+        if let Some(rejected) =
+            self.received_state.take_if(|_| !self.engine.has_snapshot_to_install())
+        {
+            output.discard(rejected);
         }
     }
 

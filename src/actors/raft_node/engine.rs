@@ -8,6 +8,7 @@
 //! election timeout is overwritten after every call with a function of the seed, member and term.
 
 mod acknowledgements;
+mod backlog;
 mod batches;
 mod catch_up;
 mod committing;
@@ -31,6 +32,7 @@ use raft::{
 
 pub use self::catch_up::RetentionLimits;
 use self::{
+    backlog::Backlog,
     batches::Batches,
     catch_up::{Followers, Retention},
     disk_health::DiskHealth,
@@ -73,6 +75,7 @@ pub struct RaftEngine {
     effects: Vec<RaftEffect>,
     requests: Requests,
     batches: Batches,
+    backlog: Backlog,
     disk: DiskHealth,
     elections: Elections,
     replication: Replication,
@@ -168,6 +171,7 @@ impl RaftEngine {
                 next_removal_transfer: 0,
             },
             batches: Batches::new(&boot.entries),
+            backlog: Backlog::default(),
             disk: DiskHealth::default(),
             elections: Elections::default(),
             replication: Replication {
@@ -190,6 +194,7 @@ impl RaftEngine {
 
     /// Handles one input. Its effects are returned at the end of the turn.
     pub fn handle(&mut self, input: RaftInput) {
+        let Some(input) = self.unless_held(input) else { return };
         match input {
             RaftInput::Propose { id, data, members } => {
                 // The leader checks again, but one that cannot decode the command would not
@@ -250,6 +255,7 @@ impl RaftEngine {
     /// WalWriter's queue is full, no Ready is taken, and only reads and a leader's messages
     /// make progress.
     pub fn end_turn(&mut self, may_append: bool) -> Vec<RaftEffect> {
+        self.release_held();
         self.propose_waiting();
         self.start_read_round();
         self.end_read_rounds();
@@ -339,6 +345,7 @@ impl RaftEngine {
         self.tick_failover();
         self.remind_successor();
         self.check_disk();
+        self.check_store();
         self.check_commit();
         self.probe_voters();
         self.check_followers();
@@ -347,6 +354,9 @@ impl RaftEngine {
         self.batches.hard_state_due = self.is_quiet();
         for abandoned in self.requests.proposals.expire(self.now, self.config.proposal_ticks) {
             self.effects.push(match abandoned {
+                AbandonedProposal::NeverProposed(id) if self.is_backlog_full() => {
+                    RaftEffect::Reject(id, ProposeError::TooManyRequests)
+                }
                 AbandonedProposal::NeverProposed(id) => {
                     RaftEffect::Reject(id, ProposeError::NoLeader)
                 }
@@ -386,6 +396,7 @@ impl RaftEngine {
         self.learn_committed(&message);
         self.note_response(&message);
         self.note_latency(&message);
+        self.note_applied_index(&message);
         self.note_learner_response(&message);
         self.note_replica_response(&message);
         if let Verdict::LostTail { commit } = verdict {
@@ -401,8 +412,11 @@ impl RaftEngine {
     }
 
     fn applied(&mut self, index: Index) {
-        assert!(index >= self.applied, "applied falls from {} to {index}", self.applied);
+        if index <= self.applied {
+            return; // the driver has seen a later index in the published state
+        }
         self.applied = index;
+        self.backlog.applied(index);
         self.advance_applied();
         let served = self.requests.reads.applied(index);
         self.effects.extend(served.into_iter().map(|(ids, at)| RaftEffect::ReadReady(ids, at)));

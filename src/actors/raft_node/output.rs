@@ -6,11 +6,7 @@ use super::engine::{Notice, Transfer};
 use super::engine::{RaftEffect, RaftInput};
 use crate::{
     actors::{
-        ascending_map::AscendingMap,
-        peer::OutboundMessage,
-        proposal::{ProposeError, ProposeReply},
-        store::engine::Committed,
-        wal_writer::Append,
+        peer::OutboundMessage, proposal::ProposeError, store::ApplyBatch, wal_writer::Append,
     },
     command::ProposalId,
     storage::{
@@ -35,15 +31,17 @@ pub trait RaftOutput {
     /// Sends a batch to WalWriter. [`RaftInput::Persisted`] follows.
     fn append(&mut self, batch: Append);
 
-    /// Sends committed entries to the Store, with the callers whose proposals are in this batch or
-    /// a later one. [`RaftInput::Applied`] follows.
-    fn apply(&mut self, entries: Vec<Committed>, callers: AscendingMap<ProposalId, ProposeReply>);
+    /// Sends committed entries to the Store, which publishes its progress.
+    fn apply(&mut self, batch: ApplyBatch);
 
     /// Reports a failed proposal to the Store, which holds its caller.
     fn fail_proposal(&mut self, id: ProposalId, error: ProposeError);
 
     /// Replaces the Store's state with that of a peer's snapshot. [`RaftInput::Applied`] follows.
     fn install(&mut self, state: State);
+
+    /// Frees the state of a snapshot that is not needed, which can take seconds.
+    fn discard(&mut self, state: State);
 
     /// Asks the Store for the remaining TTLs. `RaftDriver::hand_over` follows.
     fn checkpoint_leases(&mut self, transfer: Transfer);

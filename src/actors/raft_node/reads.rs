@@ -91,6 +91,11 @@ impl PendingReads {
         (!served.is_empty()).then_some(served)
     }
 
+    /// Returns whether reads are waiting for an entry to be applied.
+    pub fn awaits_apply(&self) -> bool {
+        !self.to_apply.is_empty()
+    }
+
     /// Returns the reads that can be served now that `index` is applied, by read index.
     pub fn applied(&mut self, index: Index) -> Vec<(Vec<ReadId>, Index)> {
         let later = self.to_apply.split_off(&index.next());

@@ -70,7 +70,7 @@ impl Handler<ApplyBatch> for Store {
     type Result = ();
 
     fn handle(&mut self, batch: ApplyBatch, _ctx: &mut Self::Context) {
-        self.driver.apply(batch.entries, batch.waiting, &mut self.raft_node);
+        self.driver.apply(batch, &mut self.raft_node);
     }
 }
 
@@ -152,8 +152,8 @@ impl Handler<Envelope<ListLeaseExpiries>> for Store {
 impl Handler<Tick> for Store {
     type Result = ();
 
-    fn handle(&mut self, _: Tick, _ctx: &mut Self::Context) {
-        self.driver.tick(&mut self.raft_node);
+    fn handle(&mut self, Tick { sent }: Tick, _ctx: &mut Self::Context) {
+        self.driver.tick(sent.elapsed(), &mut self.raft_node);
     }
 }
 

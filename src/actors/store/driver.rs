@@ -6,12 +6,14 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bytes::Bytes;
 
 use super::{
-    LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
+    ApplyBatch, LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
+    TICKS_PER_SECOND,
     apply_timer::ApplyTimer,
     deferral::Space,
     discard_log::DiscardLog,
@@ -30,13 +32,13 @@ use crate::{
     command::{Command, ProposalId, UnsupportedCommand},
     published::{PublishedState, TokenSession},
     storage::{mvcc::State, v2_tree::stats::V2Stats},
-    types::{Index, LeaseId, Term},
+    types::{Index, Leadership, LeaseId, Term},
     wire::{LeaseRequest, LeaseState},
 };
 
 /// The Store's interface to RaftNode. No method may block.
 pub trait StoreOutput {
-    /// Tells RaftNode that all entries up to `index` are applied and published.
+    /// Tells a waiting RaftNode that all entries up to `index` are applied and published.
     fn applied(&mut self, index: Index);
 
     /// Proposes an internal command, ignoring the outcome.
@@ -99,15 +101,10 @@ impl StoreDriver {
         &self.engine
     }
 
-    /// Applies committed entries. `callers` are those whose proposals are in this batch or a later
-    /// one.
-    pub fn apply(
-        &mut self,
-        entries: Vec<Committed>,
-        callers: AscendingMap<ProposalId, ProposeReply>,
-        output: &mut impl StoreOutput,
-    ) {
-        self.proposing.extend(callers);
+    /// Applies committed entries.
+    pub fn apply(&mut self, batch: ApplyBatch, output: &mut impl StoreOutput) {
+        let ApplyBatch { entries, waiting, permit: _permit } = batch;
+        self.proposing.extend(waiting);
         self.engine.set_oldest_awaited(self.proposing.first().map(|(id, _)| id));
         let (started, count) = (ApplyTimer::start(), entries.len());
         self.unapplied = Some(entries);
@@ -177,11 +174,14 @@ impl StoreDriver {
         self.engine.lease_expiries()
     }
 
-    /// Handles a 100 ms tick.
-    pub fn tick(&mut self, output: &mut impl StoreOutput) {
-        let is_leader = self.published.is_leader()
+    /// Handles a 100 ms tick, which has `waited` in the mailbox.
+    pub fn tick(&mut self, waited: Duration, output: &mut impl StoreOutput) {
+        if waited * TICKS_PER_SECOND as u32 >= Duration::from_secs(1) {
+            self.engine.postpone_expiry();
+        }
+        let Leadership { leader, term } = self.published.raft.leadership();
+        let is_leader = leader == Some(self.published.identity.member_id)
             && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);
-        let term = self.published.raft.term();
         let memory = &self.published.memory;
         let wanted = memory.wanted_bytes.swap(0, Ordering::Relaxed);
         let space = Space {
@@ -226,9 +226,10 @@ impl StoreDriver {
             }
             StoreEffect::Applied(index) => {
                 let status = &self.published.raft;
-                status.applied.store(index.0, Ordering::Release);
                 status.pending.store(self.proposing.len() as u64, Ordering::Relaxed);
-                output.applied(index);
+                if status.set_applied(index) {
+                    output.applied(index);
+                }
             }
             StoreEffect::Subscribed(id, result) => {
                 let Some((caller, subscriber)) = self.subscribing.remove(&id) else { return };

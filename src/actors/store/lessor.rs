@@ -21,6 +21,8 @@ pub(super) const BATCHES_PER_TICK: usize = 10;
 #[derive(Debug, Default)]
 pub struct Lessor {
     now: u64,
+    /// The number of ticks by which expiries are postponed.
+    pub(super) delay: u64,
     /// The tick at which each lease expires.
     ends: BTreeMap<LeaseId, u64>,
     /// The same leases, ordered by expiry tick.
@@ -65,7 +67,7 @@ impl Lessor {
         let due: Vec<LeaseId> = self
             .queue
             .iter()
-            .take_while(|(end, _)| *end <= self.now)
+            .take_while(|(end, _)| end.saturating_add(self.delay) <= self.now)
             .take(EXPIRATIONS_MAX)
             .map(|&(_, id)| id)
             .collect();

@@ -2,7 +2,7 @@
 //!
 //! It applies the entries that RaftNode commits, publishes the new state to readers, responds to
 //! proposers, and sends events to watchers in revision order. On the leader, it also expires leases
-//! and compacts history, both through the log.
+//! and compacts history, both through the log. It has its own thread, because an entry can take seconds.
 //!
 //! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the mailbox.
 
@@ -19,7 +19,7 @@ mod range_subscribers;
 pub(crate) mod v3_lessor;
 pub mod watch_channel;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use actix::Recipient;
 
@@ -28,7 +28,7 @@ use crate::{
     actors::{
         ascending_map::AscendingMap,
         corruption_check::hasher::StateHasher,
-        mailbox::ActorRequest,
+        mailbox::{ActorRequest, MailboxPermit},
         proposal::{ProposeError, ProposeReply},
     },
     command::{Command, ProposalId},
@@ -86,7 +86,8 @@ pub struct Cancel(pub SubscriptionId);
 #[rtype(result = "()")]
 pub struct ProposeInternal(pub Command);
 
-/// Tells RaftNode that all entries up to this one are applied and published.
+/// Tells RaftNode that all entries up to this one are applied and published. Sent only if it waits for
+/// that; see [`crate::published::RaftStatus::await_applied`].
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct AppliedUpTo(pub Index);
@@ -151,6 +152,8 @@ pub struct ApplyBatch {
     pub entries: Vec<Committed>,
     /// Callers whose proposals are in this batch or a later one.
     pub waiting: AscendingMap<ProposalId, ProposeReply>,
+    /// A slot of the `apply` mailbox for each entry.
+    pub permit: MailboxPermit,
 }
 
 /// RaftNode has abandoned a proposal whose caller the Store holds.
@@ -182,4 +185,6 @@ pub struct CheckpointLeases {
 /// timer.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
-pub struct Tick;
+pub struct Tick {
+    pub sent: Instant,
+}

@@ -35,6 +35,8 @@ const CHECKS_MAX: usize = 20_000;
 #[derive(Debug)]
 pub struct V3Lessor {
     now: u64,
+    /// The number of ticks by which expiries and checkpoints are postponed.
+    pub(super) delay: u64,
     /// The checkpoint interval of a lease.
     checkpoint_ticks: u64,
     /// Whether this member is the leader of `term`.
@@ -116,6 +118,7 @@ impl V3Lessor {
     pub fn with_checkpoints(checkpoint_ticks: u64) -> V3Lessor {
         V3Lessor {
             now: 0,
+            delay: 0,
             checkpoint_ticks,
             is_leader: false,
             term: Term(0),
@@ -197,21 +200,22 @@ impl V3Lessor {
             return DueLeases::default();
         }
         let mut due = DueLeases { term: self.term, ..DueLeases::default() };
+        let horizon = self.now.saturating_sub(self.delay);
         for _ in 0..CHECKS_MAX {
-            let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= self.now) else {
+            let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= horizon) else {
                 break;
             };
             let Some(lease) = self.leases.get_mut(&id) else {
                 unreachable!("a removed lease is not in the queue")
             };
-            if lease.end <= self.now {
+            if lease.end <= horizon {
                 if due.ended.len() == EXPIRATIONS_MAX {
                     break;
                 }
                 due.ended.push(id);
                 (lease.is_ending, lease.checkpoint) = (true, None);
                 lease.end = self.now + RETRY_TICKS; // in case the proposal is lost
-            } else if lease.checkpoint.is_some_and(|at| at <= self.now) {
+            } else if lease.checkpoint.is_some_and(|at| at <= horizon) {
                 if due.checkpoints.len() == CHECKPOINTS_MAX {
                     break;
                 }

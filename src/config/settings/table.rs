@@ -285,6 +285,8 @@ options! {
             "Queue capacity for writes waiting for Raft. When it is full, writes are rejected. Reads and lease requests do not count.").not_in_etcd();
         pub mailbox_wal_writer: usize = setting("mailbox-wal-writer", CAPACITY, "64",
             "Queue capacity for batches waiting to be written to the log.").not_in_etcd();
+        pub mailbox_apply: usize = setting("mailbox-apply", CAPACITY, "65536",
+            "Queue capacity for committed entries waiting for the store. When it is full, new entries wait, and heartbeats continue.").not_in_etcd();
         pub mailbox_store: usize = setting("mailbox-store", CAPACITY, "4096",
             "Queue capacity for new watches waiting for the store. When it is full, further ones wait.").not_in_etcd();
         pub mailbox_snapshotter: usize = setting("mailbox-snapshotter", CAPACITY, "8",

@@ -175,14 +175,11 @@ impl RejoinHandler {
 
     async fn role(&self) -> Role {
         let published = &self.api.published;
-        if !published.is_leader() {
-            return Role::Follower;
-        }
-        let term = published.raft.term();
+        let Some(term) = published.leader_term() else { return Role::Follower };
         let has_read =
             matches!(timeout(READ_INDEX_TIMEOUT, self.api.read_index()).await, Ok(Ok(())));
         // A deposed leader obtains the read index from its successor.
-        let is_confirmed = has_read && published.is_leader() && published.raft.term() == term;
+        let is_confirmed = has_read && published.leader_term() == Some(term);
         if is_confirmed { Role::Leader } else { Role::UnconfirmedLeader }
     }
 

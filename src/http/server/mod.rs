@@ -288,6 +288,7 @@ fn connections<C: Connection>(
             (Arc::clone(&api), config.clone());
         async move {
             // This runs on the worker's own thread.
+            callboard_common::platform::set_thread_name("http-worker");
             let published = Arc::clone(&api.published);
             send_batch::start(move || !published.peers.load().is_empty());
             wake_batch::start();

@@ -27,7 +27,7 @@ use crate::{
         memory,
     },
     storage::{apply::Applied, etcd_db, mvcc::State, snapshot::SnapshotMeta, state_file},
-    types::MemberId,
+    types::{Leadership, MemberId},
 };
 
 impl RpcHandlers {
@@ -76,7 +76,7 @@ impl RpcHandlers {
         self.api.require_credentials(caller, Confirm::Briefly).await?;
         let published = &self.api.published;
         let state = published.state.load();
-        let leader = published.raft.leader();
+        let Leadership { leader, term } = published.raft.leadership();
         let no_leader = leader.is_none().then(|| RpcError::NoLeader.to_string());
         let alarms = state.alarms().iter().map(|(member, kind)| {
             // Matches the text format of etcd's message, including the trailing space.
@@ -94,7 +94,7 @@ impl RpcHandlers {
             db_size_in_use: bytes,
             leader: leader.map_or(0, |id| id.0),
             raft_index: published.raft.commit().0,
-            raft_term: published.raft.term().0,
+            raft_term: term.0,
             raft_applied_index: state.applied_index.0,
             errors,
             is_learner: own.is_some_and(|member| member.learner),

@@ -212,6 +212,7 @@ impl World {
         let config = RaftDriverConfig {
             published: Arc::clone(&published),
             wal_limiter: MailboxLimiter::new("wal-writer", settings.wal_slots),
+            apply_limiter: MailboxLimiter::new("apply", settings.apply_slots),
             wal_status: Arc::clone(&wal_status),
             corruption_checker: CorruptionChecker::new(settings.corruption_check_ticks, 100),
             freshness: self.start_freshness(m, state.applied_index),
@@ -289,6 +290,8 @@ impl World {
             is_raft_due: false,
             store: VecDeque::new(),
             is_store_due: false,
+            has_store_tick: false,
+            store_busy_until: 0,
             wal: to_wal,
             is_wal_due: false,
             wal_bytes: 0,

@@ -80,6 +80,13 @@ impl World {
                 self.members.iter_mut().for_each(|member| member.latency = latency);
                 self.after(long, Event::Undo { number });
             }
+            Fault::BusyStore { member, long } => {
+                let members = self.members.iter_mut().enumerate();
+                let busy = members.filter(|(m, _)| member.is_none_or(|member| member == *m));
+                for mailboxes in busy.filter_map(|(_, member)| member.mailboxes.as_mut()) {
+                    mailboxes.store_busy_until = self.now + long;
+                }
+            }
             Fault::LateFounder { member, delay } => self.members[member].down_until = delay,
             Fault::Clone { member, long } => self.start_clone(member, long),
             Fault::FullDisk { member, long } => {

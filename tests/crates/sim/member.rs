@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
+use std::time::Duration;
 
 use callboard::actors::lease_keeper::LeaseRequestError;
 use callboard::actors::lease_keeper::engine::{LeaseKeeperEngine, RequestId};
@@ -21,7 +22,7 @@ use callboard::storage::known_peers::KnownPeers;
 use callboard::storage::mvcc::State;
 use callboard::storage::sim_disk::SimDisk;
 use callboard::storage::wal::WalReader;
-use callboard::types::{Index, MemberId, Moment, UnixNanos};
+use callboard::types::{Index, Leadership, MemberId, Moment, UnixNanos};
 use callboard::wire::LeaseState;
 
 use super::invariants::durability::LogRecord;
@@ -45,6 +46,9 @@ pub struct Mailboxes {
     pub is_raft_due: bool,
     pub store: VecDeque<StoreMessage>,
     pub is_store_due: bool,
+    pub has_store_tick: bool,
+    /// The Store handles no message before this time.
+    pub store_busy_until: u64,
     pub wal: WakingSender<Append>,
     pub is_wal_due: bool,
     /// Bytes of the entries that wait for WalWriter.
@@ -260,24 +264,36 @@ impl World {
     /// A tenth of a second has passed by the member's clock.
     pub fn tick_store(&mut self, m: usize) {
         let everyone_is_leader = self.options.planted == Some(Planted::EveryoneExpiresLeases);
-        let Some(run) = &self.members[m].run else { return };
-        let (status, own) = (Arc::clone(&run.published), self.members[m].id.0);
+        let Member { id, run: Some(run), mailboxes: Some(mailboxes), .. } = &mut self.members[m]
+        else {
+            return;
+        };
+        // As in a member, the next tick is sent when this one has been handled.
+        if mem::replace(&mut mailboxes.has_store_tick, true) {
+            return;
+        }
+        let (status, own, sent) = (Arc::clone(&run.published), *id, self.now);
         self.tell_store(m, move |store, outputs| {
-            let leader = status.raft.leader.load(Ordering::Relaxed);
+            let leadership = status.raft.leadership();
             if everyone_is_leader {
-                status.raft.leader.store(own, Ordering::Relaxed);
+                status.raft.set_leadership(Leadership { leader: Some(own), ..leadership });
             }
-            store.tick(outputs);
-            status.raft.leader.store(leader, Ordering::Relaxed);
+            store.tick(Duration::from_micros(outputs.world.now - sent), outputs);
+            status.raft.set_leadership(leadership);
         });
     }
 
     /// The Store handles the messages in its mailbox.
     pub fn store_step(&mut self, m: usize) {
+        let Member { life, mailboxes, .. } = &self.members[m];
+        let busy_until = mailboxes.as_ref().map_or(0, |it| it.store_busy_until);
+        if busy_until > self.now {
+            return self.after(busy_until - self.now, Event::StoreStep { m, life: *life });
+        }
         let Some(mut run) = self.members[m].run.take() else { return };
         let mut messages = VecDeque::new();
         if let Some(mailboxes) = &mut self.members[m].mailboxes {
-            mailboxes.is_store_due = false;
+            (mailboxes.is_store_due, mailboxes.has_store_tick) = (false, false);
             messages = mem::take(&mut mailboxes.store);
         }
         for message in messages {

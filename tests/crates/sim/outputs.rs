@@ -3,19 +3,18 @@
 //!
 //! On the way they are compared with the ledger, and planted bugs change them.
 
-use callboard::actors::ascending_map::AscendingMap;
 use callboard::actors::mailbox::{MailboxError, ReplyReceiver, ReplySender};
 use callboard::actors::peer::OutboundMessage;
+use callboard::actors::raft_node::driver::RaftOutput;
 use callboard::actors::raft_node::engine::{Notice, RaftInput, Transfer};
 use callboard::actors::snapshotter::SnapshotterCommand;
 use callboard::actors::store::driver::StoreOutput;
-use callboard::actors::store::{LocalLeaseRequest, engine::Committed};
+use callboard::actors::store::{ApplyBatch, LocalLeaseRequest, engine::Committed};
 use callboard::actors::wal_writer::Append;
 use callboard::actors::{
-    lease_keeper::engine::{Leadership, LeaseKeeperEffect, LeaseKeeperInput, RequestId},
+    lease_keeper::engine::{LeaseKeeperEffect, LeaseKeeperInput, RequestId},
     proposal::ProposeError,
 };
-use callboard::actors::{proposal::ProposeReply, raft_node::driver::RaftOutput};
 use callboard::command::{Command, Proposal, ProposalId, UnsupportedCommand};
 use callboard::storage::mvcc::{Membership, State, codec};
 use callboard::storage::wal::EntryRange;
@@ -63,11 +62,8 @@ impl RaftOutput for Outputs<'_> {
         self.world.wal_soon(self.m);
     }
 
-    fn apply(
-        &mut self,
-        mut entries: Vec<Committed>,
-        callers: AscendingMap<ProposalId, ProposeReply>,
-    ) {
+    fn apply(&mut self, mut batch: ApplyBatch) {
+        let entries = &mut batch.entries;
         let member = &mut self.world.members[self.m];
         member.commits.extend(entries.iter().map(|entry| (entry.index.0, entry.term.0)));
         member.given_to_store = entries.last().map_or(member.given_to_store, |last| last.index);
@@ -85,7 +81,7 @@ impl RaftOutput for Outputs<'_> {
             }
             _ => {}
         }
-        self.world.tell_store(self.m, |store, outputs| store.apply(entries, callers, outputs));
+        self.world.tell_store(self.m, |store, outputs| store.apply(batch, outputs));
     }
 
     fn fail_proposal(&mut self, id: ProposalId, error: ProposeError) {
@@ -99,6 +95,8 @@ impl RaftOutput for Outputs<'_> {
         self.world.trace.line(self.world.now, || format!("{} installs {index}", m + 1));
         self.world.tell_store(m, |store, outputs| store.install(state, outputs));
     }
+
+    fn discard(&mut self, _: State) {}
 
     fn checkpoint_leases(&mut self, transfer: Transfer) {
         self.world.tell_store(self.m, move |store, Outputs { world, m }| {
@@ -138,6 +136,7 @@ impl RaftOutput for Outputs<'_> {
         let kind = match notice {
             Notice::LeaderDown(_) => "leader suspected",
             Notice::SteppingAside { .. } => "leader stepped aside",
+            Notice::StoreStalled { .. } => "leader left its stalled store",
         };
         *self.world.stats.notices.entry(kind).or_default() += 1;
         let m = self.m + 1;
@@ -199,8 +198,7 @@ impl World {
 
     pub fn lease_keeper(&mut self, m: usize, input: LeaseKeeperInput) {
         let Some(run) = &mut self.members[m].run else { return };
-        let status = &run.published.raft;
-        let now = Leadership { leader: status.leader(), term: status.term() };
+        let now = run.published.raft.leadership();
         for effect in run.lease_keeper.handle(input, now) {
             self.lease_keeper_effect(m, effect);
         }

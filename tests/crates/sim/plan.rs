@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::leader_disk;
 use super::random::Random;
-use super::settings::{MS, SECOND, Settings};
+use super::settings::{HEARTBEAT, MS, SECOND, Settings};
 
 /// How a member stops, and what its disk keeps of unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +132,11 @@ pub enum Fault {
         latency: u64,
         long: u64,
     },
+    /// The Store of one member, or of all, applies nothing for some time.
+    BusyStore {
+        member: Option<usize>,
+        long: u64,
+    },
     /// A founder starts after the others.
     LateFounder {
         member: usize,
@@ -222,6 +227,7 @@ impl Fault {
             Fault::Lossy { .. } => "lossy network",
             Fault::SlowDisk { .. } => "slow disk",
             Fault::SlowDisks { .. } => "slow disks everywhere",
+            Fault::BusyStore { .. } => "busy store",
             Fault::LateFounder { .. } => "late founder",
             Fault::Clone { .. } => "clone",
             Fault::FullDisk { .. } => "full disk",
@@ -267,6 +273,7 @@ impl Plan {
         }
         plan.extend(leader_disk::draw(seed, settings));
         add_deployment_faults(&mut Random::of(seed, "deployment", 0), settings, &mut plan);
+        add_busy_stores(&mut Random::of(seed, "busy store", 0), settings, &mut plan);
         super::replicas::add_to_plan(seed, settings, &mut plan);
         plan.sort_by_key(|planned| planned.at);
         Plan(plan)
@@ -354,6 +361,17 @@ fn add_deployment_faults(r: &mut Random, settings: &Settings, plan: &mut Vec<Pla
                 plan.push(Planned { at: r.below(settings.duration), fault });
             }
         }
+    }
+}
+
+/// Adds stalls of several election timeouts, a few of which are long enough for a transfer.
+fn add_busy_stores(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) {
+    for _ in 0..r.pick(&[0, 1, 3]) {
+        let member = Some(r.below(settings.members) as usize).filter(|_| r.per_mille(700));
+        let long = r.pick(&[2, 5, 5, 14]) * settings.election_ticks as u64 * HEARTBEAT;
+        let at = r.below(settings.duration);
+        let long = long.min(settings.duration - at);
+        plan.push(Planned { at, fault: Fault::BusyStore { member, long } });
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use callboard::storage::known_peers::{KnownPeers, init_roster};
 use callboard::storage::mvcc::{Member, State};
 use callboard::storage::roster::Roster;
 use callboard::storage::sim_disk::SimDisk;
-use callboard::types::{ClusterId, Index, MemberId, Term, UnixNanos};
+use callboard::types::{ClusterId, Index, Leadership, MemberId, Term, UnixNanos};
 use callboard::wire::report::{ClusterView, PeerReport};
 use raft::eraftpb::{Entry, EntryType, HardState, Message, SnapshotMetadata};
 
@@ -437,8 +437,7 @@ impl Refounding {
             published.state.store(Arc::new(files.applied.state.clone()));
         }
         publish_fingerprints(engine, published);
-        published.raft.term.store(engine.term().0, Ordering::Release);
-        published.raft.leader.store(engine.leader().map_or(0, |id| id.0), Ordering::Release);
+        published.raft.set_leadership(Leadership { leader: engine.leader(), term: engine.term() });
         sent
     }
 

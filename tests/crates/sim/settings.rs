@@ -68,6 +68,7 @@ pub struct Settings {
     pub snapshots_kept: usize,
     pub segment_bytes: u64,
     pub wal_slots: usize,
+    pub apply_slots: usize,
     pub peer_slots: usize,
     pub watch_slots: usize,
     pub history_kept: u64,
@@ -166,6 +167,7 @@ impl Settings {
             checkpoint_ticks: r.pick(&[5, 20, 3000]),
             streams: r.between(0, 3),
             log_memory_bytes: r.pick(&[0, 4 << 10, 64 << 20]),
+            apply_slots: Random::of(options.seed, "apply", 0).pick(&[1, 8, 65_536, 65_536]),
             generated_per_mille: 0,
             raise_at: None,
         };

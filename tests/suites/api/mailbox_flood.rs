@@ -167,7 +167,7 @@ fn a_flood_of_writes_rejects_no_other_request() {
 
 #[test]
 fn a_flood_through_mailboxes_of_size_one_loses_nothing() {
-    let flags = ["raft-node", "wal-writer", "store", "snapshotter", "watch"];
+    let flags = ["raft-node", "wal-writer", "apply", "store", "snapshotter", "watch"];
     let flags = flags.map(|name| format!("--mailbox-{name}=1"));
     let mut server = Server::start(&flags.each_ref().map(String::as_str));
     let addr = server.client_addr();

@@ -13,6 +13,7 @@ mod disaster;
 mod fast_failover;
 mod first_start;
 mod fixed_leader;
+mod frozen_store;
 mod histories;
 mod large_values;
 mod lost_data;

@@ -115,7 +115,10 @@ fn start_member(
         MemberIdentity { cluster_id: CLUSTER, member_id: MemberId(id), name: format!("n{id}") };
     let published = PublishedState::new(identity, state(addresses, removed_ids));
     // A member that knows a leader counts as up to date, so it rejects unknown members.
-    published.raft.leader.store(1, std::sync::atomic::Ordering::Release);
+    published.raft.set_leadership(callboard::types::Leadership {
+        leader: Some(MemberId(1)),
+        ..<_>::default()
+    });
     let (sender, received) = unbounded_channel();
     let (to_leases, leases) = unbounded_channel();
     let recorder = Recorder { received: sender, keeps_permits: capacity < 100, permits: vec![] };

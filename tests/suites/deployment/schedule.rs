@@ -106,12 +106,13 @@ const FAULTS: [(Fault, Option<(usize, u64)>); 27] = [
 
 /// The short form of the fixed schedule, with each fault's target and length. It loses processes,
 /// data, links and disk space. A stopped member stays down for longer than the instances' TTL.
-const SHORT_SCHEDULE: [(Fault, usize, u64); 6] = [
+const SHORT_SCHEDULE: [(Fault, usize, u64); 7] = [
     (Fault::KillAll, 0, 1),
     (Fault::KillClients, 0, 0),
     (Fault::FlipBit, 1, 0),
     (Fault::StopInTurn, 0, 18),
     (Fault::Isolate, 0, 15),
+    (Fault::LargeDelete, 0, 3),
     (Fault::FullDisk, 0, 2),
 ];
 

@@ -40,7 +40,7 @@ const BOXES = {
   store: {
     name: "Store",
     job: "Applies writes and wakes watchers",
-    mailboxes: ["store"],
+    mailboxes: ["apply", "store"],
     sends: [
       ["http", "events", "left"],
       ["snapshotter", "state", "right"],

@@ -11,6 +11,11 @@ export const MAILBOXES = {
     whenFull: "writes wait for the disk",
     level: "warning",
   },
+  apply: {
+    holds: "Committed entries to apply",
+    whenFull: "writes wait for the store",
+    level: "warning",
+  },
   store: { holds: "New watches", whenFull: "new watches wait", level: "warning" },
   snapshotter: { holds: "Snapshot requests", whenFull: "snapshots are delayed" },
   watch: {

@@ -140,12 +140,17 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     let effect = match mailbox {
         "peer" | "peer-inbox" => "While it is full, Raft messages are dropped and must be resent",
         "wal-writer" => "While it is full, writes are delayed",
+        "apply" => "While it is full, writes wait for the store, which is applying earlier ones",
         "snapshotter" => "While it is full, snapshots are delayed",
         "store" => "While it is full, new watches are delayed",
         "raft-node" => "While it is full, writes fail",
         _ => "While it is full, client requests fail",
     };
     let mut problem = explained(problem, effect);
+    if mailbox == "apply" {
+        let advice = "A larger mailbox would not apply them sooner. The log names slow requests";
+        return Some(explained(problem, advice).client("clients"));
+    }
     let highest = |figure: &dyn Fn(&MemberState) -> Option<f64>| {
         members.iter().filter_map(|member| figure(member)).reduce(f64::max)
     };

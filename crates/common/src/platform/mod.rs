@@ -85,7 +85,8 @@ mod tests {
         limit_unsent_bytes lower_thread_priority memory_limit mount_table namespace_pids
         open_file_count own_executable process_name process_table process_usage reserve_space
         resident_and_swapped_bytes resident_bytes resolver_config set_huge_pages set_process_name
-        set_write_timeout socket_buffer_bytes source_address_control stop_listening thread_names
+        set_thread_name set_write_timeout socket_buffer_bytes source_address_control stop_listening
+        thread_names
     }
 
     #[test]

@@ -67,6 +67,8 @@ pub fn process_name() -> Option<String> {
 
 pub fn set_process_name(_name: &str) {}
 
+pub fn set_thread_name(_name: &str) {}
+
 /// `setpriority` would apply to all threads.
 pub fn lower_thread_priority(_niceness: i32) {}
 

@@ -89,6 +89,7 @@ fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
     let config = RaftDriverConfig {
         published: Arc::clone(&published),
         wal_limiter: MailboxLimiter::new("wal-writer", 16),
+        apply_limiter: MailboxLimiter::new("apply", 16),
         wal_status: Arc::default(),
         corruption_checker: CorruptionChecker::new(0, 0),
         freshness: crate::freshness::FreshnessEngine::new(

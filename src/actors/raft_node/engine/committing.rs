@@ -35,6 +35,7 @@ impl RaftEngine {
             self.batches.received_membership.take().filter(|(index, _)| *index == mark.index);
         let (_, membership) = received.expect("the crate installs the last received snapshot");
         self.membership = membership;
+        self.backlog.add(mark.index, &[]);
         self.effects.push(RaftEffect::Install(meta));
         self.membership_changed();
         Some(mark)
@@ -54,6 +55,7 @@ impl RaftEngine {
         }
         if let Some(last) = entries.last() {
             self.requests.reads.committed(Term(last.term));
+            self.backlog.add(Index(last.index), &entries);
         }
         self.effects.push(RaftEffect::Apply(entries));
     }

@@ -32,6 +32,9 @@ impl RaftEngine {
         if self.node.transferee().is_some() {
             return self.node.transfer_leader(to); // the checkpoints are in the log already
         }
+        if self.is_store_stalled() {
+            return self.node.transfer_leader(to); // the successor gives the leases more time
+        }
         let transfer = Transfer { term: self.term(), to: MemberId(to) };
         self.effects.push(RaftEffect::CheckpointLeases(transfer));
     }

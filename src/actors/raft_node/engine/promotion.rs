@@ -54,14 +54,11 @@ impl Promotions {
 }
 
 impl RaftEngine {
-    /// Adds a learner's progress to the heartbeat responses that follow the first `queued`
+    /// Adds this member's progress to the heartbeat responses that follow the first `queued`
     /// messages. The value is the next index to apply, because 0 means that nothing was reported.
     /// A replica reports its progress as its commit index instead, so that a leader of release 0.5.0
     /// does not promote it either.
     pub(super) fn report_applied(&mut self, queued: usize) {
-        if self.node.is_voter() {
-            return;
-        }
         let applied = if self.node.is_installing() { Index(0) } else { self.applied };
         let is_replica = self.membership.is_replica(self.config.id);
         for message in self.node.queued_from(queued) {

@@ -20,7 +20,7 @@ const FORWARD_BYTES: usize = 1 << 20;
 
 impl RaftEngine {
     pub(super) fn propose_waiting(&mut self) {
-        if !self.requests.proposals.any_waiting() {
+        if !self.requests.proposals.any_waiting() || self.is_backlog_full() {
             return;
         }
         let Some(leader) = self.leader() else { return };

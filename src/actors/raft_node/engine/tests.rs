@@ -564,6 +564,8 @@ fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
     assert_eq!(follower.commit(), Index(4));
 }
 
+mod backlog;
+
 mod catch_up;
 
 mod cluster;

@@ -49,7 +49,8 @@ async fn an_abandoned_proposal_gets_a_response_and_is_forgotten() {
     let (replies, mut responses): (Vec<_>, Vec<_>) =
         ids.clone().map(|_| ReplySender::channel()).unzip();
     let waiting = ids.clone().zip(replies).collect();
-    store.send(ApplyBatch { entries: Vec::new(), waiting }).await.unwrap();
+    let permit = || crate::actors::mailbox::MailboxLimiter::new("apply", 1).force_acquire();
+    store.send(ApplyBatch { entries: Vec::new(), waiting, permit: permit() }).await.unwrap();
     let pending = || published.raft.pending.load(Ordering::Relaxed);
     assert_eq!(pending(), 5);
 
@@ -58,7 +59,14 @@ async fn an_abandoned_proposal_gets_a_response_and_is_forgotten() {
         // Store has handled the message, so the response has either arrived or never will.
         assert_eq!(response.close(), Some(Err(error)));
     }
-    store.send(ApplyBatch { entries: Vec::new(), waiting: AscendingMap::default() }).await.unwrap();
+    store
+        .send(ApplyBatch {
+            entries: Vec::new(),
+            waiting: AscendingMap::default(),
+            permit: permit(),
+        })
+        .await
+        .unwrap();
     assert_eq!(pending(), 1, "one proposal was not abandoned");
     assert_eq!(responses[4].close(), None);
 }

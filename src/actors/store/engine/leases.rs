@@ -17,6 +17,10 @@ use crate::{
     wire::{LeaseRequest, LeaseState},
 };
 
+/// How much later leases expire after the Store has been busy. A renewal takes a few trips through its
+/// mailbox, and at most one tick passes during each.
+const POSTPONEMENT_TICKS: u64 = TICKS_PER_SECOND;
+
 /// The leader's response to a lease request; see [`StoreEngine::handle_lease_requests`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalLeaseResponse {
@@ -83,6 +87,11 @@ impl StoreEngine {
         self.v3_lessor.expiries().collect()
     }
 
+    /// Lets the renewals that have waited for a busy Store take effect before their leases expire.
+    pub fn postpone_expiry(&mut self) {
+        self.postponed_ticks = POSTPONEMENT_TICKS;
+    }
+
     /// Handles a tick for leases. The v3 clock stops while the leader of `term` cannot act as one,
     /// because most clients then cannot renew.
     pub(super) fn tick_leases(
@@ -96,6 +105,9 @@ impl StoreEngine {
         } else {
             self.v3_lessor.follow();
         }
+        let delay = if self.postponed_ticks > 0 { POSTPONEMENT_TICKS } else { 0 };
+        self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
+        (self.lessor.delay, self.v3_lessor.delay) = (delay, delay);
         if is_leader || self.v3_lessor.term() != term {
             propose_v3(self.v3_lessor.tick(), effects);
         }

@@ -53,7 +53,7 @@ use callboard::{
         mvcc::{Member as ClusterMember, State},
         v2_tree::stats::V2Stats,
     },
-    types::{ClusterId, Index, MemberId, Term, UnixNanos},
+    types::{ClusterId, Index, Leadership, MemberId, Term, UnixNanos},
 };
 
 /// 2026-01-01T00:00:00Z, the time of every proposal.
@@ -87,7 +87,11 @@ impl Log {
     fn commit_overtaking(&mut self) {
         let Some(command) = self.overtaking.lock().unwrap().pop_front() else { return };
         let (_, entry) = self.append(command);
-        self.store.do_send(ApplyBatch { entries: vec![entry], waiting: AscendingMap::default() });
+        self.store.do_send(ApplyBatch {
+            entries: vec![entry],
+            waiting: AscendingMap::default(),
+            permit: apply_permit(),
+        });
     }
 }
 
@@ -107,7 +111,7 @@ impl Handler<Envelope<Propose>> for Log {
         let (id, entry) = self.append(command);
         let entries = vec![entry];
         let waiting = (!self.drops_replies).then_some((id, reply)).into_iter().collect();
-        self.store.do_send(ApplyBatch { entries, waiting });
+        self.store.do_send(ApplyBatch { entries, waiting, permit: apply_permit() });
     }
 }
 
@@ -218,9 +222,8 @@ impl Member {
         let last = Index(2);
         state.applied_index = last;
         let published = PublishedState::new(identity, state.clone());
-        published.raft.leader.store(0xa, Ordering::Release);
+        published.raft.set_leadership(Leadership { leader: Some(MemberId(0xa)), term: Term(2) });
         published.freshness.set(Freshness { state: FreshnessState::Current, ..<_>::default() });
-        published.raft.term.store(2, Ordering::Release);
         published.raft.commit.store(5, Ordering::Release);
         let stats = Arc::new(V2Stats::default());
         let engine = StoreEngine::new(MemberId(0xa), state, Compactor::new(Retention::Off, 0), NOW);
@@ -367,4 +370,8 @@ impl Member {
         let result = tokio::time::timeout(Duration::from_secs(10), reached).await;
         assert!(result.is_ok(), "{} watchers instead of {count}", current());
     }
+}
+
+fn apply_permit() -> callboard::actors::mailbox::MailboxPermit {
+    MailboxLimiter::new("apply", 1).force_acquire()
 }

@@ -277,7 +277,10 @@ async fn peers_appear_in_statistics_and_metrics() {
         let name = line.split(' ').nth(2).expect("a name");
         assert!(documented.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
     }
-    raft.leader.store(0xb, Ordering::Release);
+    raft.set_leadership(callboard::types::Leadership {
+        leader: Some(callboard::types::MemberId(0xb)),
+        ..raft.leadership()
+    });
     let response = get(&member, "/v2/stats/leader").await;
     assert_eq!(status_and_body(&response), (403, r#"{"message":"not current leader"}"#));
     let stats = get(&member, "/v2/stats/self").await.body;

@@ -120,7 +120,8 @@ async fn responses_match_etcd() {
 #[actix::test]
 async fn health_reports_a_missing_leader() {
     let member = Member::start(Limits::default()).await;
-    member.api.published.raft.leader.store(0, Ordering::Release);
+    let raft = &member.api.published.raft;
+    raft.set_leadership(callboard::types::Leadership { leader: None, ..raft.leadership() });
     let mut client = Client::connect(member.clients).await;
     let response = client.request("GET", "/health", "").await;
     let expected = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";

@@ -42,6 +42,13 @@ pub fn set_process_name(name: &str) {
     _ = fs::write("/proc/self/comm", name.trim_end());
 }
 
+/// Sets the name of the calling thread, if possible.
+pub fn set_thread_name(name: &str) {
+    if let Ok(name) = std::ffi::CString::new(name) {
+        _ = rustix::thread::set_name(&name);
+    }
+}
+
 /// Sets the nice value of the calling thread alone, if possible.
 pub fn lower_thread_priority(niceness: i32) {
     _ = setpriority_process(None, niceness);

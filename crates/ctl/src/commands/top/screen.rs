@@ -28,7 +28,7 @@ Requests      by type, across all members. The rate includes failed requests
 Folders       with the most changes, excluding subfolders that are listed separately
 Mailboxes     the actors' queues. The option mailbox-NAME sets the capacity
   Peak        in the last 1-2 minutes   Overflows  since the member started
-  Overflows of wal-writer and watch cause delays, but reject nothing.
+  Overflows of wal-writer, apply and watch cause delays, but reject nothing.
 Clients, Prefixes and Watchers behind are those of `clients`, `usage` and `watchers`
 
 Tab  select and expand the next table      1-9  sort by a column; repeat to reverse

@@ -51,6 +51,8 @@ pub struct Cluster {
     pub notices: Vec<Notice>,
     /// The batches that are waiting for each stalled disk.
     stalled: BTreeMap<usize, Vec<RaftEffect>>,
+    /// The members whose Store applies nothing, each with the last entry that it was given.
+    pub frozen: BTreeMap<usize, Index>,
     /// The capacity of WalWriter's queue.
     pub wal_slots: usize,
     pub is_lost: Box<dyn Fn(&Message) -> bool>,
@@ -88,6 +90,7 @@ impl Cluster {
             reads_served: 0,
             notices: Vec::new(),
             stalled: BTreeMap::new(),
+            frozen: BTreeMap::new(),
             wal_slots: usize::MAX,
             is_lost: Box::new(|_| false),
             unfinished_snapshots: None,
@@ -146,6 +149,13 @@ impl Cluster {
         }
     }
 
+    /// Makes a member's Store apply what it was given while it was frozen.
+    pub fn thaw(&mut self, n: usize) {
+        let index = self.frozen.remove(&n).unwrap().max(self.nodes[n].disk.applied);
+        self.nodes[n].disk.applied = index;
+        self.engine(n).handle(RaftInput::Applied { index });
+    }
+
     pub fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
             for engine in self.nodes.iter_mut().filter_map(|node| node.engine.as_mut()) {
@@ -192,6 +202,9 @@ impl Cluster {
             RaftEffect::Append { number, .. } => {
                 disk.write(&effect);
                 engine.handle(RaftInput::Persisted { number });
+            }
+            RaftEffect::Apply(entries) if self.frozen.contains_key(&n) => {
+                self.frozen.insert(n, Index(entries.last().unwrap().index));
             }
             RaftEffect::Apply(entries) => {
                 disk.applied = Index(entries.last().unwrap().index);

@@ -246,3 +246,19 @@ fn a_short_lease_gets_its_full_ttl_if_it_was_handed_over_before_a_restart() {
         assert!(member.renew(2).unwrap().needs_checkpoint, "the log still has the shorter time");
     }
 }
+
+#[test]
+fn expiry_waits_for_renewals_after_the_store_has_been_busy_but_not_forever() {
+    let mut member = Member::new();
+    member.apply(1, Some(grant(2)));
+    assert!(member.next_proposal(1, 21).is_none());
+    member.0.postpone_expiry();
+    assert!(member.next_proposal(1, 5).is_none());
+    assert!(matches!(member.renew(1).unwrap().state, LeaseState::Active { .. }));
+
+    let expiry = (1..100).find(|_| {
+        member.0.postpone_expiry();
+        member.next_proposal(1, 1).is_some()
+    });
+    assert_eq!(expiry, Some(22 + POSTPONEMENT_TICKS));
+}

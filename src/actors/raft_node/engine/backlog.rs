@@ -1,0 +1,177 @@
+//! Bounds the entries that are committed but not applied, and moves leadership away from a Store
+//! that has stopped.
+//!
+//! While the backlog is full, proposals and appends wait here, which Raft cannot tell from a slow
+//! network. Ticks, heartbeats, votes and read indexes continue.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::{Notice, RaftEffect, RaftEngine, RaftInput};
+use crate::{
+    types::{Index, MemberId},
+    wire::heartbeat::applied_index,
+};
+
+/// The most messages that wait for room. Their senders repeat those that are dropped.
+const HELD_MAX: usize = 1024;
+/// The election timeouts for which another voter must be ahead of a leader's stopped Store.
+const AHEAD_TIMEOUTS: u64 = 10;
+
+/// Entries that were sent to the Store together.
+#[derive(Clone, Copy, Debug)]
+struct Batch {
+    last: Index,
+    entries: usize,
+    bytes: u64,
+}
+
+/// The work that the Store has yet to do, and the messages that wait for it.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    batches: VecDeque<Batch>,
+    entries: usize,
+    bytes: u64,
+    /// The limit on `entries`, if there is one.
+    entries_max: Option<usize>,
+    /// Appends and forwarded proposals, in order of arrival.
+    held: VecDeque<RaftInput>,
+    held_bytes: u64,
+    /// The number of ticks for which a batch has been pending and none has been applied.
+    stalled_ticks: u64,
+    /// The applied index that each follower has reported to this leader during the stall.
+    peers_applied: BTreeMap<MemberId, Index>,
+    /// The number of consecutive ticks for which one of them has been ahead.
+    ahead_ticks: u64,
+}
+
+impl Backlog {
+    /// Records entries for the Store, or a snapshot at `last` if there are none.
+    pub(super) fn add(&mut self, last: Index, entries: &[Entry]) {
+        let batch = Batch { last, entries: entries.len(), bytes: bytes_of(entries) };
+        (self.entries, self.bytes) = (self.entries + batch.entries, self.bytes + batch.bytes);
+        self.batches.push_back(batch);
+    }
+
+    /// Records that the Store has made progress.
+    pub(super) fn applied(&mut self, index: Index) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= index) {
+            (self.entries, self.bytes) = (self.entries - batch.entries, self.bytes - batch.bytes);
+        }
+        (self.stalled_ticks, self.ahead_ticks) = (0, 0);
+        self.peers_applied.clear();
+    }
+}
+
+fn bytes_of(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.data.len() as u64).sum()
+}
+
+impl RaftEngine {
+    /// Sets the number of unapplied entries at which proposals and appends wait.
+    pub fn set_backlog_limit(&mut self, entries: usize) {
+        self.backlog.entries_max = Some(entries);
+    }
+
+    /// Returns the last entry that the Store is known to have applied.
+    pub fn applied_index(&self) -> Index {
+        self.applied
+    }
+
+    /// Returns whether proposals or appends are waiting for the Store.
+    pub fn is_holding_back(&self) -> bool {
+        self.is_backlog_full()
+            && (!self.backlog.held.is_empty() || self.requests.proposals.any_waiting())
+    }
+
+    /// Returns whether the next [`RaftInput::Applied`] is urgent. Otherwise it can wait until there
+    /// is another input.
+    pub fn awaits_store(&self) -> bool {
+        let is_needed = self.is_backlog_full()
+            || self.requests.reads.awaits_apply()
+            || self.node.is_installing()
+            || self.last_membership_change() > self.applied
+            || self.node.has_pending_change();
+        is_needed && !self.backlog.batches.is_empty()
+    }
+
+    /// Returns whether the Store has made no progress for an election timeout.
+    pub(super) fn is_store_stalled(&self) -> bool {
+        self.backlog.stalled_ticks >= self.config.election_ticks as u64
+    }
+
+    pub(super) fn is_backlog_full(&self) -> bool {
+        let Backlog { entries, entries_max, bytes, .. } = self.backlog;
+        entries_max.is_some_and(|max| entries >= max) || bytes >= self.backlog_bytes_max()
+    }
+
+    /// Returns the limit on the backlog, and on the messages that wait for it. Together they take as
+    /// much memory as the uncommitted entries may.
+    fn backlog_bytes_max(&self) -> u64 {
+        self.config.pending_bytes_max / 2
+    }
+
+    /// Keeps or drops an input that would add to a full backlog, and returns any other.
+    pub(super) fn unless_held(&mut self, input: RaftInput) -> Option<RaftInput> {
+        if self.backlog.held.is_empty() && !self.is_backlog_full() {
+            return Some(input);
+        }
+        let bytes = match &input {
+            RaftInput::Step(message) if message.get_msg_type() == MessageType::MsgAppend => {
+                bytes_of(&message.entries)
+            }
+            RaftInput::Forwarded(checked) => {
+                checked.forward().proposals.iter().map(|it| it.data.len() as u64).sum()
+            }
+            _ => return Some(input),
+        };
+        if self.backlog.held.len() < HELD_MAX && self.backlog.held_bytes < self.backlog_bytes_max()
+        {
+            self.backlog.held_bytes += bytes;
+            self.backlog.held.push_back(input);
+        }
+        None
+    }
+
+    /// Handles the messages that have waited, if there is room.
+    pub(super) fn release_held(&mut self) {
+        if !self.backlog.held.is_empty() && !self.is_backlog_full() {
+            self.backlog.held_bytes = 0;
+            std::mem::take(&mut self.backlog.held).into_iter().for_each(|input| self.handle(input));
+        }
+    }
+
+    /// Records the applied index in a heartbeat response.
+    pub(super) fn note_applied_index(&mut self, message: &Message) {
+        if self.backlog.stalled_ticks > 0
+            && message.term == self.node.term()
+            && self.membership.voters().any(|id| id.0 == message.from)
+            && let Some(index) = applied_index(message)
+        {
+            self.backlog.peers_applied.insert(MemberId(message.from), index);
+        }
+    }
+
+    /// Measures a stall of the Store, and transfers leadership if another voter has long been ahead.
+    /// Called on every tick.
+    pub(super) fn check_store(&mut self) {
+        let Some(pending) = self.backlog.batches.front().map(|batch| batch.last) else { return };
+        let timeout = self.config.election_ticks as u64;
+        let is_ahead = |&(id, applied): &(&MemberId, &Index)| {
+            *applied >= pending && self.silent_ticks(*id).is_some_and(|ticks| ticks < timeout)
+        };
+        let furthest = self.backlog.peers_applied.iter().filter(is_ahead).max_by_key(|it| it.1);
+        let successor = furthest.map(|(&id, _)| id).filter(|_| self.is_leader());
+        let Backlog { stalled_ticks, ahead_ticks, .. } = &mut self.backlog;
+        *stalled_ticks += 1;
+        *ahead_ticks = if successor.is_some() { *ahead_ticks + 1 } else { 0 };
+        // An entry that is slow everywhere ends at different times, but hardly twice as late.
+        let ticks_min = (AHEAD_TIMEOUTS * timeout).max(*stalled_ticks - *ahead_ticks);
+        if let Some(to) = successor.filter(|_| *ahead_ticks >= ticks_min) {
+            (*stalled_ticks, *ahead_ticks) = (timeout, 0);
+            self.effects.push(RaftEffect::Notice(Notice::StoreStalled { to }));
+            self.transfer(Some(to));
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tests of members whose Store is slow.
+
+use super::{cluster::Cluster, *};
+
+/// Returns a cluster in which these members, counted from the leader, have frozen Stores.
+fn with_frozen(members: &[usize]) -> (Cluster, usize) {
+    let mut cluster = Cluster::of(3, false, 100);
+    let leader = cluster.leaders()[0];
+    (0..3).for_each(|n| cluster.engine(n).set_backlog_limit(4));
+    cluster.frozen.extend(members.iter().map(|offset| ((leader + offset) % 3, Index(0))));
+    (cluster, leader)
+}
+
+#[test]
+fn a_full_backlog_holds_back_entries_but_not_heartbeats() {
+    for frozen in [&[0][..], &[1], &[1, 2], &[0, 1, 2]] {
+        let (mut cluster, leader) = with_frozen(frozen);
+        let (term, before) = (cluster.engine(leader).term(), cluster.committed());
+        cluster.put(20);
+        cluster.run(50);
+        let members: Vec<usize> = cluster.frozen.keys().copied().collect();
+        for &n in &members {
+            let last = cluster.engine(n).last_index();
+            assert!(last.0 <= before.0 + 5, "{frozen:?}: {last} after {before}");
+        }
+        for n in members {
+            cluster.thaw(n);
+        }
+        cluster.run(2);
+        assert_eq!(cluster.committed().0, before.0 + 20, "{frozen:?}");
+        assert_eq!((cluster.leaders(), cluster.engine(leader).term()), (vec![leader], term));
+        cluster.check_whole(before, "after the stall");
+    }
+}
+
+#[test]
+fn a_leader_steps_aside_only_for_a_member_that_has_long_been_ahead() {
+    // The ticks until the followers have applied the entry, and for which they are ahead then.
+    for (common, ahead, is_transferred) in
+        [(0, 90, false), (0, 110, true), (300, 290, false), (300, 310, true)]
+    {
+        let (mut cluster, leader) = with_frozen(&[0, 1, 2]);
+        cluster.put(1);
+        cluster.run(common);
+        (1..3).for_each(|offset| cluster.thaw((leader + offset) % 3));
+        cluster.run(ahead);
+        assert_eq!(cluster.leaders() != [leader], is_transferred, "{common}, {ahead}");
+        cluster.run(if is_transferred { 1000 } else { 0 });
+        assert_eq!(cluster.notices.len(), usize::from(is_transferred), "{common}, {ahead}");
+    }
+}

@@ -1,0 +1,30 @@
+//! Starts the threads of the actix actors, under the names that profiles show.
+
+use actix::Arbiter;
+use callboard_common::platform;
+
+/// The threads of the actors that make a write.
+pub(super) struct ActorThreads {
+    /// Also runs LeaseKeeper. Nothing on it takes time in proportion to the data.
+    pub(super) raft_node: Arbiter,
+    /// Also loads the state, and measures and returns the memory between two batches.
+    pub(super) store: Arbiter,
+}
+
+impl ActorThreads {
+    pub(super) fn start() -> ActorThreads {
+        ActorThreads { raft_node: named("raft-node"), store: named("store") }
+    }
+
+    pub(super) fn stop(&self) {
+        self.raft_node.stop();
+        self.store.stop();
+    }
+}
+
+/// Starts a thread for actors and tasks.
+pub(super) fn named(name: &'static str) -> Arbiter {
+    let arbiter = Arbiter::new();
+    arbiter.spawn_fn(move || platform::set_thread_name(name));
+    arbiter
+}
