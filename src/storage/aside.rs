@@ -93,6 +93,17 @@ impl AsideKind {
     }
 }
 
+/// Returns the subdirectories of `parents` that may have files which were set aside.
+pub fn directories(disk: &dyn Disk, parents: [&Path; 2]) -> Result<Vec<PathBuf>, DiskError> {
+    let mut found = Vec::new();
+    for parent in parents {
+        let names = disk.list(parent)?.into_iter().filter(|name| AsideKind::is_known(name));
+        let paths = names.map(|name| parent.join(name));
+        found.extend(paths.filter(|path| !disk.list(path).is_ok_and(|names| names.is_empty())));
+    }
+    Ok(found)
+}
+
 /// Durably moves the files for which `is_selected` is true from one directory to another, which is
 /// created if necessary. Returns their number. Fails rather than replace a file, and can be repeated
 /// after a crash.

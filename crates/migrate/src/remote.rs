@@ -35,6 +35,9 @@ use crate::{
 /// How long to wait for the response to a renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The operations on each level of a nested transaction. The default `max-txn-ops` allows four levels.
+const NESTED_MAX: usize = 32;
+
 /// A connected cluster, as the engine sees it.
 pub struct Remote<'a> {
     pub cluster: &'a V3Cluster<'a>,
@@ -138,7 +141,12 @@ impl contract::Cluster for Remote<'_> {
         {
             return Ok(Some(revision_of(self.cluster.try_call(put.clone()).await?.header)));
         }
-        let response = self.cluster.try_call(request).await?;
+        let response = match self.cluster.try_call(request.clone()).await.map_err(Error::from) {
+            Err(Error::TooManyOperations) if request.success.len() > NESTED_MAX => {
+                self.cluster.try_call(nest(request)).await?
+            }
+            result => result?,
+        };
         Ok(response.succeeded.then(|| revision_of(response.header)))
     }
 
@@ -259,6 +267,19 @@ impl contract::Cluster for Remote<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// Groups the operations into nested transactions. `max-txn-ops` limits the sum of their lengths on a
+/// path through that tree, so the largest revision of Callboard fits in one revision of etcd.
+fn nest(mut request: TxnRequest) -> TxnRequest {
+    while request.success.len() > NESTED_MAX {
+        let groups = request.success.chunks(NESTED_MAX).map(|operations| {
+            let group = TxnRequest { success: operations.to_vec(), ..TxnRequest::default() };
+            RequestOp { request: Some(Request::RequestTxn(group)) }
+        });
+        request.success = groups.collect();
+    }
+    request
 }
 
 fn revision_of(header: Option<ResponseHeader>) -> i64 {

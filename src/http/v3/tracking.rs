@@ -15,6 +15,9 @@ use crate::{
     service::caller::RequestContext,
     storage::{
         apply::Applied,
+        aside,
+        disk::RealDisk,
+        etcd_dir::EtcdPaths,
         mvcc::{State, kept::KeptVersions},
         v3::{V3Applied, V3Error, V3Outcome},
     },
@@ -35,8 +38,11 @@ impl RpcHandlers {
         let can_discard_from_largest =
             self.require_upgraded_members(&*self.state()?, Version::DISCARD_FROM_LARGEST).is_ok();
         let rewritten = self.api.published.disk.rewritten();
+        let settings = &self.api.settings;
+        let paths = EtcdPaths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let list = move |state: &State| {
             let kept = state.kept().cloned().unwrap_or_default();
+            let set_aside = if kept.purged_at.0 > 0 { set_aside(paths) } else { Vec::new() };
             let response = ListTrackedResponse {
                 header: None,
                 prefixes: measure(&kept),
@@ -47,6 +53,7 @@ impl RpcHandlers {
                 can_discard_from_largest,
                 purge_revision: kept.purged_at.0 as i64,
                 purge_completed: kept.purged_at.0 > 0 && rewritten.compacted >= kept.purged_at,
+                set_aside_directories: set_aside,
             };
             (state.revision, response)
         };
@@ -145,6 +152,12 @@ impl RpcHandlers {
         );
         Err(RpcError::with_text(Code::FailedPrecondition, message))
     }
+}
+
+/// Returns the directories with files that were set aside, or their parents if those cannot be read.
+fn set_aside(EtcdPaths { snap, wal }: EtcdPaths) -> Vec<String> {
+    let found = aside::directories(&RealDisk, [&snap, &wal]).unwrap_or_else(|_| vec![snap, wal]);
+    found.iter().map(|path| path.display().to_string()).collect()
 }
 
 /// Adds up the versions of each prefix.

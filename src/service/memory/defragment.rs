@@ -42,7 +42,7 @@ pub async fn erase_purged_values(api: &ApiContext) -> Result<(), RequestError> {
     if api.published.state.load().kept().is_none() {
         return Ok(());
     }
-    // This member may lag behind the purge or the compaction. Without a quorum, `defrag` still works.
+    // This member may lag behind the purge or the compaction. Without a purge, `defrag` needs no quorum.
     _ = timeout(Duration::from_secs(2), api.read_index()).await;
     let point = {
         let state = api.published.state.load();

@@ -32,7 +32,7 @@ pub enum TrackingError {
     PrefixTooLong,
     #[error("this is not a tracked prefix; `callboard track` lists them")]
     UnknownPrefix,
-    #[error("this key is not tracked, so only the history has its earlier values")]
+    #[error("this key is not tracked; to erase its earlier values, track it first")]
     UntrackedKey,
     #[error("no further prefix can be tracked during the NOSPACE alarm")]
     NoSpace,

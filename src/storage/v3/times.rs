@@ -14,6 +14,9 @@ use crate::{
     types::{Revision, UnixNanos},
 };
 
+/// The precision of the times that `history` prints.
+const PRINTED_NANOS: u64 = 1_000_000_000;
+
 /// The reason that a time does not select one state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -33,14 +36,19 @@ pub fn revision_at(
     time: UnixNanos,
 ) -> Result<Option<Stamp>, AmbiguousTime> {
     let (mut last, mut next) = (None::<Stamp>, None::<Revision>);
+    let mut named = None::<Revision>;
     for stamp in changes(state, keys).filter(|stamp| stamp.time.0 != 0) {
         if stamp.time <= time {
             last = last.max(Some(stamp));
+            if time.0 - stamp.time.0 < PRINTED_NANOS {
+                named = named.max(Some(stamp.revision));
+            }
         } else if next.is_none_or(|next| stamp.revision < next) {
             next = Some(stamp.revision);
         }
     }
-    if let (Some(last), Some(first)) = (last, next)
+    // The time may have been copied from the line of a change, which it must select or fail.
+    if let (Some(last), Some(first)) = (last, next.into_iter().chain(named).min())
         && first < last.revision
     {
         return Err(AmbiguousTime { first, second: last.revision });
@@ -76,7 +84,7 @@ mod tests {
     };
 
     fn apply(state: &mut State, time: u64, command: Command) {
-        let (id, member, time) = (ProposalId(1), MemberId(1), UnixNanos(time));
+        let (id, member, time) = (ProposalId(1), MemberId(1), UnixNanos(time * PRINTED_NANOS));
         state.apply(
             state.applied_index.next(),
             Term(1),
@@ -109,12 +117,13 @@ mod tests {
                 ("/a", 100, Ok(Some(2))),
                 ("/a", 250, Ok(Some(4))),
                 ("/a", 300, Ok(Some(5))),
-                ("/b", 900, Ok(Some(6))),
+                ("/b", 901, Ok(Some(6))),
+                ("/b", 900, Err((3, 6))),
                 ("/b", 250, Err((3, 6))),
                 ("/", 60, Err((2, 6))),
             ] {
                 let keys = Selection { key: key.into(), is_prefix: key == "/" };
-                let found = revision_at(&state, &keys, UnixNanos(time));
+                let found = revision_at(&state, &keys, UnixNanos(time * PRINTED_NANOS));
                 let found = found.map(|it| it.map(|it| it.revision.0));
                 assert_eq!(found.map_err(|it| (it.first.0, it.second.0)), expected, "{key} {time}");
             }

@@ -1,11 +1,17 @@
 //! Changes of many keys: one revision where the server allows it, and a warning where it does not.
 
-use std::{collections::BTreeMap, fs, process::Command};
+use std::{
+    collections::BTreeMap,
+    fs,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
 
 use serde_json::Value;
 use test_support::{etcd, process::Process, server::Server};
 
-use crate::harness::{start_cluster, succeed};
+use crate::harness::{run_line, start_cluster, succeed};
 
 fn write_file(server: &Server, keys: std::ops::Range<usize>, value: &str) {
     let entries: BTreeMap<_, _> = keys.map(|number| (format!("k{number:04}"), value)).collect();
@@ -77,4 +83,27 @@ fn revert_names_the_revision_before_a_change_that_was_split() {
         succeed(&server, "put /app/k0001 other");
         assert_eq!(succeed(&server, "revert /app/").stderr, "", "{name}");
     }
+}
+
+#[test]
+fn a_key_that_changes_all_the_time_does_not_block_a_revert() {
+    let server = Server::start(&[]);
+    for value in ["good", "bad"] {
+        write_file(&server, 0..1000, value);
+        succeed(&server, "apply app.json /app/");
+    }
+    let (mut client, is_done) = (server.client(), AtomicBool::new(false));
+    let output = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                client.put("/app/k0500", &[("value", "busy")]).unwrap();
+            }
+        });
+        let output = run_line(&server, "revert /app/ --to=2");
+        is_done.store(true, Ordering::Relaxed);
+        output
+    });
+    assert_eq!(output.status, 0, "{output:?}");
+    let values = succeed(&server, "get /app/ --prefix --print-value-only").stdout;
+    assert!(!values.contains("bad") && values.matches("good").count() >= 999);
 }

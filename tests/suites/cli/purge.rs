@@ -77,6 +77,12 @@ fn defrag_removes_a_purged_value_from_all_files() {
     succeed(first, "compaction 62");
     let notes = succeed(first, "defrag --cluster").stderr;
     assert_eq!(notes.matches("no longer have purged values").count(), 3, "{notes}");
+    let set_aside = first.data_dir().join("member/wal/corrupt-2");
+    fs::create_dir(&set_aside).unwrap();
+    fs::write(set_aside.join("1.wal"), SECRET).unwrap();
+    let notes = succeed(first, "defrag").stderr;
+    assert!(notes.contains("wal/corrupt-2") && !notes.contains("no longer have"), "{notes}");
+    fs::remove_dir_all(set_aside).unwrap();
     succeed(first, "put /app/later 1");
     for member in &mut members {
         member.kill();

@@ -93,6 +93,13 @@ async fn report_purge(context: &Context, endpoint: &str) {
     let timeout = context.global.command_timeout();
     // etcd and earlier releases report no purge.
     match client.call_endpoint(endpoint, ListTrackedRequest {}, timeout).await {
+        Ok(tracked) if tracked.purge_completed && !tracked.set_aside_directories.is_empty() => {
+            context.note(format_args!(
+                "warning: {endpoint} has replaced its files, but those that it has set aside may \
+                 still have purged values; delete them once you no longer need them: {}",
+                tracked.set_aside_directories.join(", ")
+            ));
+        }
         Ok(tracked) if tracked.purge_completed => {
             context.note(format_args!("the files of {endpoint} no longer have purged values"));
         }

@@ -106,7 +106,10 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     } else if args.dry_run {
         say(format!("dry run: would revert to revision {revision} ({summary})"))?;
     } else {
-        let pending = PendingWrite::prepare(context, changes, OnConflict::KeepAtomic).await?;
+        // With --to, the result does not depend on the current values, unless a user has reviewed them.
+        let insists = args.to.is_some() && (args.yes || !context.is_interactive());
+        let on_conflict = if insists { OnConflict::Insist } else { OnConflict::KeepAtomic };
+        let pending = PendingWrite::prepare(context, changes, on_conflict).await?;
         let question = format!("Revert to revision {revision} ({summary})?");
         if !args.yes && !context.confirm(&question)? {
             return Err(CommandError::failure("nothing was changed"));

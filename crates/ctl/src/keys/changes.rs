@@ -1,10 +1,15 @@
 //! Plans and applies the changes that a document makes to the store.
 
+use std::{cell::RefCell, collections::BTreeSet, iter::once};
+
 use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    output::diff::{DiffSummary, KeyDiff},
+    output::{
+        diff::{DiffSummary, KeyDiff},
+        shown,
+    },
     progress::Progress,
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
@@ -15,7 +20,7 @@ use crate::keys::{
     range::Pages,
     transactions::{OPERATIONS_MAX, Write, WriteLease, read_keys},
     write_limits::WriteLimits,
-    writer::{OnConflict, WritePlan, WriteReport, Writer, fill, warn_of_split},
+    writer::{OnConflict, Replanned, WritePlan, WriteReport, Writer, fill, warn_of_split},
 };
 
 /// A key that is to be changed.
@@ -36,19 +41,41 @@ impl PlannedChange {
 }
 
 /// Writes each change as it was planned.
-struct FixedPlan(OnConflict);
+struct FixedPlan<'a> {
+    context: &'a Context,
+    on_conflict: OnConflict,
+    /// The modified keys that [`OnConflict::Insist`] overwrites.
+    overwritten: RefCell<BTreeSet<Bytes>>,
+}
 
-impl WritePlan for FixedPlan {
+impl WritePlan for FixedPlan<'_> {
     type Item = PlannedChange;
 
     fn writes(&self, change: &PlannedChange) -> Vec<Write> {
         let revision = change.before.as_ref().map_or(0, |before| before.mod_revision);
+        let is_conditional = self.on_conflict != OnConflict::Overwrite
+            && !self.overwritten.borrow().contains(&change.key);
         vec![Write {
             key: change.key.clone(),
             value: change.after.clone(),
             lease: WriteLease::of(change.before.as_ref()),
-            expected_revision: (self.0 != OnConflict::Overwrite).then_some(revision),
+            expected_revision: is_conditional.then_some(revision),
         }]
+    }
+
+    async fn replan(&self, change: &Self::Item) -> Result<Replanned<Self::Item>, CommandError> {
+        if self.on_conflict != OnConflict::Insist {
+            return Ok(Replanned::Busy);
+        }
+        let now = read_keys(self.context, once(change.key.clone()), 0).await?.pop().flatten();
+        let lease = |key: &Option<KeyValue>| key.as_ref().map_or(0, |key| key.lease);
+        if lease(&now) != lease(&change.before) {
+            return Ok(Replanned::Busy);
+        }
+        let key = shown(&change.key);
+        self.context.note(format_args!("{key} was modified concurrently, and is included anyway"));
+        self.overwritten.borrow_mut().insert(change.key.clone());
+        Ok(Replanned::Retry(change.clone()))
     }
 }
 
@@ -128,7 +155,7 @@ pub async fn to_delete(
 pub struct PendingWrite<'a> {
     context: &'a Context,
     changes: &'a [PlannedChange],
-    plan: FixedPlan,
+    plan: FixedPlan<'a>,
     limits: WriteLimits,
     is_split: bool,
 }
@@ -140,8 +167,8 @@ impl<'a> PendingWrite<'a> {
         changes: &'a [PlannedChange],
         on_conflict: OnConflict,
     ) -> Result<PendingWrite<'a>, CommandError> {
-        let (plan, limits) =
-            (FixedPlan(on_conflict), WriteLimits::of_server(context, changes.len()).await?);
+        let plan = FixedPlan { context, on_conflict, overwritten: RefCell::default() };
+        let limits = WriteLimits::of_server(context, changes.len()).await?;
         let is_split = fill(&plan, changes, limits).1 < changes.len();
         if is_split {
             warn_of_split(context, changes.len() as u64);
@@ -164,7 +191,8 @@ impl<'a> PendingWrite<'a> {
             revision_before =
                 context.call(request).await.ok().and_then(|it| Some(it.header?.revision));
         }
-        let writer = Writer::new(context, &plan, limits, changes.len() as u64, is_split, plan.0);
+        let writer =
+            Writer::new(context, &plan, limits, changes.len() as u64, is_split, plan.on_conflict);
         let result = writer.write(changes).await;
         writer.finish(result, revision_before)
     }

@@ -62,6 +62,8 @@ pub enum OnConflict {
     /// A change that fits in one transaction is not made at all. A larger one is not atomic anyway,
     /// so all other keys are written.
     KeepAtomic,
+    /// Like `KeepAtomic`, but a modified key is overwritten unless its lease has changed.
+    Insist,
 }
 
 /// Writes items and keeps track of the result.
@@ -249,7 +251,8 @@ impl<'a, P: WritePlan> Writer<'a, P> {
                 Replanned::Obsolete => {}
             }
         }
-        if !busy.is_empty() && self.on_conflict == OnConflict::KeepAtomic && !self.is_split.get() {
+        let is_atomic = matches!(self.on_conflict, OnConflict::KeepAtomic | OnConflict::Insist);
+        if !busy.is_empty() && is_atomic && !self.is_split.get() {
             return Err(conflict(&busy).with_hint("run the command again"));
         }
         self.report.borrow_mut().busy.append(&mut busy);

@@ -70,6 +70,23 @@ fn transactions_with_overlapping_operations_keep_their_revisions() {
 }
 
 #[test]
+fn a_revision_with_thousands_of_keys_goes_back_to_etcd() {
+    let mut clusters = Clusters::start();
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    clusters.migrate("--switch").exits(0, &[]);
+    for keys in [0..2000, 1000..3000] {
+        let mut document = String::new();
+        keys.for_each(|number| _ = writeln!(document, "k{number}: x"));
+        new.ok_with_input("apply - /app/ --prune --format=yaml", document);
+    }
+    clusters.migrate("--reverse --switch").exits(0, &[]);
+    assert_eq!(old.ok("get /app/ --prefix"), new.ok("get /app/ --prefix"));
+    assert_eq!(old.revision(), new.revision() + 1, "only the cutover is recorded");
+}
+
+#[test]
 fn make_mirror_replays_a_transaction_that_changes_a_key_twice() {
     let clusters = Clusters::start();
     let old = clusters.old();
