@@ -110,7 +110,8 @@ fn frozen_stores_cost_no_term_no_lease_and_no_write() {
     });
     assert_eq!(term(), before);
     let keyspace = cluster.agree();
-    assert!(keyspace.contains("/leased") && written.len() > 10);
+    assert!(keyspace.contains("/leased"), "{keyspace}");
+    assert!(written.len() > 10, "{written:?}");
     assert!(written.iter().all(|key| keyspace.contains(key)));
 }
 
