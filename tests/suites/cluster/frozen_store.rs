@@ -105,12 +105,15 @@ fn frozen_stores_cost_no_term_no_lease_and_no_write() {
                 assert_eq!(value.text(), "x", "{frozen:?}");
             }
         }
+        thread::sleep(ELECTION_TIMEOUT); // until postponed expiries are due
         drop(stop);
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
     assert_eq!(term(), before);
+    // The v2 API shows a v3 lease with an expiration that differs between the members.
+    let revoked = post(&mut cluster.client(0), "/v3/lease/revoke", r#"{"ID":7}"#).unwrap();
+    assert!(revoked["header"].is_object(), "{revoked}");
     let keyspace = cluster.agree();
-    assert!(keyspace.contains("/leased"), "{keyspace}");
     assert!(written.len() > 10, "{written:?}");
     assert!(written.iter().all(|key| keyspace.contains(key)));
 }
