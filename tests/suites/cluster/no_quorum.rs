@@ -25,7 +25,8 @@ const UNAVAILABLE: u32 = 14;
 
 /// RPCs whose [`sample_request`] a member serves or rejects from its local state. All other RPCs,
 /// including new ones, must fail without a quorum.
-const LOCAL: [Unary; 15] = [
+const LOCAL: [Unary; 16] = [
+    Unary::GetWriteLimits,
     Unary::MemberAdd,
     Unary::AddReplica,
     Unary::MemberRemove,
