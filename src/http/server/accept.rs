@@ -235,18 +235,21 @@ pub async fn accept<S: Socket>(
 
 /// Waits for a turn to begin a handshake, for as long as the client does.
 async fn wait_for_turn(socket: &impl Socket) -> Result<Turn, AcceptError> {
-    let turn = Turn::request();
+    let (turn, mut is_closed) = (Turn::request(), false);
     if let Some(granted) = turn.wait() {
         let (mut granted, mut interval) = (pin!(granted), HANDSHAKE_TIMEOUT);
         loop {
             let is_granted = timeout(interval, &mut granted).await.is_ok();
-            if socket.is_read_closed() {
-                return Err(AcceptError::Abandoned);
-            } else if is_granted {
+            is_closed = socket.is_read_closed();
+            if is_granted || is_closed {
                 break;
             }
             interval = CLOSED_CHECK_INTERVAL;
         }
+    }
+    if is_closed {
+        turn.abandon();
+        return Err(AcceptError::Abandoned);
     }
     Ok(turn)
 }
@@ -284,11 +287,21 @@ async fn handshake<S: Socket>(
         }
     };
     let time_left = deadline.duration_since(Instant::now());
-    let turn = match turn {
+    let mut turn = match turn {
         Some(turn) => turn,
         None => wait_for_turn(&hello.io).await?,
     };
-    let rest = Box::pin(hello.into_stream(tls.current()).into_fallible());
+    let (mut rest, mut early) = (Box::pin(hello.into_stream(tls.current()).into_fallible()), None);
+    if turn.has_waited_long() {
+        early = rest.as_mut().now_or_never(); // sends the first reply
+        turn = turn.defer().await;
+    }
+    let rest = async move {
+        match early {
+            Some(ended) => ended,
+            None => rest.await,
+        }
+    };
     match tokio::join!(timeout(time_left, rest), turn.end()).0 {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err((error, socket))) => Err(fail_handshake(Some(socket), error).await),

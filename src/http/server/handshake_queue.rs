@@ -4,17 +4,27 @@
 //! other clients would wait for them, and they would all end late, perhaps after their deadline. So
 //! only a few begin each time that the thread has run its other tasks.
 //!
-//! The newest goes first. Its client has the most time left, whereas the client of the oldest is about
-//! to give up. A health check that arrives after a herd also gets ahead of it that way.
+//! They begin in order of arrival while the oldest can still finish in time, so that no client of a
+//! herd times out needlessly. Beyond that, the newest goes first, because its client has the most time
+//! left. It also gets some turns anyway, so that a health check does not wait for a whole herd.
+//!
+//! A client's handshake ends with the server's first reply, which is about half of the work. After a
+//! long wait, the other half therefore queues again, behind the clients whose time is running.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 /// The number of handshakes that begin together.
 const TURNS_MAX: usize = 8;
 /// How often a turn lets new connections go first, at most.
 const YIELDS_MAX: usize = 32;
+/// The longest wait after which a handshake can still finish in time. Go's clients allow 10 seconds.
+const TIMELY_WAIT_MAX: Duration = Duration::from_millis(9500);
+/// The wait after which the second half of a handshake queues again.
+const LONG_WAIT: Duration = Duration::from_secs(3);
+/// The newest handshake gets at least one in this many turns.
+const NEWEST_PERIOD: u64 = 16;
 
 thread_local! {
     static QUEUE: Rc<RefCell<Queue>> = Rc::default();
@@ -24,8 +34,35 @@ thread_local! {
 struct Queue {
     next_number: u64,
     granted: usize,
-    /// The turns that have not been granted, oldest first.
-    waiting: BTreeMap<u64, Rc<Notify>>,
+    /// The number of turns that have been passed on.
+    passed: u64,
+    /// The handshakes that have yet to begin.
+    waiting: Waiting,
+    /// The second halves that have queued again.
+    deferred: Waiting,
+}
+
+/// Turns that have not been granted, oldest first, and since when they wait.
+type Waiting = BTreeMap<u64, (Instant, Rc<Notify>)>;
+
+impl Queue {
+    /// Removes the handshake whose turn is next. `is_late` if the last one had lost its client.
+    fn pop(&mut self, is_late: bool) -> Option<Rc<Notify>> {
+        let Queue { waiting, deferred, passed, .. } = self;
+        *passed += 1;
+        let next = match waiting.first_key_value() {
+            None => deferred.pop_first(),
+            Some((_, (since, _))) if is_late || since.elapsed() > TIMELY_WAIT_MAX => {
+                deferred.pop_first().or_else(|| waiting.pop_last())
+            }
+            Some(_) if passed.is_multiple_of(NEWEST_PERIOD) => waiting.pop_last(),
+            Some((oldest, _)) if deferred.keys().next().is_some_and(|it| it < oldest) => {
+                deferred.pop_first()
+            }
+            Some(_) => waiting.pop_first(),
+        };
+        next.map(|(_, (_, grant))| grant)
+    }
 }
 
 /// A handshake's turn. Dropping it leaves the queue, or passes the turn on.
@@ -34,27 +71,54 @@ pub struct Turn {
     number: u64,
     /// `None` if the turn was granted immediately.
     grant: Option<Rc<Notify>>,
+    since: Instant,
+    is_abandoned: bool,
 }
 
 impl Turn {
     /// Enters this thread's queue.
     pub fn request() -> Turn {
+        Turn::enter(|queue| &mut queue.waiting)
+    }
+
+    fn enter(line: fn(&mut Queue) -> &mut Waiting) -> Turn {
+        let since = Instant::now();
         let shared = QUEUE.with(Rc::clone);
         let mut queue = shared.borrow_mut();
         let number = queue.next_number;
         queue.next_number += 1;
         let grant = (queue.granted == TURNS_MAX).then(Rc::<Notify>::default);
         match &grant {
-            Some(grant) => _ = queue.waiting.insert(number, Rc::clone(grant)),
+            Some(grant) => _ = line(&mut queue).insert(number, (since, Rc::clone(grant))),
             None => queue.granted += 1,
         }
         drop(queue);
-        Turn { queue: shared, number, grant }
+        Turn { queue: shared, number, grant, since, is_abandoned: false }
     }
 
     /// Returns a future that completes when the turn is granted, or `None` if there is no need to wait.
     pub fn wait(&self) -> Option<impl Future<Output = ()>> {
         self.grant.as_deref().map(Notify::notified)
+    }
+
+    /// Whether the second half of the handshake must be [deferred](Self::defer).
+    pub fn has_waited_long(&self) -> bool {
+        self.since.elapsed() > LONG_WAIT
+    }
+
+    /// Ends this turn, and waits for one for the second half of the handshake.
+    pub async fn defer(self) -> Turn {
+        self.end().await;
+        let turn = Turn::enter(|queue| &mut queue.deferred);
+        if let Some(granted) = turn.wait() {
+            granted.await;
+        }
+        turn
+    }
+
+    /// Ends a turn whose client has given up. Clients can be less patient than [`TIMELY_WAIT_MAX`].
+    pub fn abandon(mut self) {
+        self.is_abandoned = true;
     }
 
     /// Passes the turn on once the thread has run its ready tasks and has checked its sockets.
@@ -75,9 +139,9 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut queue = self.queue.borrow_mut();
-        if queue.waiting.remove(&self.number).is_none() {
-            match queue.waiting.pop_last() {
-                Some((_, newest)) => newest.notify_one(),
+        if queue.waiting.remove(&self.number).or_else(|| queue.deferred.remove(&self.number)).is_none() {
+            match queue.pop(self.is_abandoned) {
+                Some(next) => next.notify_one(),
                 None => queue.granted -= 1,
             }
         }
@@ -106,18 +170,59 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_newest_waiting_handshake_goes_first() {
-        let mut running: Vec<_> = (0..TURNS_MAX).map(|_| Turn::request()).collect();
+    /// Takes all turns, and queues `N` more.
+    fn queued<const N: usize>() -> (Vec<Turn>, [Turn; N]) {
+        let running: Vec<_> = (0..TURNS_MAX).map(|_| Turn::request()).collect();
         assert!(running.iter().all(is_granted));
-        let [oldest, middle, newest] = [(); 3].map(|()| Turn::request());
-        drop(newest); // its client has left, which frees no turn
-        assert!(!is_granted(&oldest) && !is_granted(&middle));
+        (running, [(); N].map(|()| Turn::request()))
+    }
+
+    #[test]
+    fn the_newest_goes_first_once_the_oldest_is_late() {
+        let (mut running, waiting) = queued::<5>();
+        let granted = || waiting.iter().position(is_granted);
         running.pop();
-        assert!(!is_granted(&oldest) && is_granted(&middle));
-        drop(middle);
-        assert!(is_granted(&oldest));
-        drop((oldest, running));
+        assert_eq!(granted(), Some(0));
+        running.pop().unwrap().abandon();
+        assert_eq!(granted(), Some(4));
+        running.pop();
+        assert_eq!(granted(), Some(1));
+        running[0].queue.borrow_mut().waiting.values_mut().for_each(|it| it.0 -= TIMELY_WAIT_MAX);
+        running.pop();
+        assert_eq!(granted(), Some(3));
+    }
+
+    #[test]
+    fn a_second_half_waits_for_earlier_arrivals_unless_they_are_late() {
+        let (mut running, [earlier]) = queued();
+        let defer = || Turn::enter(|queue| &mut queue.deferred);
+        let turns = [earlier, defer(), Turn::request(), defer(), Turn::request()];
+        let mut next = || {
+            running.pop();
+            turns.iter().position(is_granted)
+        };
+        assert_eq!([next(), next()], [Some(0), Some(1)]);
+        turns[0].queue.borrow_mut().waiting.values_mut().for_each(|it| it.0 -= TIMELY_WAIT_MAX * 2);
+        assert_eq!([next(), next(), next()], [Some(3), Some(4), Some(2)]);
+    }
+
+    #[test]
+    fn a_newcomer_does_not_wait_for_a_whole_herd() {
+        let ((running, herd), newcomer) = (queued::<100>(), Turn::request());
+        drop(running);
+        let mut herd = herd.into_iter();
+        herd.by_ref().take(NEWEST_PERIOD as usize).for_each(drop);
+        assert!(is_granted(&newcomer));
+    }
+
+    #[test]
+    fn only_a_granted_turn_is_passed_on() {
+        let (mut running, [oldest, middle, newest]) = queued();
+        oldest.abandon();
+        assert!(!is_granted(&middle) && !is_granted(&newest));
+        running.pop();
+        assert!(is_granted(&middle) && !is_granted(&newest));
+        drop((middle, newest, running));
         let turns: Vec<_> = (0..=TURNS_MAX).map(|_| Turn::request()).collect();
         assert_eq!(turns.iter().filter(|turn| is_granted(turn)).count(), TURNS_MAX);
     }
