@@ -9,6 +9,7 @@ use super::{
     VALUE_BYTES,
     grpc::Channel,
     load::{Load, Measurement},
+    tls::Endpoint,
     v3::{self, Op, Target},
 };
 use crate::support::{Random, http::Connection, now, server::Server};
@@ -23,7 +24,7 @@ pub struct Clients<'a> {
 
 enum Api<'a> {
     Grpc { target: Target<'a>, channels: Vec<Channel>, op: Op },
-    Kv { idle: Rc<RefCell<Vec<Connection>>>, requests: Rc<[Vec<u8>]>, is_put: bool },
+    Kv(KvClients),
 }
 
 impl<'a> Clients<'a> {
@@ -34,7 +35,30 @@ impl<'a> Clients<'a> {
 
     /// Connects clients of `/kv` that put or get single keys. `headers` are complete lines.
     pub async fn kv(target: Target<'a>, op: Op, headers: &str) -> Clients<'a> {
-        let (endpoint, mut idle) = (target.endpoint(), Vec::new());
+        let clients = KvClients::connect(&target.endpoint(), target.keys, op, headers).await;
+        Clients { server: target.server, api: Api::Kv(clients) }
+    }
+
+    /// Runs the clients for `time`.
+    pub async fn measure(&self, time: Duration) -> Measurement {
+        let load = match &self.api {
+            Api::Grpc { target, channels, op } => target.start_on(channels, CLIENTS, *op),
+            Api::Kv(clients) => clients.start(),
+        };
+        load.measure_during(self.server, sleep(time)).await.0
+    }
+}
+
+/// The clients of `/kv`.
+pub struct KvClients {
+    idle: Rc<RefCell<Vec<Connection>>>,
+    requests: Rc<[Vec<u8>]>,
+    is_put: bool,
+}
+
+impl KvClients {
+    pub async fn connect(endpoint: &Endpoint, keys: usize, op: Op, headers: &str) -> KvClients {
+        let mut idle = Vec::new();
         for _ in 0..CLIENTS {
             idle.push(endpoint.http1().await.expect("a connection"));
         }
@@ -48,21 +72,12 @@ impl<'a> Clients<'a> {
             let key = v3::key(number);
             format!("{method} /kv{} HTTP/1.1\r\nHost: bench\r\n{headers}{rest}", key.escape_ascii())
         };
-        let requests = (0..target.keys).map(|number| request(number).into()).collect();
-        let api = Api::Kv { idle: Rc::new(idle.into()), requests, is_put };
-        Clients { server: target.server, api }
+        let requests = (0..keys).map(|number| request(number).into()).collect();
+        KvClients { idle: Rc::new(idle.into()), requests, is_put }
     }
 
-    /// Runs the clients for `time`.
-    pub async fn measure(&self, time: Duration) -> Measurement {
-        self.start().measure_during(self.server, sleep(time)).await.0
-    }
-
-    fn start(&self) -> Load {
-        let (idle, requests, is_put) = match &self.api {
-            Api::Grpc { target, channels, op } => return target.start_on(channels, CLIENTS, *op),
-            Api::Kv { idle, requests, is_put } => (idle, requests, *is_put),
-        };
+    pub fn start(&self) -> Load {
+        let (idle, requests, is_put) = (&self.idle, &self.requests, self.is_put);
         let mut load = Load::default();
         for (client, mut connection) in idle.take().into_iter().enumerate() {
             let (idle, requests) = (Rc::clone(idle), Rc::clone(requests));

@@ -1,4 +1,4 @@
-//! A table with a column for each server, and the ratio of this release to the previous one.
+//! A table with a column for each server, and the ratio of this release to each of the others.
 
 use std::collections::BTreeMap;
 
@@ -30,20 +30,20 @@ impl ColumnTable {
         self.rows[at].1.entry(program.kind).or_default().push(value);
     }
 
-    /// Prints the medians. With several rounds, the last column has the median of their ratios, and
+    /// Prints the medians. With several rounds, the last columns have the median of their ratios, and
     /// the quartiles.
     pub fn print(&self) {
         let has_rounds = self.rows.iter().any(|(_, cells)| cells.values().any(|it| it.len() > 1));
-        let previous = self.servers.get(&Kind::Previous).filter(|_| has_rounds);
-        let ratio_heading = previous.map(|name| format!("Ratio to {name}"));
-        let heading: Vec<_> = self.servers.values().cloned().chain(ratio_heading).collect();
+        let others = || self.servers.iter().filter(|it| has_rounds && *it.0 != Kind::Current);
+        let ratio_headings = others().map(|(_, name)| format!("Ratio to {name}"));
+        let heading: Vec<_> = self.servers.values().cloned().chain(ratio_headings).collect();
         let alignment = "--:|".repeat(heading.len());
         println!("\n| {} | {} |\n|---|{alignment}", self.title, heading.join(" | "));
         for (name, cells) in &self.rows {
             let rounds = |kind| cells.get(kind).map_or(&[][..], Vec::as_slice);
             let medians = self.servers.keys().map(|kind| number(median(rounds(kind))));
-            let ratio = previous.map(|_| ratio(rounds(&Kind::Current), rounds(&Kind::Previous)));
-            println!("| {name} | {} |", medians.chain(ratio).collect::<Vec<_>>().join(" | "));
+            let ratios = others().map(|(kind, _)| ratio(rounds(&Kind::Current), rounds(kind)));
+            println!("| {name} | {} |", medians.chain(ratios).collect::<Vec<_>>().join(" | "));
         }
     }
 }

@@ -1,11 +1,20 @@
-//! A bare socket server, whose CPU time is the floor for a v2 long poll.
+//! Servers that do only the unavoidable part of a workload. The benchmark's binary runs as them.
 //!
-//! For each poll, its single thread reads the request, writes the response head, and writes the
-//! body when the key is set. It has one key, no storage and no HTTP parser, and all polls share the
-//! same response bytes.
+//! For each v2 poll, the single thread of [`Floor::Polls`] reads the request, writes the response head,
+//! and writes the body when the key is set. It has one key, no storage and no HTTP parser, and all
+//! polls share the same response bytes.
 
-use std::{env, io, net::SocketAddr, process::Command, rc::Rc};
+use std::{
+    env, io,
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpListener},
+    os::unix::fs::FileExt as _,
+    path::Path,
+    process::Command,
+    rc::Rc,
+};
 
+use actix_web::{App, HttpResponse, HttpServer, rt, web};
 use test_support::process::{Process, free_addr};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -14,26 +23,80 @@ use tokio::{
     task::spawn_local,
 };
 
-use super::{VALUE_BYTES, v2};
+use super::{VALUE_BYTES, load::block_on, long_polls::PATH, v2, v3::VALUE};
 
-/// The argument that makes the benchmark's binary run as this server.
-const FLAG: &str = "--floor-server=";
+/// The argument that makes the benchmark's binary run as a floor.
+const FLAG: &str = "--floor-server";
+/// The size of the file of [`Floor::Syncs`].
+const LOG_BYTES: usize = 16 << 20;
 
-/// Starts the server as a separate process.
-pub fn start() -> (Process, SocketAddr) {
-    let (binary, address) = (env::current_exe().expect("the benchmark's path"), free_addr());
-    let mut process = Process::spawn(Command::new(binary).arg(format!("{FLAG}{address}")));
-    process.wait_listening(address);
-    (process, address)
+#[derive(Clone, Copy, Debug)]
+pub enum Floor {
+    /// Serves v2 polls and sets of one key.
+    Polls,
+    /// actix-web alone, with one worker: it responds to any request for `/kv` with a value.
+    Web,
+    /// Echoes each value that a single connection sends, once it has written and synced it.
+    Syncs,
 }
 
-/// Returns the address to listen on, if this process was started by [`start`].
-pub fn requested_address() -> Option<SocketAddr> {
-    env::args().nth(1)?.strip_prefix(FLAG)?.parse().ok()
+impl Floor {
+    /// Starts the server as a separate process.
+    pub fn start(self, directory: &Path) -> (Process, SocketAddr) {
+        let (binary, address) = (env::current_exe().expect("the benchmark's path"), free_addr());
+        let mut command = Command::new(binary);
+        command.args([FLAG, &format!("{self:?}"), &address.to_string()]).current_dir(directory);
+        let mut process = Process::spawn(&mut command);
+        process.wait_listening(address);
+        (process, address)
+    }
 }
 
-/// Serves polls and sets of the key at `path` until the process is killed.
-pub async fn serve(address: SocketAddr, path: &'static str) -> io::Result<()> {
+/// Serves until the process is killed, if it was started by [`Floor::start`].
+pub fn serve_if_requested() -> io::Result<()> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let [flag, floor, address] = &arguments[..] else { return Ok(()) };
+    match (flag.as_str(), floor.as_str(), address.parse()) {
+        (FLAG, "Polls", Ok(address)) => block_on(serve_polls(address, PATH)),
+        (FLAG, "Web", Ok(address)) => serve_web(address),
+        (FLAG, "Syncs", Ok(address)) => serve_syncs(address),
+        _ => Ok(()),
+    }
+}
+
+fn serve_web(address: SocketAddr) -> io::Result<()> {
+    async fn respond(_body: web::Bytes) -> HttpResponse {
+        HttpResponse::Ok()
+            .insert_header(("etag", "\"2\""))
+            .insert_header(("callboard-revision", "2"))
+            .insert_header(("cache-control", "no-cache"))
+            .content_type("application/octet-stream")
+            .body(VALUE)
+    }
+    let server = HttpServer::new(|| App::new().route("/kv/{key:.*}", web::route().to(respond)));
+    rt::System::new().block_on(server.workers(1).tcp_nodelay(true).bind(address)?.run())
+}
+
+/// The file is filled first, as the WAL is, so that a sync changes no metadata.
+fn serve_syncs(address: SocketAddr) -> io::Result<()> {
+    let mut log = tempfile::tempfile_in(".")?;
+    (0..LOG_BYTES / 4096).try_for_each(|_| log.write_all(&[0; 4096]))?;
+    log.sync_all()?;
+    let (listener, mut value) = (TcpListener::bind(address)?, [0; VALUE_BYTES]);
+    for stream in listener.incoming() {
+        let (mut stream, mut offset) = (stream?, 0);
+        stream.set_nodelay(true)?;
+        while stream.read_exact(&mut value).is_ok() {
+            log.write_all_at(&value, offset as u64)?;
+            log.sync_data()?;
+            stream.write_all(&value)?;
+            offset = (offset + VALUE_BYTES) % LOG_BYTES;
+        }
+    }
+    Ok(())
+}
+
+async fn serve_polls(address: SocketAddr, path: &'static str) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

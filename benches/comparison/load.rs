@@ -101,6 +101,11 @@ impl Load {
         self.measure_with(|| process::cpu(pid), wait_at_least(time)).await.0
     }
 
+    /// Measures any server process for `time`, without a warm-up.
+    pub async fn measure_process(self, pid: u32, time: Duration) -> Measurement {
+        self.measure_with(|| process::cpu(pid), tokio::time::sleep(time)).await.0
+    }
+
     /// Measures until `interval` completes, and stops the clients.
     pub async fn measure_during<T>(
         self,

@@ -9,7 +9,7 @@ use tokio::sync::{Barrier, Notify};
 use super::{
     Bench,
     consul::{self, Consul},
-    floor,
+    floor::Floor,
     load::{Load, Measurement},
     results::{FLOOR, number},
     v2,
@@ -17,7 +17,7 @@ use super::{
 use crate::support::{
     http::{Connection, connect_from},
     now, process,
-    server::Program,
+    server::{Program, Server},
     setting,
 };
 
@@ -88,6 +88,13 @@ pub async fn woken(bench: &mut Bench, program: &Program) {
     }
 }
 
+/// Returns the CPU time of a change with 1,000 polls, in milliseconds: through v2, or else `/kv`.
+pub async fn change_cpu_millis(server: &Server, is_v2: bool, time: Duration) -> f64 {
+    let api = if is_v2 { Api::V2 } else { Api::Kv };
+    let polls = measure_woken(server.address(), server.pid(), api, time).await;
+    polls.cpu_micros * WOKEN_POLLS as f64 / 1e3
+}
+
 /// Like [`woken`], for Consul's blocking queries.
 pub async fn woken_consul(bench: &mut Bench, consul: &Consul) {
     let agent = consul.start(&bench.parent);
@@ -98,7 +105,7 @@ pub async fn woken_consul(bench: &mut Bench, consul: &Consul) {
 
 /// Like [`woken`], for the bare socket server.
 pub async fn woken_floor(bench: &mut Bench) {
-    let (server, address) = floor::start();
+    let (server, address) = Floor::Polls.start(&bench.parent);
     let polls = measure_woken(address, server.pid(), Api::V2, bench.time).await;
     bench.results.add_polls(FLOOR, polls);
 }

@@ -49,6 +49,7 @@ type Outcomes = Vec<Option<Duration>>;
 /// Runs the workloads that are selected.
 pub async fn run(bench: &mut Bench) {
     measure(bench, "raft-node", [256, 4096, 16_384], 1, writes_behind_a_delete).await;
+    measure(bench, "apply", [64, 16_384, 65_536], 1, writes_behind_a_delete).await;
     measure(bench, "wal-writer", [4, 64, 1024], 1, writes_to_a_slow_disk).await;
     measure(bench, "store", [4, 4096, 16_384], 1, reconnecting_watchers).await;
     measure(bench, "snapshotter", [1, 8, 64], 1, async |server| writes(server, 64).await).await;

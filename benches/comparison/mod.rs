@@ -5,6 +5,7 @@ mod chart;
 mod clients;
 mod cluster;
 mod columns;
+mod configuration;
 mod consul;
 mod floor;
 mod folder;
@@ -69,9 +70,7 @@ impl Bench {
 }
 
 pub fn main() {
-    if let Some(address) = floor::requested_address() {
-        block_on(floor::serve(address, long_polls::PATH)).expect("the bare socket server runs");
-    }
+    floor::serve_if_requested().expect("the floor serves");
     if !support::is_bench() {
         return;
     }
@@ -156,13 +155,17 @@ async fn run(bench: &mut Bench) {
 /// Runs the workloads that also measure the previous release.
 async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
-    if !has_secure && !is_wanted("open") && !reconnect::is_selected() {
+    let has_configuration = configuration::GROUPS.into_iter().any(is_wanted);
+    if !has_secure && !has_configuration && !is_wanted("open") && !reconnect::is_selected() {
         return;
     }
     let previous = find_server(bench, "previous", Program::previous);
     let mut releases: Vec<_> = previous.into_iter().chain([Program::callboard()]).collect();
+    let programs: Vec<_> = etcd.into_iter().chain(&releases).cloned().collect();
+    if has_configuration {
+        configuration::run(bench, &programs).await;
+    }
     if has_secure {
-        let programs: Vec<_> = etcd.into_iter().chain(&releases).cloned().collect();
         side_by_side::secure(bench, &programs).await;
     }
     if is_wanted("open") {

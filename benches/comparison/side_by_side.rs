@@ -26,10 +26,10 @@ use crate::support::{
 pub const SECURE_GROUPS: [&str; 3] = ["secure-grpc", "secure-kv", "secure-pollers"];
 const SECURE: &str = "Three members with TLS and a user";
 const OPEN: &str = "Without TLS or users";
-const ROUND_TIME: Duration = Duration::from_millis(400);
-const OPS: [(&str, Op); 2] = [("put", Op::Put), ("get", Op::Range(1))];
+pub const ROUND_TIME: Duration = Duration::from_millis(400);
+pub const OPS: [(&str, Op); 2] = [("put", Op::Put), ("get", Op::Range(1))];
 
-fn rounds() -> usize {
+pub fn rounds() -> usize {
     setting("BENCH_SHORT_ROUNDS", 21) as usize
 }
 
@@ -62,15 +62,19 @@ pub async fn secure(bench: &mut Bench, programs: &[Program]) {
         }
     }
     let most = long_polls::connections_max().min(10_000) as usize;
-    for count in [1000, most].into_iter().filter(|_| is_wanted("secure-pollers")) {
+    for count in [1, 1000, most].into_iter().filter(|_| is_wanted("secure-pollers")) {
         // There are not enough file descriptors for the pollers of all servers at once.
         for _ in 0..bench.rounds {
             for &(program, server, ..) in &sides {
                 let members = server.followers().iter().chain([server]);
                 let endpoints: Vec<_> =
                     members.map(|member| certificates.endpoint(member, Some(&user))).collect();
-                let name =
-                    format!("From a write to the last of {} pollers (ms)", number(count as f64));
+                let name = match count {
+                    1 => "From a write to one poller on a follower (ms)".to_owned(),
+                    _ => {
+                        format!("From a write to the last of {} pollers (ms)", number(count as f64))
+                    }
+                };
                 for millis in notify(&endpoints, count, rounds().div_ceil(bench.rounds)).await {
                     bench.results.add_cell(SECURE, &name, program, millis);
                 }

@@ -21,6 +21,8 @@ use super::{now, pause, process};
 /// Which server a program is, in the order of the columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    /// A server that does only the unavoidable part of the work.
+    Floor,
     Etcd,
     /// The previous release of Callboard.
     Previous,
@@ -61,6 +63,12 @@ impl Program {
     pub fn etcd() -> Option<Program> {
         let path = PathBuf::from(std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into()));
         Program::identify(Kind::Etcd, path, "etcd Version: ", "etcd")
+    }
+
+    /// The column of the servers that the benchmark's own binary provides.
+    pub fn floor() -> Program {
+        let path = std::env::current_exe().expect("the benchmark's path");
+        Program { name: "Floor".to_owned(), path, kind: Kind::Floor, extra_flags: Vec::new() }
     }
 
     /// Names a program with the version that it prints after `label`.
