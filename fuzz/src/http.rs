@@ -122,7 +122,7 @@ pub fn plain(data: &[u8]) {
         request = request.header(name, value);
     }
     if let Ok(conditions) = Conditions::parse(&headers) {
-        _ = conditions.compares(b"k", conditions.newest_match());
+        _ = conditions.compares(&"k".into(), conditions.newest_match());
         _ = (conditions.matches(Some(7)), conditions.matches(None), conditions.is_not_modified(7));
     }
     if let Ok(request) = request.body(()) {

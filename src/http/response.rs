@@ -215,5 +215,5 @@ pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: Vec<u8>)
 
 /// Adds a header with a numeric value.
 pub fn set_number(response: &mut ApiResponse, name: &HeaderName, number: u64) {
-    set_header(response, name, number.to_string().into_bytes());
+    response.headers_mut().insert(name.clone(), number.into());
 }

@@ -41,6 +41,7 @@ pub(crate) mod error;
 pub(crate) mod feed;
 pub mod history_index;
 pub(crate) mod jobs;
+pub(crate) mod keys;
 pub mod limits;
 pub(crate) mod membership;
 pub(crate) mod memory;

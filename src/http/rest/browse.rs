@@ -7,7 +7,7 @@ use callboard_common::activity::encode_key;
 
 use super::{
     RestError, RestRequest,
-    keys::set_revision_header,
+    keys::{revision_of, set_revision},
     listing::{push_base64, push_key_value, push_ttl},
 };
 use crate::{
@@ -156,7 +156,7 @@ impl RestRequest {
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision_header(&mut response, Some(header));
+        set_revision(&mut response, revision_of(Some(header)));
         response
     }
 }

@@ -2,16 +2,12 @@
 //! the conditions become comparisons in its transaction, so the check and the write are atomic.
 
 use actix_http::header::{self, HeaderMap, HeaderName};
+use bytes::Bytes;
 
 use super::{RestError, folder::FolderTag};
 use crate::{
-    http::{
-        caching, stale,
-        v3::pb::etcdserverpb::{
-            Compare,
-            compare::{CompareResult, CompareTarget, TargetUnion},
-        },
-    },
+    command::{CompareResult, CompareTarget, KeyRange, V3Compare},
+    http::{caching, stale},
     types::Revision,
 };
 
@@ -74,7 +70,7 @@ impl Conditions {
 
     /// Whether the request has no conditions.
     pub fn is_empty(&self) -> bool {
-        *self == Conditions::default()
+        self.if_match.is_none() && self.if_none_match.is_none()
     }
 
     /// Whether a key with this revision satisfies `If-Match`. `None` means the key does not exist.
@@ -134,8 +130,13 @@ impl Conditions {
 
     /// Returns the comparisons for a write. A transaction can compare against only one of the
     /// revisions in `If-Match`, given as `expected`.
-    pub fn compares(&self, key: &[u8], expected: Option<i64>) -> Vec<Compare> {
-        let compare = |result, revision| compare_mod_revision(key, result, revision);
+    pub fn compares(&self, key: &Bytes, expected: Option<i64>) -> Vec<V3Compare> {
+        // The mod revision of a key that does not exist is 0.
+        let compare = |result, revision| V3Compare {
+            keys: KeyRange::one(key.clone()),
+            result,
+            target: CompareTarget::Mod(revision),
+        };
         let mut compares = Vec::new();
         match &self.if_match {
             None => {}
@@ -152,17 +153,6 @@ impl Conditions {
             }
         }
         compares
-    }
-}
-
-/// Returns a comparison with a key's mod revision, which is 0 if the key does not exist.
-pub(super) fn compare_mod_revision(key: &[u8], result: CompareResult, revision: i64) -> Compare {
-    Compare {
-        result: result.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.to_vec().into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Compare::default()
     }
 }
 
@@ -307,11 +297,11 @@ mod tests {
             (header::IF_NONE_MATCH, "\"7\", \"8\"", vec![(NotEqual, 7), (NotEqual, 8)]),
         ] {
             let conditions = conditions(name, value).expect(value);
-            let compares = conditions.compares(b"k", conditions.newest_match());
+            let compares = conditions.compares(&"k".into(), conditions.newest_match());
             let got: Vec<_> = compares
                 .iter()
-                .map(|c| match c.target_union {
-                    Some(TargetUnion::ModRevision(revision)) => (c.result(), revision),
+                .map(|c| match c.target {
+                    CompareTarget::Mod(revision) => (c.result, revision),
                     _ => panic!("{c:?}"),
                 })
                 .collect();

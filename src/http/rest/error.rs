@@ -15,7 +15,7 @@ use crate::{
         response::{self, ApiResponse},
         v3::error::RpcError,
     },
-    service::limits::LimitExceeded,
+    service::{keys::KeyError, limits::LimitExceeded},
 };
 
 /// The status and message of an error response.
@@ -120,6 +120,12 @@ fn status(error: &RpcError) -> StatusCode {
         RpcError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         RpcError::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
         RpcError::Other(code, _) | RpcError::Recoded(code, _) => gateway::error::status(*code),
+    }
+}
+
+impl From<KeyError> for RestError {
+    fn from(error: KeyError) -> RestError {
+        RpcError::from(error).into()
     }
 }
 

@@ -137,12 +137,7 @@ impl RestRequest {
         }
         // This member may just be lagging; check with a linearizable read.
         let (key, range_end) = self.range();
-        let request = RangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
         // If the read is rejected, as on a learner, the client can still wait for the revision.
         let range = pin!(self.rpcs.range(&self.caller, request).map(|range| Ok(range.ok())));
         let range = self.poll.read(&self.api, self.max_stale(), range).await?;
@@ -161,8 +156,8 @@ impl RestRequest {
     ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RpcError> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            key,
+            range_end,
             start_revision: since.map_or(0, |since| since.saturating_add(1)),
             send_initial: list,
             ..WatchCreateRequest::default()

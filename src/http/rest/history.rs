@@ -4,7 +4,10 @@ use actix_http::StatusCode;
 use callboard_common::activity::encode_key;
 
 use super::{
-    RestError, RestRequest, keys::set_revision_header, listing::push_key_value, params::ValueFormat,
+    RestError, RestRequest,
+    keys::{self, set_revision},
+    listing::push_key_value,
+    params::ValueFormat,
 };
 use crate::http::{
     json,
@@ -32,7 +35,7 @@ impl RestRequest {
         let values = self.params.value_format()?;
         let (before_revision, before_position) = self.params.before.unwrap_or_default();
         let request = ChangesRequest {
-            key: self.key.clone().into(),
+            key: self.key.clone(),
             prefix: self.params.prefix,
             limit: self.params.limit,
             before_revision,
@@ -40,7 +43,7 @@ impl RestRequest {
             serializable: self.params.serializable,
             ..ChangesRequest::default()
         };
-        self.rpcs.reject_learner()?;
+        self.api.reject_learner()?;
         let page = self.rpcs.changes(&self.caller, request).await?.message;
         self.api
             .budgets
@@ -63,7 +66,7 @@ impl RestRequest {
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision_header(&mut response, page.header.as_ref());
+        set_revision(&mut response, keys::revision_of(page.header.as_ref()));
         Ok(response)
     }
 

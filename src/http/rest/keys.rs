@@ -7,20 +7,26 @@ use actix_http::{
 use bytes::Bytes;
 
 use super::{RestError, RestRequest};
-use crate::http::{
-    long_poll::REVISION,
-    response::{self, ApiResponse},
-    v3::{
-        error::RpcError,
-        pb::{
-            Fields, KeyValue,
-            etcdserverpb::{
-                Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-                ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
-                response_op::Response,
+use crate::{
+    command::{KeyRange, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn},
+    http::{
+        long_poll::REVISION,
+        response::{self, ApiResponse},
+        v3::{
+            error::RpcError,
+            pb::{
+                KeyValue,
+                etcdserverpb::{RangeRequest, ResponseHeader},
             },
+            txn_outcome,
         },
     },
+    service::keys::FoundKey,
+    storage::{
+        mvcc::record::KeyRecord,
+        v3::{OpOutcome, V3Outcome},
+    },
+    types::{LeaseId, Revision},
 };
 
 const CREATE_REVISION: HeaderName = HeaderName::from_static("callboard-create-revision");
@@ -30,163 +36,194 @@ pub(super) const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
 /// The header with a key's remaining TTL in seconds.
 pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
+/// The result of a write of one key.
+pub(super) struct Written {
+    /// False if a condition has failed.
+    pub succeeded: bool,
+    /// The revision of the store afterwards.
+    pub revision: Revision,
+    /// The key before the write, if it existed and was requested.
+    pub previous: Option<KeyRecord>,
+}
+
+impl Written {
+    pub(super) fn previous_revision(&self) -> Option<i64> {
+        self.previous.as_ref().map(mod_revision)
+    }
+}
+
 impl RestRequest {
-    pub(super) async fn get(self) -> Result<ApiResponse, RestError> {
+    pub(super) async fn get(&self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "rev", "serializable", "max_stale", "wait", "ttl"])?;
         self.params.shows_ttl()?;
-        let range = self.read_key(self.params.serializable).await?;
-        self.key_response(&range).await
+        let found = match self.params.rev {
+            0 => self.read_key(self.params.serializable).await?,
+            revision => Box::pin(self.read_past_key(revision)).await?,
+        };
+        self.key_response(found).await
     }
 
-    /// Reads the key, at the revision in the `rev` parameter if there is one.
-    pub(super) async fn read_key(&self, serializable: bool) -> Result<RangeResponse, RpcError> {
-        let request = RangeRequest {
-            key: Bytes::copy_from_slice(&self.key),
-            revision: self.params.rev,
-            serializable,
-            ..RangeRequest::default()
-        };
-        Ok(self.rpcs.range(&self.caller, request).await?.message)
+    pub(super) async fn read_key(&self, serializable: bool) -> Result<FoundKey, RpcError> {
+        let key = KeyRange::one(self.key.clone());
+        Ok(self.api.read_key(&self.caller, &key, serializable).await?)
+    }
+
+    /// Reads the key at an earlier revision, which can take as long as a list.
+    async fn read_past_key(&self, revision: i64) -> Result<FoundKey, RpcError> {
+        let (key, serializable) = (self.key.clone(), self.params.serializable);
+        let request = RangeRequest { key, revision, serializable, ..RangeRequest::default() };
+        let mut range = self.rpcs.range(&self.caller, request).await?.message;
+        let record = range.kvs.pop().map(|found| match found {
+            KeyValue::Stored(record) => record,
+            other => unreachable!("a range has returned {other:?}"),
+        });
+        Ok(FoundKey { revision: revision_of(range.header.as_ref()), record })
     }
 
     /// Builds the response to a read of the key.
-    pub(super) async fn key_response(
-        &self,
-        range: &RangeResponse,
-    ) -> Result<ApiResponse, RestError> {
-        let current = range.kvs.first().map(KeyValue::fields);
-        let revision = current.as_ref().map(|current| current.mod_revision);
-        if !self.conditions.matches(revision) {
-            return Ok(precondition_failed(range.header.as_ref(), revision));
+    pub(super) async fn key_response(&self, found: FoundKey) -> Result<ApiResponse, RestError> {
+        let tag = found.record.as_ref().map(mod_revision);
+        if !self.conditions.matches(tag) {
+            return Ok(precondition_failed(found.revision, tag));
         }
-        let Some(current) = current else { return Ok(not_found(range.header.as_ref())) };
-        let mut response = if self.conditions.is_not_modified(current.mod_revision) {
+        let Some(record) = found.record else { return Ok(not_found(found.revision)) };
+        let mut response = if self.conditions.is_not_modified(mod_revision(&record)) {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
-            self.api
-                .budgets
-                .read_responses
-                .wait_for_room(self.api.connection(), current.value.len())
-                .await;
-            let value = self
-                .api
-                .budgets
-                .read_responses
-                .track_shared(self.api.connection(), current.value.to_vec().into());
+            let (budget, connection) = (&self.api.budgets.read_responses, self.api.connection());
+            budget.wait_for_room(connection, record.value().len()).await;
+            let value = budget.track_shared(connection, Bytes::from_owner(Value(record.clone())));
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
-        set_key_headers(&mut response, &current);
-        if let Some(&ttl) = self.remaining_ttls([current.lease].into_iter()).await?.values().next()
-        {
-            response::set_number(&mut response, &TTL, ttl);
+        set_key_headers(&mut response, &record);
+        if self.params.shows_ttl()? {
+            let ttls = Box::pin(self.remaining_ttls([record.lease.0].into_iter())).await?;
+            if let Some(&ttl) = ttls.values().next() {
+                response::set_number(&mut response, &TTL, ttl);
+            }
         }
-        set_revision_header(&mut response, range.header.as_ref());
+        set_revision(&mut response, found.revision);
         Ok(response)
     }
 
     /// Sets the value. The status is 201 if the key did not exist.
-    pub(super) async fn put(mut self, value: Bytes) -> Result<ApiResponse, RestError> {
+    pub(super) async fn put(&self, value: Bytes) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["lease", "ttl"])?;
         if let Some(ttl) = self.params.ttl_seconds()? {
             return Box::pin(self.put_with_ttl(value, ttl)).await;
         }
-        let key = Bytes::from(std::mem::take(&mut self.key));
+        let (key, lease) = (self.key.clone(), LeaseId(self.params.lease));
         let old_lease = self.own_lease(&key);
-        let mut put = PutRequest { key, value, lease: self.params.lease, ..PutRequest::default() };
+        let mut put = V3Put { key, value, lease, prev_kv: true, ..V3Put::default() };
         // A v2 TTL is shown as a lease, which the key can keep but which cannot be attached.
-        if put.lease != 0 && self.has_v2_lease(&put.key, put.lease) {
-            (put.lease, put.ignore_lease) = (0, true);
+        if lease.0 != 0 && self.has_v2_lease(lease) {
+            (put.lease, put.ignore_lease) = (LeaseId(0), true);
         }
-        let response = match (self.put_if(put.clone()).await, self.params.hex_lease) {
-            (Err(RpcError::LeaseNotFound), Some(lease)) => {
-                self.put_if(PutRequest { lease, ..put }).await?
+        let mut hex_lease = self.params.hex_lease;
+        let written = loop {
+            match self.put_if(put.clone(), None).await {
+                Err(RpcError::LeaseNotFound) if let Some(lease) = hex_lease.take() => {
+                    put.lease = LeaseId(lease);
+                }
+                // A client with write-only access to the key must not learn whether it existed.
+                Err(RpcError::PermissionDenied | RpcError::Denied(_))
+                    if put.prev_kv && self.conditions.is_empty() =>
+                {
+                    put.prev_kv = false;
+                }
+                result => break result?,
             }
-            (result, _) => result?,
         };
         self.revoke_if_unused(old_lease).await;
-        Ok(response)
+        if !written.succeeded {
+            return Ok(precondition_failed(written.revision, written.previous_revision()));
+        }
+        let is_created = put.prev_kv && written.previous.is_none();
+        let status = if is_created { StatusCode::CREATED } else { StatusCode::OK };
+        Ok(write_response(status, written.revision))
     }
 
     /// Whether `id` is the lease of the key's v2 TTL.
-    fn has_v2_lease(&self, key: &[u8], id: i64) -> bool {
+    fn has_v2_lease(&self, id: LeaseId) -> bool {
         let state = self.api.published.state.load();
-        let lease = state.key(key).and_then(|record| state.lease(record.lease));
-        lease.is_some_and(|lease| lease.id.0 == id && !lease.is_v3())
+        let lease = state.key(&self.key).and_then(|record| state.lease(record.lease));
+        lease.is_some_and(|lease| lease.id == id && !lease.is_v3())
     }
 
-    /// Writes the key if it meets the conditions.
-    async fn put_if(&self, put: PutRequest) -> Result<ApiResponse, RpcError> {
-        let existing =
-            RangeRequest { key: put.key.clone(), count_only: true, ..RangeRequest::default() };
-        let ops = vec![op(Request::RequestRange(existing)), op(Request::RequestPut(put.clone()))];
-        let txn = match self.write_if(&put.key, None, ops).await {
-            Err(RpcError::PermissionDenied | RpcError::Denied(_)) if self.conditions.is_empty() => {
-                // A client with write-only access to the key must not learn whether it existed.
-                let put = self.rpcs.put(&self.caller, put).await?;
-                return Ok(write_response(StatusCode::OK, put.header.as_ref()));
-            }
-            result => result?,
-        };
-        if !txn.succeeded {
-            return Ok(precondition_failed(txn.header.as_ref(), current_revision(&txn)));
+    /// Writes the key if it meets the conditions and `guard`.
+    pub(super) async fn put_if(
+        &self,
+        put: V3Put,
+        guard: Option<V3Compare>,
+    ) -> Result<Written, RpcError> {
+        if put.key.len() + put.value.len() > self.api.settings.max_request_bytes {
+            return Err(RpcError::RequestTooLarge);
         }
-        let existed = matches!(
-            txn.responses.first(),
-            Some(ResponseOp { response: Some(Response::ResponseRange(range)) }) if range.count > 0
-        );
-        let status = if existed { StatusCode::OK } else { StatusCode::CREATED };
-        Ok(write_response(status, txn.header.as_ref()))
+        if guard.is_some() || !self.conditions.is_empty() {
+            return Box::pin(self.write_if(V3RequestOp::Put(put), guard)).await;
+        }
+        let (revision, outcome) = self.propose(V3Op::Put(put)).await?;
+        let V3Outcome::Put(previous) = outcome else { unreachable!("the outcome of a put") };
+        Ok(Written { succeeded: true, revision, previous })
     }
 
     /// Deletes the key. The status is 204, or 404 if it did not exist.
-    pub(super) async fn delete(mut self) -> Result<ApiResponse, RestError> {
+    pub(super) async fn delete(&self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix"])?;
-        let key = Bytes::from(std::mem::take(&mut self.key));
-        let old_lease = self.own_lease(&key);
-        let response = self.delete_if(key).await?;
+        if self.key.len() > self.api.settings.max_request_bytes {
+            return Err(RpcError::RequestTooLarge.into());
+        }
+        let old_lease = self.own_lease(&self.key);
+        let keys = KeyRange::one(self.key.clone());
+        let response = if self.conditions.is_empty() {
+            let delete = V3DeleteRange { keys, prev_kv: false };
+            let (revision, outcome) = self.propose(V3Op::DeleteRange(delete)).await?;
+            delete_response(revision, matches!(outcome, V3Outcome::DeleteRange(1.., _)))
+        } else {
+            let delete = V3RequestOp::DeleteRange(V3DeleteRange { keys, prev_kv: true });
+            match self.write_if(delete, None).await? {
+                Written { succeeded: true, revision, previous } => {
+                    delete_response(revision, previous.is_some())
+                }
+                failed => precondition_failed(failed.revision, failed.previous_revision()),
+            }
+        };
         self.revoke_if_unused(old_lease).await;
         Ok(response)
     }
 
-    /// Deletes the key if it meets the conditions.
-    async fn delete_if(&self, key: Bytes) -> Result<ApiResponse, RpcError> {
-        let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-        if self.conditions.is_empty() {
-            let deleted = self.rpcs.delete_range(&self.caller, delete).await?;
-            return Ok(delete_response(deleted.header.as_ref(), deleted.deleted));
-        }
-        let txn = self.write_if(&key, None, vec![op(Request::RequestDeleteRange(delete))]).await?;
-        if !txn.succeeded {
-            return Ok(precondition_failed(txn.header.as_ref(), current_revision(&txn)));
-        }
-        let deleted = match txn.responses.first().and_then(|op| op.response.as_ref()) {
-            Some(Response::ResponseDeleteRange(response)) => response.deleted,
-            _ => 0,
-        };
-        Ok(delete_response(txn.header.as_ref(), deleted))
+    async fn propose(&self, op: V3Op) -> Result<(Revision, V3Outcome), RpcError> {
+        Ok(self.api.write(&self.caller, self.api.connection(), op).await?)
     }
 
-    /// Proposes a transaction that runs the `success` operations if the key meets the conditions
-    /// and `guard`. Otherwise the response has `succeeded` unset and contains the key without its
-    /// value.
-    pub(super) async fn write_if(
+    /// Proposes a transaction that runs `op` if the key meets the conditions and `guard`, and
+    /// otherwise reads the key.
+    async fn write_if(
         &self,
-        key: &Bytes,
-        guard: Option<Compare>,
-        success: Vec<RequestOp>,
-    ) -> Result<TxnResponse, RpcError> {
+        op: V3RequestOp,
+        guard: Option<V3Compare>,
+    ) -> Result<Written, RpcError> {
+        let keys = KeyRange::one(self.key.clone());
+        let read = V3RequestOp::Range(V3Range { keys, keys_only: true, ..V3Range::default() });
         let mut expected = self.conditions.newest_match();
         loop {
-            let mut compare = self.conditions.compares(key, expected);
+            let mut compare = self.conditions.compares(&self.key, expected);
             compare.extend(guard.clone());
-            let txn = TxnRequest {
-                compare,
-                failure: vec![op(Request::RequestRange(keys_only(key)))],
-                success: success.clone(),
+            if compare.len() * self.key.len() > self.api.settings.max_request_bytes {
+                return Err(RpcError::RequestTooLarge);
+            }
+            self.api.monitoring.metrics.mvcc_txns.inc();
+            let txn = V3Txn { compare, success: vec![op.clone()], failure: vec![read.clone()] };
+            let (revision, outcome) = self.propose(V3Op::Txn(txn)).await?;
+            let mut txn = txn_outcome(revision, outcome)?;
+            let previous = match txn.responses.pop() {
+                Some(OpOutcome::Put(_, previous)) => previous,
+                Some(OpOutcome::DeleteRange(_, _, mut previous)) => previous.pop(),
+                Some(OpOutcome::Range(mut range)) => range.keys.pop(),
+                Some(OpOutcome::Txn(_)) | None => None,
             };
-            let txn = self.rpcs.txn(&self.caller, txn).await?.message;
-            let current = if txn.succeeded { None } else { current_revision(&txn) };
-            match current {
+            let written = Written { succeeded: txn.succeeded, revision, previous };
+            match written.previous_revision().filter(|_| !written.succeeded) {
                 // `If-Match` also lists this revision, so retry with it. The loop terminates
                 // because later revisions of the key are newer than all of the tags.
                 Some(current)
@@ -194,82 +231,71 @@ impl RestRequest {
                 {
                     expected = Some(current);
                 }
-                _ => return Ok(txn),
+                _ => return Ok(written),
             }
         }
     }
 }
 
-/// Wraps a request as an operation of a transaction.
-pub(super) fn op(request: Request) -> RequestOp {
-    RequestOp { request: Some(request) }
-}
+/// Lends the value of a stored key to a response.
+struct Value(KeyRecord);
 
-/// Reads the key without its value, to return its tag if a condition fails.
-pub(super) fn keys_only(key: &Bytes) -> RangeRequest {
-    RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() }
-}
-
-fn current_revision(txn: &TxnResponse) -> Option<i64> {
-    previous_key(txn).map(|key| key.mod_revision)
-}
-
-/// Returns the key that the first operation of a transaction has read.
-pub(super) fn previous_key(txn: &TxnResponse) -> Option<Fields<'_>> {
-    match txn.responses.first()?.response.as_ref()? {
-        Response::ResponseRange(range) => Some(range.kvs.first()?.fields()),
-        _ => None,
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        self.0.value()
     }
+}
+
+/// Returns the revision that is a key's tag.
+pub(super) fn mod_revision(record: &KeyRecord) -> i64 {
+    record.mod_revision.0 as i64
 }
 
 /// Builds the response to a write, whose revision is the key's new tag.
-pub(super) fn write_response(status: StatusCode, header: Option<&ResponseHeader>) -> ApiResponse {
+pub(super) fn write_response(status: StatusCode, revision: Revision) -> ApiResponse {
     let mut response = response::empty(status);
-    set_etag(&mut response, header.map_or(0, |header| header.revision));
-    set_revision_header(&mut response, header);
+    set_etag(&mut response, revision);
+    set_revision(&mut response, revision);
     response
 }
 
-fn delete_response(header: Option<&ResponseHeader>, deleted: i64) -> ApiResponse {
-    if deleted == 0 {
-        return not_found(header);
+fn delete_response(revision: Revision, has_existed: bool) -> ApiResponse {
+    if !has_existed {
+        return not_found(revision);
     }
     let mut response = response::empty(StatusCode::NO_CONTENT);
-    set_revision_header(&mut response, header);
+    set_revision(&mut response, revision);
     response
 }
 
 /// Builds the response for a key that does not exist.
-pub(super) fn not_found(header: Option<&ResponseHeader>) -> ApiResponse {
+pub(super) fn not_found(revision: Revision) -> ApiResponse {
     let mut response = response::error_text(StatusCode::NOT_FOUND, &b"there is no such key\n"[..]);
-    set_revision_header(&mut response, header);
+    set_revision(&mut response, revision);
     response
 }
 
 /// Returns status 412, with the key's current tag if it exists.
-pub(super) fn precondition_failed(
-    header: Option<&ResponseHeader>,
-    revision: Option<i64>,
-) -> ApiResponse {
-    let text = match revision {
-        Some(revision) => format!("the key is there, last changed at revision {revision}\n"),
+pub(super) fn precondition_failed(revision: Revision, tag: Option<i64>) -> ApiResponse {
+    let text = match tag {
+        Some(tag) => format!("the key is there, last changed at revision {tag}\n"),
         None => "there is no such key\n".to_owned(),
     };
     let mut response = response::error_text(StatusCode::PRECONDITION_FAILED, text);
-    if let Some(revision) = revision {
-        set_etag(&mut response, revision);
+    if let Some(tag) = tag {
+        set_etag(&mut response, tag);
     }
-    set_revision_header(&mut response, header);
+    set_revision(&mut response, revision);
     response
 }
 
 /// Sets the headers that describe a key.
-fn set_key_headers(response: &mut ApiResponse, key: &Fields<'_>) {
+fn set_key_headers(response: &mut ApiResponse, key: &KeyRecord) {
     set_etag(response, key.mod_revision);
-    response::set_number(response, &CREATE_REVISION, key.create_revision as u64);
-    response::set_number(response, &VERSION, key.version as u64);
-    if key.lease != 0 {
-        response::set_header(response, &LEASE, key.lease.to_string().into_bytes());
+    response::set_number(response, &CREATE_REVISION, key.create_revision.0);
+    response::set_number(response, &VERSION, key.version);
+    if key.lease.0 != 0 {
+        response.headers_mut().insert(LEASE, key.lease.0.into());
     }
     // Browsers must not guess the type of a value.
     let headers = response.headers_mut();
@@ -282,8 +308,11 @@ pub(super) fn set_etag(response: &mut ApiResponse, tag: impl std::fmt::Display) 
 }
 
 /// Sets the header with the store's revision at the time of the response.
-pub(super) fn set_revision_header(response: &mut ApiResponse, header: Option<&ResponseHeader>) {
-    if let Some(header) = header {
-        response::set_number(response, &REVISION, header.revision as u64);
-    }
+pub(super) fn set_revision(response: &mut ApiResponse, revision: Revision) {
+    response::set_number(response, &REVISION, revision.0);
+}
+
+/// Returns the store's revision according to the response of an RPC.
+pub(super) fn revision_of(header: Option<&ResponseHeader>) -> Revision {
+    Revision(header.map_or(0, |header| header.revision) as u64)
 }

@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 
 use actix_http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use callboard_common::activity::encode_key;
 
-use super::{RestError, RestRequest, keys::set_revision_header, params::ValueFormat};
+use super::{
+    RestError, RestRequest,
+    keys::{revision_of, set_revision},
+    params::ValueFormat,
+};
 use crate::http::{
     json,
     response::{self, ApiResponse},
@@ -39,12 +44,12 @@ impl RestRequest {
         self.reject_conditions()?;
         let (mut key, range_end) = self.range();
         if let Some(after) = &self.params.after {
-            let first_key: Vec<u8> = after.iter().copied().chain([0]).collect();
+            let first_key: Bytes = after.iter().copied().chain([0]).collect();
             key = key.max(first_key);
         }
         let request = RangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            key,
+            range_end,
             limit: self.params.limit,
             revision: self.params.rev,
             serializable: self.params.serializable,
@@ -88,7 +93,7 @@ impl RestRequest {
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision_header(&mut response, range.header.as_ref());
+        set_revision(&mut response, revision_of(range.header.as_ref()));
         Ok(response)
     }
 
@@ -125,16 +130,12 @@ impl RestRequest {
         self.params.allow_only(&["prefix"])?;
         self.reject_conditions()?;
         let (key, range_end) = self.range();
-        let request = DeleteRangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            ..DeleteRangeRequest::default()
-        };
+        let request = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
         let deleted = self.rpcs.delete_range(&self.caller, request).await?;
         let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
         let body = format!("{{\"revision\":{revision},\"deleted\":{}}}\n", deleted.deleted);
         let mut response = response::json(StatusCode::OK, body);
-        set_revision_header(&mut response, deleted.header.as_ref());
+        set_revision(&mut response, revision_of(deleted.header.as_ref()));
         Ok(response)
     }
 

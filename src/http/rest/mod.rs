@@ -5,8 +5,8 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes. All of them apply the same checks as
-//! the v3 RPCs, which most of them call.
+//! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes. Single keys go through
+//! [`crate::service::keys`], and lists through the v3 RPCs.
 
 use std::pin::pin;
 
@@ -79,7 +79,7 @@ struct RestRequest {
     rpcs: RpcHandlers,
     folders: SharedFolders,
     caller: RequestContext,
-    key: Vec<u8>,
+    key: Bytes,
     params: Params,
     conditions: Conditions,
     confirmation: Option<Box<Confirmation>>,
@@ -161,8 +161,12 @@ async fn handle(
     if waits { await_event(&request, response).await } else { response.await.map_into_boxed_body() }
 }
 
-/// Parses a request, whose caller is still to be authenticated.
-fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestRequest, RestError> {
+/// Parses a request, whose caller is still to be authenticated. The result is boxed, because each future
+/// that it passes through would copy it.
+fn parse_request(
+    api: &ConnectionContext,
+    request: &HttpRequest,
+) -> Result<Box<RestRequest>, RestError> {
     let (mut params, path_key) = (Params::parse(request.query_string())?, path_tail(request));
     let key = match params.key.take() {
         None => path_key.into_owned(),
@@ -184,12 +188,12 @@ fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestR
     let (watcher, rejected) = (params.watcher.take(), params.rejected.take());
     let confirmation = Confirmation::parse(watcher.as_deref(), rejected.as_deref(), has_state)
         .map_err(|error| RestError::bad(error.to_string()))?;
-    Ok(RestRequest {
+    Ok(Box::new(RestRequest {
         api: api.clone(),
         rpcs: RpcHandlers::new(api.clone()),
         folders: request.app_data().cloned().expect("`routes` has added them"),
         caller: RequestContext::default(),
-        key,
+        key: key.into(),
         poll: LongPoll::start(params.timeout),
         conditions,
         confirmation,
@@ -197,7 +201,7 @@ fn parse_request(api: &ConnectionContext, request: &HttpRequest) -> Result<RestR
         wants_events: accept.contains("text/event-stream"),
         last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),
         base_path: headers.get("x-forwarded-prefix").and_then(base_path).unwrap_or_default(),
-    })
+    }))
 }
 
 /// Whether a `Content-Range` covers the whole value, as with `curl -C - -T FILE`.
@@ -220,7 +224,11 @@ fn base_path(header: &HeaderValue) -> Option<String> {
 
 impl RestRequest {
     /// The other futures are boxed, so that they do not enlarge that of a waiting poll.
-    async fn dispatch(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
+    async fn dispatch(
+        self: Box<Self>,
+        verb: Verb,
+        body: RequestBody,
+    ) -> Result<ApiResponse, RestError> {
         let Params { prefix, wait, serializable, .. } = self.params;
         if verb != Verb::Get {
             return Box::pin(self.change(verb, body)).await;
@@ -239,7 +247,11 @@ impl RestRequest {
         self.read().await
     }
 
-    async fn change(self, verb: Verb, body: RequestBody) -> Result<ApiResponse, RestError> {
+    async fn change(
+        self: Box<Self>,
+        verb: Verb,
+        body: RequestBody,
+    ) -> Result<ApiResponse, RestError> {
         let api = &self.api.clone();
         if verb == Verb::Put {
             let value = body.read(api.settings.max_request_bytes, Some(api)).await?;
@@ -247,19 +259,19 @@ impl RestRequest {
         } else if verb == Verb::Patch {
             Box::pin(self.patch(body)).await
         } else if self.params.prefix {
-            availability::write(api, pin!(self.delete_all())).await
+            availability::write(api, Box::pin(self.delete_all()).as_mut()).await
         } else {
-            availability::write(api, pin!(self.delete())).await
+            availability::write(api, Box::pin(self.delete()).as_mut()).await
         }
     }
 
     /// Watches a single key that ends with a slash, which is rarely what the client wants. It may be,
     /// so the request is served, with a hint if no such key exists.
-    async fn watch_folder_key(self) -> Result<ApiResponse, RestError> {
+    async fn watch_folder_key(self: Box<Self>) -> Result<ApiResponse, RestError> {
         const HINT: &str = "this watches only the key itself, which does not exist; add the \
                             parameter prefix to watch the keys that start with it";
         let request = RangeRequest {
-            key: self.key.clone().into(),
+            key: self.key.clone(),
             count_only: true,
             serializable: true,
             ..RangeRequest::default()
@@ -275,7 +287,7 @@ impl RestRequest {
         Ok(response)
     }
 
-    async fn read(mut self) -> Result<ApiResponse, RestError> {
+    async fn read(mut self: Box<Self>) -> Result<ApiResponse, RestError> {
         let Params { prefix, wait, folders, .. } = self.params;
         if self.params.history {
             Box::pin(self.history()).await
@@ -308,14 +320,15 @@ impl RestRequest {
     }
 
     /// Returns the start and end of the range selected by the key and the `prefix` parameter.
-    fn range(&self) -> (Vec<u8>, Vec<u8>) {
+    fn range(&self) -> (Bytes, Bytes) {
+        const NUL: Bytes = Bytes::from_static(&[0]);
         if !self.params.prefix {
-            return (self.key.clone(), Vec::new());
+            return (self.key.clone(), Bytes::new());
         }
         if self.key.is_empty() {
-            return (vec![0], vec![0]); // all keys
+            return (NUL, NUL); // all keys
         }
-        (self.key.clone(), prefix_range_end(&self.key))
+        (self.key.clone(), prefix_range_end(&self.key).into())
     }
 }
 

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use super::{
     RestError, RestRequest,
-    keys::set_revision_header,
+    keys::{revision_of, set_revision},
     patch_body::{self, KeyPatch},
 };
 use crate::{
@@ -95,7 +95,7 @@ impl RestRequest {
         } else {
             response::error_text(StatusCode::PRECONDITION_FAILED, conflicts(&txn.conflicts))
         };
-        set_revision_header(&mut response, txn.header.as_ref());
+        set_revision(&mut response, revision_of(txn.header.as_ref()));
         Ok(response)
     }
 

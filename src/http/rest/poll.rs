@@ -10,7 +10,7 @@ use super::{
     RestError, RestRequest,
     changes::ChangeEncoder,
     folder::{FolderList, FolderQuery, SharedFolder, TooLarge},
-    keys::{not_found, set_etag, set_revision_header},
+    keys::{mod_revision, not_found, set_etag, set_revision},
     params::LIMIT_MAX,
 };
 use crate::{
@@ -20,10 +20,7 @@ use crate::{
         long_poll::{self, PollPermit, REVISION},
         response::{self, ApiResponse},
         stale,
-        v3::{
-            error::RpcError,
-            pb::{KeyValue, etcdserverpb::RangeRequest},
-        },
+        v3::{error::RpcError, pb::etcdserverpb::RangeRequest},
     },
     metrics::GaugeGuard,
     service::{
@@ -67,7 +64,7 @@ impl RestRequest {
 
     fn key_range(&self) -> KeyRange {
         let (key, range_end) = self.range();
-        KeyRange { key: key.into(), range_end: range_end.into() }
+        KeyRange { key, range_end }
     }
 
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
@@ -88,8 +85,8 @@ impl RestRequest {
     async fn unchanged_until(&self, since: i64) -> Result<Option<i64>, RpcError> {
         let (key, range_end) = self.range();
         let request = RangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            key,
+            range_end,
             min_mod_revision: since + 1,
             limit: 1,
             keys_only: true,
@@ -156,7 +153,7 @@ impl RestRequest {
         self.params.allow_in_poll(&["tag", "etag", "ttl"])?;
         self.params.shows_ttl()?;
         self.authorize_poll().await?;
-        let mut range =
+        let mut found =
             self.poll.read(&self.api, self.max_stale(), pin!(self.read_key(false))).await?;
         let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
         // A stale member must not replace a copy that the client has from a later state.
@@ -168,8 +165,7 @@ impl RestRequest {
             absent.or_else(|| written.filter(is_ahead).map(|tag| tag.to_string()))
         };
         let revision = loop {
-            let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
-            let after = Revision(range.header.map_or(0, |header| header.revision) as u64);
+            let (exists, after) = (found.record.as_ref().map(mod_revision), found.revision);
             if !self.conditions.is_known_state(exists) && newer_tag(after).is_none() {
                 // A client that is always one write behind still confirms the earlier ones.
                 let known = self.conditions.oldest_known().filter(|known| Some(*known) < exists);
@@ -185,26 +181,26 @@ impl RestRequest {
                 change => change?.is_none(),
             };
             // This member's state is at least as new as that of the first, linearizable read.
-            range = self.read_key(true).await?;
+            found = self.read_key(true).await?;
         };
         let response = if let Some(tag) = newer_tag(revision) {
             let mut response = response::empty(StatusCode::NOT_MODIFIED);
             set_etag(&mut response, tag);
-            set_revision_header(&mut response, range.header.as_ref());
+            set_revision(&mut response, revision);
             response
-        } else if range.kvs.is_empty() {
+        } else if found.record.is_none() {
             let mut response = if self.conditions.is_known_state(None) {
                 response::empty(StatusCode::NOT_MODIFIED)
             } else {
-                not_found(None)
+                not_found(revision)
             };
             // Clients of `If-None-Match` rely on the plain tag.
             let has_suffix = self.params.tag.is_some() && self.max_stale().is_some();
             set_etag(&mut response, absent_tag(has_suffix.then_some(revision)));
-            set_revision_header(&mut response, range.header.as_ref());
+            set_revision(&mut response, revision);
             response
         } else {
-            self.key_response(&range).await?
+            self.key_response(found).await?
         };
         trace::attach(listing.receipt(revision));
         listing.complete();

@@ -16,28 +16,22 @@ use callboard_common::lease_id::{is_key_lease, key_lease_id};
 
 use super::{
     RestError, RestRequest,
-    keys::{LEASE, TTL, op, precondition_failed, previous_key, write_response},
+    keys::{LEASE, TTL, precondition_failed, set_etag, set_revision},
 };
 use crate::{
     audit_log::KeepAlive,
     clock::wall_clock,
-    command::{KeyRange, V3Op, V3Put},
+    command::{CompareResult, CompareTarget, KeyRange, V3Compare, V3Op, V3Put},
     http::{
         availability,
-        long_poll::REVISION,
         response::{self, ApiResponse},
         v3::{
             error::{Code, RpcError},
-            pb::etcdserverpb::{
-                Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-                ResponseHeader,
-                compare::{CompareResult, CompareTarget, TargetUnion},
-                request_op::Request,
-            },
+            pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest},
         },
     },
     service::access::Confirm,
-    types::LeaseId,
+    types::{LeaseId, Revision},
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
 
@@ -59,9 +53,9 @@ struct TtlPut {
 /// The outcome of a write of a key with a TTL.
 enum Outcome {
     /// The key has the value and the TTL.
-    Stored { effect: Effect, lease: i64, mod_revision: i64, revision: i64 },
+    Stored { effect: Effect, lease: i64, mod_revision: i64, revision: Revision },
     /// `If-Match` or `If-None-Match` was not satisfied.
-    PreconditionFailed { mod_revision: Option<i64>, revision: i64 },
+    PreconditionFailed { mod_revision: Option<i64>, revision: Revision },
 }
 
 /// What a successful write has done to its key.
@@ -80,7 +74,7 @@ impl RestRequest {
         value: Bytes,
         ttl: i64,
     ) -> Result<ApiResponse, RestError> {
-        let key = Bytes::copy_from_slice(&self.key);
+        let key = self.key.clone();
         let authorize = || {
             let read_access = self.api.authorize_read(&self.caller, &KeyRange::one(key.clone()));
             let may_read = read_access.is_ok();
@@ -125,11 +119,8 @@ impl RestRequest {
         is_guarded: bool,
     ) -> Result<Option<Outcome>, RpcError> {
         self.api.read_index().await?;
-        let state = self.api.published.state.load_full();
-        if self.api.is_corrupt(&state) {
-            return Err(RpcError::Corrupt);
-        }
-        let revision = state.revision.0 as i64;
+        let state = self.api.sound_state()?;
+        let revision = state.revision;
         let current = state.key(&put.key);
         let mod_revision = current.map(|record| record.mod_revision.0 as i64);
         if !self.conditions.permit_write(mod_revision) {
@@ -163,27 +154,21 @@ impl RestRequest {
         is_guarded: bool,
     ) -> Result<Option<Outcome>, RpcError> {
         let (key, value) = (put.key.clone(), put.value.clone());
-        let request = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let (header, previous_lease) = if put.may_read {
-            let previous = RangeRequest { key, keys_only: true, ..RangeRequest::default() };
-            let ops = vec![op(Request::RequestRange(previous)), op(Request::RequestPut(request))];
-            let guard = is_guarded.then(|| has_lease(&put.key, old_lease));
-            let txn = self.write_if(&put.key, guard, ops).await?;
-            let previous = previous_key(&txn);
-            if !txn.succeeded {
-                let mod_revision = previous.map(|previous| previous.mod_revision);
-                let revision = txn.header.map_or(0, |header| header.revision);
-                let failed = Outcome::PreconditionFailed { mod_revision, revision };
-                return Ok((!is_guarded).then_some(failed));
-            }
-            (txn.header, previous.map(|previous| previous.lease))
-        } else {
-            (self.rpcs.put(&self.caller, request).await?.header, Some(old_lease))
-        };
+        let request =
+            V3Put { key, value, lease: LeaseId(lease), prev_kv: put.may_read, ..V3Put::default() };
+        let written =
+            self.put_if(request, is_guarded.then(|| has_lease(&put.key, old_lease))).await?;
+        let revision = written.revision;
+        if !written.succeeded {
+            let failed =
+                Outcome::PreconditionFailed { mod_revision: written.previous_revision(), revision };
+            return Ok((!is_guarded).then_some(failed));
+        }
+        let previous_lease =
+            if put.may_read { written.previous.map(|it| it.lease.0) } else { Some(old_lease) };
         self.revoke_if_unused(previous_lease.filter(|&old| is_key_lease(&put.key, old))).await;
-        let revision = header.map_or(0, |header| header.revision);
         let effect = if previous_lease.is_none() { Effect::Created } else { Effect::Replaced };
-        Ok(Some(Outcome::Stored { effect, lease, mod_revision: revision, revision }))
+        Ok(Some(Outcome::Stored { effect, lease, mod_revision: revision.0 as i64, revision }))
     }
 
     /// Checks that the caller may write the key and all other keys of `lease`.
@@ -276,10 +261,9 @@ impl RestRequest {
 
 impl TtlPut {
     fn response(&self, outcome: &Outcome) -> ApiResponse {
-        let header = |revision| ResponseHeader { revision, ..ResponseHeader::default() };
         match *outcome {
             Outcome::PreconditionFailed { mod_revision, revision } => {
-                precondition_failed(Some(&header(revision)), mod_revision)
+                precondition_failed(revision, mod_revision)
             }
             Outcome::Stored { effect, lease, mod_revision, revision } => {
                 let status =
@@ -287,10 +271,10 @@ impl TtlPut {
                 // A caller without read access must not learn about the key's earlier state.
                 let mut response = response::empty(status);
                 if self.may_read {
-                    response = write_response(status, Some(&header(mod_revision)));
+                    set_etag(&mut response, mod_revision);
                     response::set_number(&mut response, &LEASE, lease as u64);
                 }
-                response::set_number(&mut response, &REVISION, revision as u64);
+                set_revision(&mut response, revision);
                 response::set_number(&mut response, &TTL, self.ttl as u64);
                 if effect == Effect::Renewed {
                     response.extensions_mut().insert(KeepAlive);
@@ -302,12 +286,10 @@ impl TtlPut {
 }
 
 /// Returns the comparison that a key is attached to `lease`. With 0, it has no lease or is absent.
-fn has_lease(key: &Bytes, lease: i64) -> Compare {
-    Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Lease.into(),
-        key: key.clone(),
-        target_union: Some(TargetUnion::Lease(lease)),
-        ..Compare::default()
+fn has_lease(key: &Bytes, lease: i64) -> V3Compare {
+    V3Compare {
+        keys: KeyRange::one(key.clone()),
+        result: CompareResult::Equal,
+        target: CompareTarget::Lease(lease),
     }
 }

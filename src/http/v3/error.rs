@@ -13,6 +13,7 @@ use crate::{
         auth::{HashError, PasswordError},
         error::{RequestError, TimeoutCause},
         feed::FeedError,
+        keys::KeyError,
         limits::LimitExceeded,
         membership::MemberChangeError,
     },
@@ -246,6 +247,18 @@ impl RpcError {
                     | RpcError::AuthFailed
                     | RpcError::NoPasswordUser
             )
+    }
+}
+
+impl From<KeyError> for RpcError {
+    fn from(error: KeyError) -> RpcError {
+        match error {
+            KeyError::Learner => RpcError::NotSupportedForLearner,
+            KeyError::Access(error) => error.into(),
+            KeyError::Admission(error) => error.into(),
+            KeyError::Request(error) => error.into(),
+            KeyError::Store(error) => error.into(),
+        }
     }
 }
 

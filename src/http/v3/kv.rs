@@ -24,7 +24,7 @@ use crate::{
     service::{access::Confirm, caller::RequestContext},
     storage::{
         mvcc::{State, auth::KeySpan},
-        v3::{self, V3Outcome},
+        v3::{self, TxnOutcome, V3Outcome},
     },
     types::Revision,
 };
@@ -42,14 +42,7 @@ impl RpcHandlers {
         let query = convert::range(request);
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
-            self.reject_learner()?;
-            // `etcdctl endpoint health` reads this key, and takes any response for a quorum.
-            let is_implied = caller.max_stale.as_ref().is_some_and(|it| it.is_implied);
-            if is_implied && query.keys.key == "health" {
-                self.api.read_index().await?;
-            } else {
-                self.api.wait_until_readable(caller).await?;
-            }
+            self.api.prepare_read(caller, &query.keys).await?;
         }
         let (pages, header) = (&self.api.page_cache, self.header(Revision(0)));
         let cost = |state: &State, query: &V3Range, (): &()| pages.range_cost(state, query);
@@ -80,7 +73,7 @@ impl RpcHandlers {
     ) -> Result<(T, ResponseHeader), RpcError> {
         let authorize = |(): &()| Ok(self.api.readable_part(caller, keys)?);
         if !serializable {
-            self.reject_learner()?;
+            self.api.reject_learner()?;
             self.api.wait_until_readable(caller).await?;
         }
         let header = self.header(Revision(0));
@@ -149,13 +142,7 @@ impl RpcHandlers {
                 permit = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
             }
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
-            let outcome = match outcome {
-                V3Outcome::Txn(outcome) => outcome,
-                V3Outcome::TxnWithoutResults { succeeded } => {
-                    return Err(results_dropped(revision, succeeded));
-                }
-                _ => unreachable!("the outcome of a transaction"),
-            };
+            let outcome = txn_outcome(revision, outcome)?;
             return Ok(WithPermit {
                 message: txn_response(self.header(revision), outcome),
                 permit,
@@ -184,13 +171,6 @@ impl RpcHandlers {
         Ok(CompactionResponse { header: self.header(revision) })
     }
 
-    /// Returns the published state. Fails if this member's data is known to have diverged from the
-    /// other members'.
-    pub(super) fn state(&self) -> Result<Arc<State>, RpcError> {
-        let state = self.api.published.state.load_full();
-        if self.api.is_corrupt(&state) { Err(RpcError::Corrupt) } else { Ok(state) }
-    }
-
     /// Checks `--max-request-bytes`.
     pub(super) fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
         if bytes > self.api.settings.max_request_bytes {
@@ -201,15 +181,20 @@ impl RpcHandlers {
     }
 }
 
-/// Returns the error for a transaction whose results turned out too large only when it was applied.
-/// Clients treat this code as an unknown outcome, and do not repeat the write.
-fn results_dropped(revision: Revision, succeeded: bool) -> RpcError {
+/// Fails if the results of a transaction turned out too large only when it was applied. Clients treat
+/// that error's code as an unknown outcome, and do not repeat the write.
+pub fn txn_outcome(revision: Revision, outcome: V3Outcome) -> Result<TxnOutcome, RpcError> {
+    let succeeded = match outcome {
+        V3Outcome::Txn(outcome) => return Ok(outcome),
+        V3Outcome::TxnWithoutResults { succeeded } => succeeded,
+        _ => unreachable!("the outcome of a transaction"),
+    };
     let branch = if succeeded { "success" } else { "failure" };
     let text = format!(
         "callboard: the {branch} branch of this transaction was applied at revision {revision}, \
          but its ranges cover too many keys to return; read them separately"
     );
-    RpcError::with_text(Code::Unknown, text)
+    Err(RpcError::with_text(Code::Unknown, text))
 }
 
 /// Returns `header` with the revision of `state`.

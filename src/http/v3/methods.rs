@@ -179,7 +179,7 @@ impl Unary {
         }
         // A learner serves only status, serializable ranges, and the login they may require.
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
-            rpcs.reject_learner()?;
+            rpcs.api.reject_learner()?;
         }
         // `Status` waits only briefly for an unknown token.
         if self != Unary::Status {
@@ -337,7 +337,7 @@ impl Streaming {
             return Err(error);
         }
         if self != Streaming::Snapshot
-            && let Err(mut error) = rpcs.reject_learner()
+            && let Err(mut error) = rpcs.api.reject_learner().map_err(RpcError::from)
         {
             // Clients still list a rejoining voter among their endpoints, and etcd's Go client
             // ends all its watches after any other code.

@@ -1,7 +1,7 @@
 //! The v3 API: the implementation of each RPC, from etcd's request message to its response message.
 //!
 //! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`])
-//! and the JSON gateway both go through it; the plain HTTP API calls [`RpcHandlers`] directly. This
+//! and the JSON gateway both go through it; the plain HTTP API calls [`RpcHandlers`] for lists. This
 //! module sends messages to actors and reads the published state. It knows of
 //! a connection only what the budgets need.
 
@@ -9,17 +9,11 @@ use std::pin::Pin;
 
 use futures_util::Stream;
 
+pub(super) use self::kv::txn_outcome;
 use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
 use crate::{
-    command::{Command, V3Command, V3Op},
-    http::context::ConnectionContext,
-    service::{access::Confirm, caller::RequestContext, quota},
-    storage::mvcc::Member,
-    storage::{
-        apply::Applied,
-        v3::{V3Applied, V3Outcome},
-    },
-    types::Revision,
+    command::V3Op, http::context::ConnectionContext, service::caller::RequestContext,
+    storage::v3::V3Outcome, types::Revision,
 };
 
 mod audit;
@@ -101,27 +95,6 @@ impl RpcHandlers {
         caller: &RequestContext,
         op: V3Op,
     ) -> Result<(Revision, V3Outcome), RpcError> {
-        let client = (|| self.api.budget_client(caller), self.api.connection());
-        let cost = quota::v3_cost(&op);
-        let caller =
-            self.api.confirm_denial(Confirm::Always, || self.api.authorize(caller, &op)).await?;
-        let copied_bytes = quota::v3_copied_bytes(&self.api, &op);
-        let _permit = self.api.admit_write(client, cost, copied_bytes).await?;
-        match self.api.propose(Command::V3(V3Command { caller, op })).await? {
-            Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
-            other => unreachable!("a v3 command was applied as {other:?}"),
-        }
-    }
-
-    /// Returns an error if this member is an ordinary learner. As in etcd, it serves only its status,
-    /// serializable ranges and snapshots, all of which may be stale.
-    pub(super) fn reject_learner(&self) -> Result<(), RpcError> {
-        let published = &self.api.published;
-        let state = published.state.load();
-        let own = state.membership().member(published.identity.member_id);
-        if own.is_some_and(Member::is_ordinary_learner) {
-            return Err(RpcError::NotSupportedForLearner);
-        }
-        Ok(())
+        Ok(self.api.write(caller, self.api.connection(), op).await?)
     }
 }

@@ -104,7 +104,7 @@ impl RpcHandlers {
         let work = {
             let granted =
                 self.api.confirm_denial(Confirm::IfPossible, || authorize(&query)).await?;
-            let state = self.state()?;
+            let state = self.api.sound_state()?;
             let work = cost(&state, &query, &granted);
             if work <= INLINE_WORK_MAX {
                 return Ok(read(&state, &query, &granted)?.into());
@@ -116,7 +116,7 @@ impl RpcHandlers {
             let bytes = work.saturating_mul(size_of::<KeyValue>());
             let permit = large_read_permit(&self.api, caller, bytes).await?;
             // A waiting read holds no state, which would keep compacted versions in memory.
-            let (granted, state) = (authorize(&query)?, self.state()?);
+            let (granted, state) = (authorize(&query)?, self.api.sound_state()?);
             let (message, permit) =
                 run_with(permit, move || read(&state, &query, &granted)).await?;
             Ok(WithPermit { message: message?, permit: Some(permit) })

@@ -35,8 +35,9 @@ impl RpcHandlers {
         _request: ListTrackedRequest,
     ) -> Result<ListTrackedResponse, RpcError> {
         self.require_current_root(caller).await?;
-        let can_discard_from_largest =
-            self.require_upgraded_members(&*self.state()?, Version::DISCARD_FROM_LARGEST).is_ok();
+        let can_discard_from_largest = self
+            .require_upgraded_members(&*self.api.sound_state()?, Version::DISCARD_FROM_LARGEST)
+            .is_ok();
         let rewritten = self.api.published.disk.rewritten();
         let settings = &self.api.settings;
         let paths = EtcdPaths::new(&settings.data_dir, settings.wal_dir.as_deref());
@@ -97,7 +98,7 @@ impl RpcHandlers {
         caller: Option<AuthInfo>,
         TrackRequest { action, key, versions_max, bytes_max }: TrackRequest,
     ) -> Result<Command, RpcError> {
-        let state = self.state()?;
+        let state = self.api.sound_state()?;
         let unknown = |_| RpcError::new(Code::InvalidArgument, "callboard: unknown action");
         let change = match Action::try_from(action).map_err(unknown)? {
             Action::Start if versions_max == 0 => {
