@@ -176,9 +176,7 @@ impl StoreDriver {
 
     /// Handles a 100 ms tick, which has `waited` in the mailbox.
     pub fn tick(&mut self, waited: Duration, output: &mut impl StoreOutput) {
-        if waited * TICKS_PER_SECOND as u32 >= Duration::from_secs(1) {
-            self.engine.postpone_expiry();
-        }
+        self.engine.set_tick_wait((waited * TICKS_PER_SECOND as u32).as_secs());
         let Leadership { leader, term } = self.published.raft.leadership();
         let is_leader = leader == Some(self.published.identity.member_id)
             && !self.published.obstacles.lacks_write_quorum.load(Ordering::Relaxed);

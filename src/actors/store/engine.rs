@@ -152,8 +152,8 @@ pub struct StoreEngine {
     /// Whether it has applied a lease checkpoint that was proposed since then, or received a
     /// snapshot, which can contain one.
     has_new_checkpoint: bool,
-    /// The number of ticks for which leases still expire late, because the Store has been busy.
-    postponed_ticks: u64,
+    /// See [`Self::set_tick_wait`].
+    tick_wait: u64,
     compactor: Compactor,
 }
 
@@ -191,7 +191,7 @@ impl StoreEngine {
             v3_lessor,
             started: now,
             has_new_checkpoint: false,
-            postponed_ticks: 0,
+            tick_wait: 0,
             compactor,
         }
     }

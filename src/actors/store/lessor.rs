@@ -2,11 +2,11 @@
 //!
 //! This clock is not part of the replicated state. Every member runs it, but only the leader
 //! proposes revocations. It counts ticks, so a wall clock jump cannot expire a lease. A lease never
-//! expires early, and is late by at most a few ticks plus one commit.
+//! expires early, and is late by at most a few ticks plus one commit unless the Store is busy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TICKS_PER_SECOND;
+use super::{TICKS_PER_SECOND, lease_clock::LeaseClock};
 use crate::types::LeaseId;
 
 /// A revocation is proposed again after this many ticks, in case the proposal was lost.
@@ -20,9 +20,7 @@ pub(super) const BATCHES_PER_TICK: usize = 10;
 /// Tracks the expiry of v2 leases.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    now: u64,
-    /// The number of ticks by which expiries are postponed.
-    pub(super) delay: u64,
+    clock: LeaseClock,
     /// The tick at which each lease expires.
     ends: BTreeMap<LeaseId, u64>,
     /// The same leases, ordered by expiry tick.
@@ -36,12 +34,12 @@ impl Lessor {
     pub fn granted(&mut self, id: LeaseId, ttl_ticks: u64) {
         // Add two ticks: one may have been sent before the grant, and the next may follow
         // immediately. After that, ticks are at least a full interval apart.
-        self.set(id, self.now.saturating_add(ttl_ticks).saturating_add(2));
+        self.set(id, self.clock.start().saturating_add(ttl_ticks).saturating_add(2));
     }
 
     /// Returns the ticks that a lease has left.
     pub fn left(&self, id: LeaseId) -> Option<u64> {
-        self.ends.get(&id).map(|end| end.saturating_sub(self.now))
+        self.ends.get(&id).map(|end| end.saturating_sub(self.clock.now))
     }
 
     /// Removes a lease.
@@ -51,10 +49,10 @@ impl Lessor {
         }
     }
 
-    /// Handles a tick. On the leader, returns the leases to revoke, in expiry order. On other
+    /// Handles a tick that has `waited` for whole intervals. On the leader, returns the leases to revoke, in expiry order. On other
     /// members they remain due.
-    pub fn tick(&mut self, is_leader: bool) -> Vec<LeaseId> {
-        self.now += 1;
+    pub fn tick(&mut self, is_leader: bool, waited: u64) -> Vec<LeaseId> {
+        self.clock.tick(waited);
         self.batches_left = if is_leader { BATCHES_PER_TICK } else { 0 };
         self.next_batch()
     }
@@ -67,12 +65,12 @@ impl Lessor {
         let due: Vec<LeaseId> = self
             .queue
             .iter()
-            .take_while(|(end, _)| end.saturating_add(self.delay) <= self.now)
+            .take_while(|(end, _)| *end <= self.clock.horizon())
             .take(EXPIRATIONS_MAX)
             .map(|&(_, id)| id)
             .collect();
         for &id in &due {
-            self.set(id, self.now + RETRY_TICKS); // in case the proposal is lost
+            self.set(id, self.clock.now + RETRY_TICKS); // in case the proposal is lost
         }
         self.batches_left = if due.len() == EXPIRATIONS_MAX { self.batches_left - 1 } else { 0 };
         due
@@ -92,7 +90,7 @@ mod tests {
 
     fn ticks_until_due(lessor: &mut Lessor, is_leader: bool) -> Option<(u64, Vec<LeaseId>)> {
         (1..1000).find_map(|tick| {
-            Some((tick, lessor.tick(is_leader))).filter(|(_, due)| !due.is_empty())
+            Some((tick, lessor.tick(is_leader, 0))).filter(|(_, due)| !due.is_empty())
         })
     }
 
@@ -110,7 +108,7 @@ mod tests {
     fn a_new_grant_replaces_the_old_expiry() {
         let mut lessor = Lessor::default();
         lessor.granted(LeaseId(1), 5);
-        lessor.tick(true);
+        lessor.tick(true, 0);
         lessor.granted(LeaseId(1), 20);
         assert_eq!(ticks_until_due(&mut lessor, true).unwrap().0, 22);
     }
@@ -121,6 +119,6 @@ mod tests {
         lessor.granted(LeaseId(2), 3);
         lessor.granted(LeaseId(1), 4);
         assert_eq!(ticks_until_due(&mut lessor, false), None);
-        assert_eq!(lessor.tick(true), [LeaseId(2), LeaseId(1)], "in the order of their expiry");
+        assert_eq!(lessor.tick(true, 0), [LeaseId(2), LeaseId(1)], "in the order of their expiry");
     }
 }

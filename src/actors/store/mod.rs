@@ -13,6 +13,7 @@ pub mod deferral;
 mod discard_log;
 pub mod driver;
 pub mod engine;
+mod lease_clock;
 mod lessor;
 mod range_hub;
 mod range_subscribers;

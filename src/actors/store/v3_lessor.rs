@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     TICKS_PER_SECOND,
+    lease_clock::LeaseClock,
     lessor::{BATCHES_PER_TICK, EXPIRATIONS_MAX},
 };
 use crate::types::{LeaseId, Term};
@@ -34,9 +35,7 @@ const CHECKS_MAX: usize = 20_000;
 /// Tracks the expiry of v3 leases.
 #[derive(Debug)]
 pub struct V3Lessor {
-    now: u64,
-    /// The number of ticks by which expiries and checkpoints are postponed.
-    pub(super) delay: u64,
+    clock: LeaseClock,
     /// The checkpoint interval of a lease.
     checkpoint_ticks: u64,
     /// Whether this member is the leader of `term`.
@@ -117,8 +116,7 @@ impl V3Lessor {
     /// Creates an empty clock with the given checkpoint interval.
     pub fn with_checkpoints(checkpoint_ticks: u64) -> V3Lessor {
         V3Lessor {
-            now: 0,
-            delay: 0,
+            clock: LeaseClock::default(),
             checkpoint_ticks,
             is_leader: false,
             term: Term(0),
@@ -168,7 +166,7 @@ impl V3Lessor {
             return;
         }
         let empty = V3Lessor::with_checkpoints(self.checkpoint_ticks);
-        *self = V3Lessor { now: self.now, is_leader: true, term, ..empty };
+        *self = V3Lessor { clock: self.clock.clone(), is_leader: true, term, ..empty };
         for (id, ttl, left) in leases {
             self.set(id, ttl, left);
         }
@@ -178,7 +176,7 @@ impl V3Lessor {
     pub fn renew_short_leases(&mut self) {
         let ttl_max = self.checkpoint_ticks / TICKS_PER_SECOND;
         for lease in self.leases.values_mut().filter(|lease| lease.ttl <= ttl_max) {
-            (lease.end, lease.left_max) = (end_after(self.now, lease.ttl), lease.ttl);
+            (lease.end, lease.left_max) = (end_after(self.clock.start(), lease.ttl), lease.ttl);
         }
     }
 
@@ -187,9 +185,9 @@ impl V3Lessor {
         self.is_leader = false;
     }
 
-    /// Handles a tick. Nothing is due unless this member is the leader.
-    pub fn tick(&mut self) -> DueLeases {
-        self.now += 1;
+    /// Handles a tick that has `waited` for whole intervals. Nothing is due unless this member is the leader.
+    pub fn tick(&mut self, waited: u64) -> DueLeases {
+        self.clock.tick(waited);
         self.batches_left = BATCHES_PER_TICK;
         self.next_batch()
     }
@@ -200,7 +198,7 @@ impl V3Lessor {
             return DueLeases::default();
         }
         let mut due = DueLeases { term: self.term, ..DueLeases::default() };
-        let horizon = self.now.saturating_sub(self.delay);
+        let horizon = self.clock.horizon();
         for _ in 0..CHECKS_MAX {
             let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= horizon) else {
                 break;
@@ -214,13 +212,15 @@ impl V3Lessor {
                 }
                 due.ended.push(id);
                 (lease.is_ending, lease.checkpoint) = (true, None);
-                lease.end = self.now + RETRY_TICKS; // in case the proposal is lost
+                lease.end = self.clock.now + RETRY_TICKS; // in case the proposal is lost
             } else if lease.checkpoint.is_some_and(|at| at <= horizon) {
                 if due.checkpoints.len() == CHECKPOINTS_MAX {
                     break;
                 }
-                due.checkpoints.extend(lease.begin_checkpoint(self.now).map(|left| (id, left)));
-                lease.checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, lease.end);
+                due.checkpoints
+                    .extend(lease.begin_checkpoint(self.clock.now).map(|left| (id, left)));
+                lease.checkpoint =
+                    next_checkpoint(self.clock.now, self.checkpoint_ticks, lease.end);
             }
             self.queue.remove(&(at, id));
             lease.queued = lease.due();
@@ -235,14 +235,16 @@ impl V3Lessor {
     /// unless the timers are those of the leader of `term`.
     pub fn checkpoint_all(&mut self, term: Term) -> Vec<(LeaseId, u64)> {
         let leases = self.leases.iter_mut().filter(|_| self.term == term);
-        leases.filter_map(|(&id, lease)| Some((id, lease.begin_checkpoint(self.now)?))).collect()
+        leases
+            .filter_map(|(&id, lease)| Some((id, lease.begin_checkpoint(self.clock.now)?)))
+            .collect()
     }
 
     /// Renews a lease. Returns `None` if it does not exist or its revocation has been proposed.
     pub fn renew(&mut self, id: LeaseId) -> Option<Renewed> {
         let lease = self.leases.get_mut(&id).filter(|lease| !lease.is_ending)?;
-        (lease.end, lease.left_max) = (end_after(self.now, lease.ttl), lease.ttl);
-        lease.checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, lease.end);
+        (lease.end, lease.left_max) = (end_after(self.clock.start(), lease.ttl), lease.ttl);
+        lease.checkpoint = next_checkpoint(self.clock.now, self.checkpoint_ticks, lease.end);
         if lease.due() < lease.queued {
             self.queue.remove(&(lease.queued, id)); // it now needs a checkpoint
             lease.queued = lease.due();
@@ -261,8 +263,11 @@ impl V3Lessor {
         if lease.is_ending {
             return Some((lease.ttl, 0));
         }
-        let left = lease.end.saturating_sub(self.now).saturating_sub(GRACE_TICKS);
-        Some((lease.ttl, left.saturating_sub(1) / TICKS_PER_SECOND))
+        let left = lease.end.saturating_sub(self.clock.now).saturating_sub(GRACE_TICKS);
+        Some((
+            lease.ttl,
+            (left.saturating_sub(1) / TICKS_PER_SECOND).min(lease.ttl.saturating_sub(1)),
+        ))
     }
 
     /// Returns all leases, each with the tick at which it expires.
@@ -272,8 +277,8 @@ impl V3Lessor {
 
     fn set(&mut self, id: LeaseId, ttl: u64, left: u64) {
         self.revoked(id);
-        let end = end_after(self.now, left);
-        let checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, end);
+        let end = end_after(self.clock.start(), left);
+        let checkpoint = next_checkpoint(self.clock.now, self.checkpoint_ticks, end);
         let mut lease = Lease {
             ttl,
             end,
@@ -319,7 +324,7 @@ mod tests {
 
     /// Returns the next due leases, and after how many ticks they are due.
     fn next_due(lessor: &mut V3Lessor) -> Option<(u64, DueLeases)> {
-        (1..10_000).map(|tick| (tick, lessor.tick())).find(|(_, due)| {
+        (1..10_000).map(|tick| (tick, lessor.tick(0))).find(|(_, due)| {
             let nothing = due.ended.is_empty() && due.checkpoints.is_empty();
             !nothing
         })
@@ -347,7 +352,7 @@ mod tests {
         let mut lessor = leading(&[(ONE, 5, 5), (TWO, 5, 2)]);
         for _ in 0..50 {
             for _ in 0..20 {
-                assert_eq!(lessor.tick(), ends(&[]));
+                assert_eq!(lessor.tick(0), ends(&[]));
             }
             for (id, needs_checkpoint) in [(ONE, false), (TWO, true)] {
                 assert_eq!(lessor.renew(id), Some(Renewed { ttl: 5, needs_checkpoint }));
@@ -389,7 +394,7 @@ mod tests {
         let mut lessor = leading(&ids);
         let (ticks, due) = next_due(&mut lessor).unwrap();
         assert_eq!((ticks, due.ended.len()), (12, EXPIRATIONS_MAX));
-        assert_eq!(lessor.tick().ended.len(), 600 - EXPIRATIONS_MAX);
+        assert_eq!(lessor.tick(0).ended.len(), 600 - EXPIRATIONS_MAX);
     }
 
     #[test]
@@ -437,7 +442,7 @@ mod tests {
     fn a_transfer_hands_over_the_remaining_time_and_never_adds_to_it() {
         let mut lessor = leading(&[(ONE, 10, 10), (TWO, 10, 4)]);
         assert_eq!(lessor.checkpoint_all(Term(1)), [(TWO, 4)]);
-        (0..45).for_each(|_| _ = lessor.tick());
+        (0..45).for_each(|_| _ = lessor.tick(0));
         assert_eq!(lessor.checkpoint_all(Term(1)), [(TWO, 0), (ONE, 6)]);
         assert_eq!(lessor.checkpoint_all(Term(2)), []);
     }
@@ -445,7 +450,7 @@ mod tests {
     #[test]
     fn an_earlier_full_checkpoint_does_not_hide_a_pending_one() {
         let mut lessor = leading(&[(ONE, 10, 10)]);
-        (0..30).for_each(|_| _ = lessor.tick());
+        (0..30).for_each(|_| _ = lessor.tick(0));
         assert_eq!(lessor.checkpoint_all(Term(1)), [(ONE, 8)]);
         lessor.checkpointed(ONE, 10);
         assert_eq!(lessor.renew(ONE), Some(Renewed { ttl: 10, needs_checkpoint: true }));

@@ -210,8 +210,10 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
     let Some((_, cause)) = failed.first() else { return Vec::new() };
     let members: Vec<&MemberState> = failed.iter().map(|(member, _)| *member).collect();
     let message = format!("reads from {} are failing: {cause}", names(&members));
-    let problem = Problem::new(Severity::Error, "reads", message)
-        .because("A quorum must confirm each read. The peer network or a disk is too slow");
+    let problem = Problem::new(Severity::Error, "reads", message).because(
+        "A read waits for a quorum and for earlier writes. The peer network or a disk is too \
+                  slow, or the member is applying an expensive request",
+    );
     vec![problem.client("top")]
 }
 

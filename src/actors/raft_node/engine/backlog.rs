@@ -40,9 +40,12 @@ pub(super) struct Backlog {
     held_bytes: u64,
     /// The number of ticks for which a batch has been pending and none has been applied.
     stalled_ticks: u64,
-    /// The applied index that each follower has reported to this leader during the stall.
-    peers_applied: BTreeMap<MemberId, Index>,
-    /// The number of consecutive ticks for which one of them has been ahead.
+    /// The latest applied index that each voter has reported to this member, and the last tick at which
+    /// it had advanced or was up to date.
+    peers_applied: BTreeMap<MemberId, (Index, u64)>,
+    /// The ticks of the stall in which this member was the leader, and no other voter was ahead.
+    common_ticks: u64,
+    /// The number of consecutive ticks for which one has been ahead.
     ahead_ticks: u64,
 }
 
@@ -59,8 +62,7 @@ impl Backlog {
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= index) {
             (self.entries, self.bytes) = (self.entries - batch.entries, self.bytes - batch.bytes);
         }
-        (self.stalled_ticks, self.ahead_ticks) = (0, 0);
-        self.peers_applied.clear();
+        (self.stalled_ticks, self.common_ticks, self.ahead_ticks) = (0, 0, 0);
     }
 }
 
@@ -144,13 +146,22 @@ impl RaftEngine {
 
     /// Records the applied index in a heartbeat response.
     pub(super) fn note_applied_index(&mut self, message: &Message) {
-        if self.backlog.stalled_ticks > 0
-            && message.term == self.node.term()
+        if message.term == self.node.term()
             && self.membership.voters().any(|id| id.0 == message.from)
             && let Some(index) = applied_index(message)
         {
-            self.backlog.peers_applied.insert(MemberId(message.from), index);
+            let (peer, is_up_to_date) = (MemberId(message.from), index >= self.commit());
+            let known = self.backlog.peers_applied.entry(peer).or_insert((index, self.now));
+            if is_up_to_date || index != known.0 {
+                *known = (index, self.now);
+            }
         }
+    }
+
+    /// Returns whether a voter is known to have applied nothing for an election timeout.
+    pub(super) fn is_peer_stalled(&self, id: MemberId) -> bool {
+        let timeout = self.config.election_ticks as u64;
+        self.backlog.peers_applied.get(&id).is_some_and(|(_, since)| self.now - since >= timeout)
     }
 
     /// Measures a stall of the Store, and transfers leadership if another voter has long been ahead.
@@ -158,18 +169,20 @@ impl RaftEngine {
     pub(super) fn check_store(&mut self) {
         let Some(pending) = self.backlog.batches.front().map(|batch| batch.last) else { return };
         let timeout = self.config.election_ticks as u64;
-        let is_ahead = |&(id, applied): &(&MemberId, &Index)| {
+        let is_ahead = |&(id, (applied, _)): &(&MemberId, &(Index, u64))| {
             *applied >= pending && self.silent_ticks(*id).is_some_and(|ticks| ticks < timeout)
         };
-        let furthest = self.backlog.peers_applied.iter().filter(is_ahead).max_by_key(|it| it.1);
-        let successor = furthest.map(|(&id, _)| id).filter(|_| self.is_leader());
-        let Backlog { stalled_ticks, ahead_ticks, .. } = &mut self.backlog;
+        let furthest = self.backlog.peers_applied.iter().filter(is_ahead).max_by_key(|it| it.1.0);
+        let is_leader = self.is_leader();
+        let successor = furthest.map(|(&id, _)| id).filter(|_| is_leader);
+        let Backlog { stalled_ticks, common_ticks, ahead_ticks, .. } = &mut self.backlog;
         *stalled_ticks += 1;
+        *common_ticks += u64::from(is_leader && successor.is_none());
         *ahead_ticks = if successor.is_some() { *ahead_ticks + 1 } else { 0 };
         // An entry that is slow everywhere ends at different times, but hardly twice as late.
-        let ticks_min = (AHEAD_TIMEOUTS * timeout).max(*stalled_ticks - *ahead_ticks);
+        let ticks_min = (AHEAD_TIMEOUTS * timeout).max(*common_ticks);
         if let Some(to) = successor.filter(|_| *ahead_ticks >= ticks_min) {
-            (*stalled_ticks, *ahead_ticks) = (timeout, 0);
+            (*common_ticks, *ahead_ticks) = (0, 0);
             self.effects.push(RaftEffect::Notice(Notice::StoreStalled { to }));
             self.transfer(Some(to));
         }

@@ -26,8 +26,9 @@ impl RaftEngine {
             self.node.peers().filter(|&(id, _)| is_voter(id) && to.is_none_or(|to| to.0 == id));
         // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
         // one.
-        let furthest =
-            others.max_by_key(|&(id, progress)| (progress.recent_active, progress.matched, id));
+        let furthest = others.max_by_key(|&(id, progress)| {
+            (progress.recent_active, !self.is_peer_stalled(MemberId(id)), progress.matched, id)
+        });
         let Some((to, _)) = furthest else { return };
         if self.node.transferee().is_some() {
             return self.node.transfer_leader(to); // the checkpoints are in the log already

@@ -17,10 +17,6 @@ use crate::{
     wire::{LeaseRequest, LeaseState},
 };
 
-/// How much later leases expire after the Store has been busy. A renewal takes a few trips through its
-/// mailbox, and at most one tick passes during each.
-const POSTPONEMENT_TICKS: u64 = TICKS_PER_SECOND;
-
 /// The leader's response to a lease request; see [`StoreEngine::handle_lease_requests`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalLeaseResponse {
@@ -87,9 +83,9 @@ impl StoreEngine {
         self.v3_lessor.expiries().collect()
     }
 
-    /// Lets the renewals that have waited for a busy Store take effect before their leases expire.
-    pub fn postpone_expiry(&mut self) {
-        self.postponed_ticks = POSTPONEMENT_TICKS;
+    /// Records for how many whole intervals the next tick has waited in the mailbox.
+    pub fn set_tick_wait(&mut self, intervals: u64) {
+        self.tick_wait = intervals;
     }
 
     /// Handles a tick for leases. The v3 clock stops while the leader of `term` cannot act as one,
@@ -105,13 +101,11 @@ impl StoreEngine {
         } else {
             self.v3_lessor.follow();
         }
-        let delay = if self.postponed_ticks > 0 { POSTPONEMENT_TICKS } else { 0 };
-        self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
-        (self.lessor.delay, self.v3_lessor.delay) = (delay, delay);
+        let waited = std::mem::take(&mut self.tick_wait);
         if is_leader || self.v3_lessor.term() != term {
-            propose_v3(self.v3_lessor.tick(), effects);
+            propose_v3(self.v3_lessor.tick(waited), effects);
         }
-        propose_v2(self.lessor.tick(is_leader), effects);
+        propose_v2(self.lessor.tick(is_leader, waited), effects);
     }
 
     /// Starts the leader's clock once all entries of earlier terms are applied. At that point the

@@ -49,3 +49,23 @@ fn a_leader_steps_aside_only_for_a_member_that_has_long_been_ahead() {
         assert_eq!(cluster.notices.len(), usize::from(is_transferred), "{common}, {ahead}");
     }
 }
+
+#[test]
+fn a_member_with_a_stuck_store_is_not_chosen_and_does_not_lead_for_long() {
+    for offset in 1..3 {
+        let (mut cluster, leader) = with_frozen(&[offset]);
+        let (stuck, healthy) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
+        cluster.put(1);
+        cluster.run(500);
+        cluster.engine(leader).handle(RaftInput::Transfer(None));
+        cluster.run(5);
+        assert_eq!(cluster.leaders(), [healthy]);
+
+        let stuck_id = cluster.engine(stuck).config.id;
+        cluster.engine(healthy).handle(RaftInput::Transfer(Some(stuck_id)));
+        cluster.run(5);
+        assert_eq!(cluster.leaders(), [stuck]);
+        cluster.run(120);
+        assert_ne!(cluster.leaders(), [stuck]);
+    }
+}

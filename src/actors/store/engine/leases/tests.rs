@@ -248,17 +248,28 @@ fn a_short_lease_gets_its_full_ttl_if_it_was_handed_over_before_a_restart() {
 }
 
 #[test]
-fn expiry_waits_for_renewals_after_the_store_has_been_busy_but_not_forever() {
+fn expiry_waits_for_renewals_after_a_stall() {
     let mut member = Member::new();
     member.apply(1, Some(grant(2)));
     assert!(member.next_proposal(1, 21).is_none());
-    member.0.postpone_expiry();
+    member.0.set_tick_wait(600);
     assert!(member.next_proposal(1, 5).is_none());
     assert!(matches!(member.renew(1).unwrap().state, LeaseState::Active { .. }));
+}
 
-    let expiry = (1..100).find(|_| {
-        member.0.postpone_expiry();
-        member.next_proposal(1, 1).is_some()
-    });
-    assert_eq!(expiry, Some(22 + POSTPONEMENT_TICKS));
+#[test]
+fn a_store_that_stays_busy_expires_a_lease_a_few_ticks_late_but_never_early() {
+    for (wait, busy_before) in [(1, 0), (3, 0), (3, 1), (10, 0), (10, 7)] {
+        let mut member = Member::new();
+        let is_expired = |member: &mut Member| {
+            member.0.set_tick_wait(wait);
+            member.next_proposal(1, 1).is_some()
+        };
+        member.apply(1, None);
+        (0..busy_before).for_each(|_| _ = is_expired(&mut member));
+        member.apply(1, Some(grant(20)));
+        let ticks = (1..1000).find(|_| is_expired(&mut member)).unwrap();
+        // The first tick may follow the grant immediately.
+        assert!((ticks - 1) * wait >= 200 && ticks <= 212 / wait + 8, "{wait}: {ticks}");
+    }
 }
