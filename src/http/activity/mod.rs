@@ -23,6 +23,7 @@ use crate::{
     service::{
         access::Confirm,
         activity::{lag, usage},
+        caller::RequestContext,
         jobs::JOBS,
         limits::LimitExceeded,
     },
@@ -91,7 +92,7 @@ async fn handle(
             _ => api.authorize_root(&caller.context),
         };
         api.confirm_denial(Confirm::Briefly, authorize).await.map_err(RpcError::from)?;
-        respond(&api, report, request.query_string()).await
+        respond(&api, &caller.context, report, request.query_string()).await
     };
     response.await.unwrap_or_else(|error| {
         let status = match &error {
@@ -105,6 +106,7 @@ async fn handle(
 
 async fn respond(
     api: &ConnectionContext,
+    caller: &RequestContext,
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
@@ -113,7 +115,7 @@ async fn respond(
         Report::Clients => clients(api, query).await?,
         Report::Certificates => certificates(api),
         Report::Usage => prefixes(api, query).await?,
-        Report::Watchers => watchers(api, query).await?,
+        Report::Watchers => watchers(api, caller, query).await?,
     };
     body.push(b'\n');
     let body = track_response(api, body.into()).map_err(RpcError::from)?;
@@ -158,7 +160,11 @@ async fn prefixes(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, Repor
     Ok(members::encode(report.map_err(RpcError::from)?).await?)
 }
 
-async fn watchers(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, ReportError> {
+async fn watchers(
+    api: &ConnectionContext,
+    caller: &RequestContext,
+    query: &str,
+) -> Result<Vec<u8>, ReportError> {
     let (mut query, requested) = query::watchers(query)?;
     members::wait_for_revision(api, query.revision).await;
     let state = api.published.state.load_full();
@@ -173,7 +179,10 @@ async fn watchers(api: &ConnectionContext, query: &str) -> Result<Vec<u8>, Repor
         tokio::time::sleep(SEND_TIME).await;
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
-    let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
+    let mut parts = members::collect(api, &target, members::own_watchers(api, query)).await;
+    for request in parts.responses.iter_mut().flat_map(|(_, part)| &mut part.named) {
+        request.protect_reason(|keys| api.authorize_read(caller, keys).is_ok());
+    }
     let combine = move || combine::watchers(parts, limit, requested.is_some());
     let report = JOBS.report_scans.run(api.connection(), combine).await;
     let mut report = report.map_err(RpcError::from)?;

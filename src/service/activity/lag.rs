@@ -270,6 +270,9 @@ fn named_requests<'a>(
         }
         reasons += usize::from(watcher.reason.is_some());
         watcher.reason.take_if(|_| reasons > REASONS_MAX);
+        if watcher.reason.is_some() {
+            request.quoted = interest.ranges.to_vec();
+        }
         requests.push(request);
     }
     Ok(requests)

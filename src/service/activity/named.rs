@@ -10,10 +10,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::watchers::{Entry, WatcherTable};
+use crate::command::KeyRange;
 
 /// Members compute their parts of a report at different moments, so ages that are closer than this
 /// do not show which request came later.
 const SKEW_SECONDS: f64 = 1.0;
+const HIDDEN_REASON: &str =
+    "the reason is hidden, because you may not read all keys of this watcher";
 
 /// One request of a named watcher, and what it says about the change in question.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,6 +25,8 @@ pub struct NamedRequest {
     /// The time since the request began.
     age_seconds: f64,
     pub watcher: NamedWatcher,
+    /// The keys whose values the reason may quote.
+    pub quoted: Vec<KeyRange>,
 }
 
 impl NamedRequest {
@@ -46,7 +51,15 @@ impl NamedRequest {
                 reason: confirmation.rejection.clone(),
                 absent_seconds: ended.map(|ended| (now - ended).as_secs_f64()),
             },
+            quoted: Vec::new(),
         })
+    }
+
+    /// Hides the reason from a user who may not read all keys of the watcher.
+    pub fn protect_reason(&mut self, may_read: impl Fn(&KeyRange) -> bool) {
+        if !self.quoted.iter().all(may_read) {
+            self.watcher.reason = Some(HIDDEN_REASON.to_owned());
+        }
     }
 
     /// Whether this request counts instead of another one of the same loop.
@@ -111,7 +124,7 @@ mod tests {
                 reason: None,
                 absent_seconds: (!is_open).then_some(0.0),
             };
-            NamedRequest { fingerprint, age_seconds, watcher }
+            NamedRequest { fingerprint, age_seconds, watcher, quoted: Vec::new() }
         });
         combine(requests, 10).watchers.iter().map(|watcher| watcher.state).collect()
     }

@@ -157,6 +157,11 @@ fn names_belong_to_users_and_writers_see_only_their_own_keys() {
     assert_eq!(get_as("bob", "/kv/out?wait&etag=1&watcher=denied").status(), 403);
     assert_eq!(states_in(&get_as("ann", "/watchers?prefix=/in/")), "w=rejected:no w=applied");
     assert_eq!(states_in(&get_as("root", "/watchers?key=/out")), "other=pending");
+    // A reason may quote any key of its watcher.
+    get_as("root", "/kv/i?prefix&wait&since=2&timeout=1&watcher=wide&rejected=secret");
+    let shown = |user| states_in(&get_as(user, "/watchers?prefix=/in/"));
+    assert!(shown("root").contains("wide=rejected:secret"), "{}", shown("root"));
+    assert!(shown("ann").contains("wide=rejected:the reason is hidden"), "{}", shown("ann"));
     for (user, query) in [("bob", "prefix=/in/"), ("ann", "prefix=/i"), ("ann", "key=/out")] {
         assert_eq!(get_as(user, &format!("/watchers?{query}")).status(), 403, "{user} {query}");
     }

@@ -164,6 +164,15 @@ fn a_concurrent_change_is_neither_overwritten_nor_taken_for_success() {
 }
 
 #[test]
+fn a_change_to_a_key_without_a_difference_is_not_taken_for_success() {
+    let server = start_server(&[]);
+    let _render = start_render(&server);
+    write(&server, "app.yaml", "{color: blue, size: 1}");
+    write(&server, "hook", &format!("{BINARY} put /app/size other"));
+    expect(&server, "apply app.yaml /app/ --applied-by=1", 1, &["/app/size", "may have applied"]);
+}
+
+#[test]
 fn a_timeout_names_the_pending_watchers_and_reverts() {
     let server = start_server(&[]);
     let flags = "--applied-by=1 --revert-on-failure --timeout=1s";
@@ -226,6 +235,14 @@ fn run_goes_back_to_the_last_good_values_only_with_a_name() {
     wait_for_state(&server, "b", "rejected");
     expect(&server, "put /app/color blue --applied-by=1", 0, &[]);
     named.wait_for_line("serving blue");
+
+    write(&server, "app.yaml", &format!("bundle: {}", "x".repeat(140_000)));
+    expect(
+        &server,
+        "apply app.yaml /app/ --applied-by=1",
+        1,
+        &["b: /app/bundle: its value is too"],
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `callboard apply`: syncs the store to match a file.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
     io::{self, IsTerminal as _},
     path::Path,
@@ -65,6 +66,8 @@ struct Plan {
     folder: Option<Bytes>,
     /// The keys of the file, in order.
     keys: Vec<Bytes>,
+    /// The keys and values of the file that the store has already.
+    unchanged: Vec<(Bytes, Bytes)>,
     /// The folders in which other keys are deleted.
     pruned: Vec<Bytes>,
     /// The changes that make the store match the file.
@@ -130,7 +133,7 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     context.note(format_args!("written: {summary}"));
     let Some(revisions) = report.revisions else { return Ok(()) };
     if let Some(deployment) = deployment {
-        return Box::pin(deployment.after_write(&replaced, revisions)).await;
+        return Box::pin(deployment.after_write(&replaced, &plan.unchanged, revisions)).await;
     }
     let Some(wait) = wait else { return Ok(()) };
     let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
@@ -191,14 +194,7 @@ async fn wait_unchanged(
         let parameter = covering_parameter(plan.keys.iter().chain(&plan.pruned));
         return wait.after_write(context, &parameter, revision).await;
     };
-    let unchanged = |key: &Bytes| ReplacedKey {
-        key: key.clone(),
-        before: None,
-        lease: WriteLease::Keep,
-        is_kept: true,
-    };
-    let keys: Vec<_> = plan.keys.iter().map(unchanged).collect();
-    deployment.after_write(&keys, revision + 1..=revision).await
+    deployment.after_write(&[], &plan.unchanged, revision + 1..=revision).await
 }
 
 fn replaced_key(PlannedChange { key, before, after }: &PlannedChange) -> ReplacedKey {
@@ -257,7 +253,10 @@ async fn find_changes(context: &Context, args: &ApplyArgs) -> Result<Plan, Comma
         document.skipped.iter().map(|name| [&folder[..], name].concat()).collect();
     let entries = document.in_folder(&folder)?;
     let keys: Vec<Bytes> = entries.iter().map(|(key, _)| key.clone()).collect();
+    let mut unchanged = entries.clone();
     let mut changes = changes::to_write(context, entries).await?;
+    let changed: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
+    unchanged.retain(|(key, _)| !changed.contains(key));
     if args.prune {
         folders.sort();
         // Drop folders nested inside others.
@@ -274,5 +273,5 @@ async fn find_changes(context: &Context, args: &ApplyArgs) -> Result<Plan, Comma
         changes.sort_by(|a, b| a.key.cmp(&b.key));
     }
     let pruned = if args.prune { folders } else { Vec::new() };
-    Ok(Plan { folder: args.folder.is_some().then_some(folder), keys, pruned, changes })
+    Ok(Plan { folder: args.folder.is_some().then_some(folder), keys, unchanged, pruned, changes })
 }

@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
@@ -60,14 +61,15 @@ impl<'a> Deployment<'a> {
 
     /// Waits for the change to `keys` in the `written` revisions, and reports the outcome on standard
     /// error. If the keys were already in that state, the range is empty and ends at the current
-    /// revision. Every failure has the exit status 1.
+    /// revision. Success also requires that the `unchanged` keys keep their values. Every failure has the exit status 1.
     pub async fn after_write(
         &self,
         keys: &[ReplacedKey],
+        unchanged: &[(Bytes, Bytes)],
         written: RangeInclusive<i64>,
     ) -> Result<(), CommandError> {
         let revision = *written.end();
-        let error = match self.confirm(keys, &written).await {
+        let error = match self.confirm(keys, unchanged, &written).await {
             Ok(count) => {
                 let who = count_watchers(count);
                 self.context.note(format_args!("revision {revision} has been applied by {who}"));
@@ -90,11 +92,12 @@ impl<'a> Deployment<'a> {
     async fn confirm(
         &self,
         keys: &[ReplacedKey],
+        unchanged: &[(Bytes, Bytes)],
         written: &RangeInclusive<i64>,
     ) -> Result<usize, CommandError> {
         let (count, revision) = (self.wait.run(written).await?, *written.end());
         // A watcher may skip a state, so it can have confirmed the one that has replaced this change.
-        match undo::changed_since(self.context, keys, revision).await {
+        match undo::changed_since(self.context, keys, unchanged, revision).await {
             Ok(changed) if changed.is_empty() => Ok(count),
             Ok(changed) => Err(conflict(&changed).with_hint(format!(
                 "the watchers may have applied that change instead of revision {revision}"

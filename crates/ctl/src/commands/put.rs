@@ -141,7 +141,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         };
         let key = ReplacedKey { key, before: before.map(|it| it.value), lease, is_kept: true };
         let first = revision + i64::from(args.ttl.is_some());
-        return Box::pin(deployment.after_write(&[key], first..=revision)).await;
+        return Box::pin(deployment.after_write(&[key], &[], first..=revision)).await;
     }
     let Some(wait) = wait else { return Ok(()) };
     let changed = args.ttl.is_none().then(|| format!("&changed_after={}", revision - 1));

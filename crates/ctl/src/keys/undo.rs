@@ -71,34 +71,41 @@ pub async fn undo(
     }
 }
 
-/// Returns the keys that have been written or deleted since `revision`.
+/// Returns the keys that have been written or deleted since `revision`, and those of `unchanged` that
+/// have another value.
 pub async fn changed_since(
     context: &Context,
     keys: &[ReplacedKey],
+    unchanged: &[(Bytes, Bytes)],
     revision: i64,
 ) -> Result<Vec<Bytes>, CommandError> {
-    differing(context, keys, |key, now| match now {
-        Some(now) => now.mod_revision > revision,
-        None => key.is_kept,
-    })
-    .await
+    let is_later = |now: &KeyValue| now.mod_revision > revision;
+    let has_changed =
+        |key: &ReplacedKey, now: Option<KeyValue>| now.map_or(key.is_kept, |it| is_later(&it));
+    let mut found = differing(context, keys, |it| &it.key, has_changed).await?;
+    let differs = |(_, value): &(Bytes, Bytes), now: Option<KeyValue>| {
+        now.is_none_or(|it| is_later(&it) || it.value != value)
+    };
+    found.extend(differing(context, unchanged, |it| &it.0, differs).await?);
+    Ok(found)
 }
 
 async fn is_restored(context: &Context, keys: &[ReplacedKey]) -> Result<bool, CommandError> {
     let differs = |key: &ReplacedKey, now: Option<KeyValue>| key.before != now.map(|it| it.value);
-    Ok(differing(context, keys, differs).await?.is_empty())
+    Ok(differing(context, keys, |it| &it.key, differs).await?.is_empty())
 }
 
-async fn differing(
+async fn differing<T>(
     context: &Context,
-    keys: &[ReplacedKey],
-    differs: impl Fn(&ReplacedKey, Option<KeyValue>) -> bool,
+    items: &[T],
+    key_of: fn(&T) -> &Bytes,
+    differs: impl Fn(&T, Option<KeyValue>) -> bool,
 ) -> Result<Vec<Bytes>, CommandError> {
     let mut found = Vec::new();
-    for keys in keys.chunks(OPERATIONS_MAX) {
-        let current = read_keys(context, keys.iter().map(|it| it.key.clone()), 0).await?;
-        for (key, now) in keys.iter().zip(current) {
-            found.extend(differs(key, now).then(|| key.key.clone()));
+    for items in items.chunks(OPERATIONS_MAX) {
+        let current = read_keys(context, items.iter().map(|it| key_of(it).clone()), 0).await?;
+        for (item, now) in items.iter().zip(current) {
+            found.extend(differs(item, now).then(|| key_of(item).clone()));
         }
     }
     Ok(found)

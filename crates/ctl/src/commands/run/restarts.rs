@@ -151,6 +151,11 @@ impl Supervisor<'_> {
         next: Result<Variables, CommandError>,
         running: &Variables,
     ) -> Option<Variables> {
+        // A named watcher must not confirm a value that it has skipped.
+        let next = match next {
+            Ok(next) if self.policy.min_uptime.is_some() => next.require_usable(running),
+            next => next,
+        };
         self.is_current = next.as_ref().is_ok_and(|next| next.values == running.values);
         let is_next = |failed: &Variables| next.as_ref().is_ok_and(|it| it.values == failed.values);
         self.failed.take_if(|(failed, _)| !is_next(failed));

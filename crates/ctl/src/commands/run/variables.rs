@@ -21,6 +21,8 @@ pub struct Variables {
     pub values: BTreeMap<String, OsString>,
     /// Notes for the user about which keys were skipped and why.
     pub notes: Vec<String>,
+    /// The variables that were skipped because of their values, each with its note.
+    unusable: BTreeMap<String, String>,
 }
 
 impl Variables {
@@ -38,7 +40,9 @@ impl Variables {
             if !is_valid_variable(&name, &key.value) {
                 let cause =
                     if key.value.contains(&0) { "contains a NUL byte" } else { "is too long" };
-                variables.notes.push(format!("skipped {key_name}: its value {cause}"));
+                let note = format!("{key_name}: its value {cause}");
+                variables.notes.push(format!("skipped {note}"));
+                variables.unusable.insert(name, note);
                 continue;
             }
             if let Some(other) = sources.insert(name.clone(), key)
@@ -62,6 +66,14 @@ impl Variables {
             )));
         }
         Ok(variables)
+    }
+
+    /// Fails if a value cannot be passed to the program, unless that was so in `earlier` too.
+    pub fn require_usable(self, earlier: &Variables) -> Result<Variables, CommandError> {
+        match self.unusable.iter().find(|(name, _)| !earlier.unusable.contains_key(*name)) {
+            Some((_, note)) => Err(CommandError::input(note.clone())),
+            None => Ok(self),
+        }
     }
 
     /// Prepares to run a program and its arguments with these variables.
