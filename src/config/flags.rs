@@ -233,10 +233,13 @@ fn config_error(error: clap::Error) -> ConfigError {
     let invalid = context(ContextKind::InvalidArg).map(dashless).unwrap_or_default();
     let ends_name = |c: char| c == '=' || c.is_whitespace(); // the message must be one line
     let name = invalid.split(ends_name).next().unwrap_or_default().to_owned();
-    let suggestion = context(ContextKind::SuggestedArg)
-        .map(dashless)
-        .or_else(|| nearest_name(&name).map(str::to_owned))
-        .map(|name| format!("--{name}"));
+    // clap also suggests long names that merely have the same letters.
+    let longer = context(ContextKind::SuggestedArg).map(dashless).filter(|it| it.contains(&name));
+    let similar = match name.as_str() {
+        "port" | "host" | "bind" | "listen" | "addr" | "address" => Some("listen-client-urls"),
+        name => nearest_name(name).or(longer.as_deref()),
+    };
+    let suggestion = similar.map(|name| format!("--{name}"));
     ConfigError::UnknownFlag { name, suggestion }
 }
 

@@ -83,6 +83,11 @@ fn command_line_errors_have_the_exit_status_of_etcd() {
     for (args, line, code) in [
         (&["--nosuch=1"][..], "unknown flag --nosuch; see `callboard serve --help`", 2),
         (
+            &["--port", "80"],
+            "unknown flag --port, did you mean --listen-client-urls?; see `callboard serve --help`",
+            2,
+        ),
+        (
             &["-heartbeat-intervall", "5"],
             "unknown flag --heartbeat-intervall, did you mean --heartbeat-interval?; see `callboard serve --help`",
             2,

@@ -60,6 +60,13 @@ impl RestRequest {
             0 => self.read_key(self.params.serializable).await?,
             revision => Box::pin(self.read_past_key(revision)).await?,
         };
+        if found.record.is_none() && self.key.ends_with(b"/") && self.conditions.is_empty() {
+            const TEXT: &str =
+                "there is no such key\nto list the keys in this folder, add ?prefix\n";
+            let mut response = response::error_text(StatusCode::NOT_FOUND, TEXT);
+            set_revision(&mut response, found.revision);
+            return Ok(response);
+        }
         self.key_response(found).await
     }
 

@@ -139,7 +139,12 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut queue = self.queue.borrow_mut();
-        if queue.waiting.remove(&self.number).or_else(|| queue.deferred.remove(&self.number)).is_none() {
+        if queue
+            .waiting
+            .remove(&self.number)
+            .or_else(|| queue.deferred.remove(&self.number))
+            .is_none()
+        {
             match queue.pop(self.is_abandoned) {
                 Some(next) => next.notify_one(),
                 None => queue.granted -= 1,

@@ -56,6 +56,10 @@ fn a_key_is_written_read_and_deleted_with_conditions() {
     let mut rest = RestClient::start(&[]);
     for (line, expected) in [
         ("GET /kv/a/b", (404, None, "there is no such key\n")),
+        (
+            "GET /kv/a/",
+            (404, None, "there is no such key\nto list the keys in this folder, add ?prefix\n"),
+        ),
         ("DELETE /kv/a/b", (404, None, "there is no such key\n")),
         ("PUT /kv/a/b | = one", (201, Some("\"2\""), "")),
         ("PUT /kv/a/b | = two", (200, Some("\"3\""), "")),

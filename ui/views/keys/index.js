@@ -38,6 +38,8 @@ export function show(element, route) {
     h(
       "section",
       { class: "keys-list", "aria-label": "All keys" },
+      // On a narrow screen, the heading of the details is hidden with them.
+      h("div", { class: "narrow-only visually-hidden", role: "heading", "aria-level": 1 }, "Keys"),
       bar,
       view.element,
       search.results,

@@ -116,7 +116,7 @@ class ServicesView {
         {
           href: routeTo("services", `/${textToKey(name)}`),
           "aria-current": textToKey(name) === this.name && "true",
-          "aria-label": `${name}, ${formatCount(instances, "instance")}`,
+          "aria-description": formatCount(instances, "instance"),
         },
         h("span", { class: "name" }, displayText(name)),
         h(

@@ -195,7 +195,7 @@ class WatchView {
       prefixes
         .slice(0, 20)
         .map((key) => [
-          h("a", { href: routeTo("watch", key) }, displayKey(key) || "all keys"),
+          h("a", { class: "in-text", href: routeTo("watch", key) }, displayKey(key) || "all keys"),
           " ",
         ]),
     ]);
@@ -357,7 +357,11 @@ class WatchView {
   emptyText() {
     if (!this.isLive) return "";
     if (this.log.changes.length > 0) return "No changes match the filter.";
-    const earlier = h("a", { href: this.routeSince("10m") }, "Show the last 10 minutes");
+    const earlier = h(
+      "a",
+      { class: "in-text", href: this.routeSince("10m") },
+      "Show the last 10 minutes",
+    );
     return ["Changes appear here as they happen. ", this.start === "" && earlier];
   }
 }
