@@ -36,6 +36,9 @@ pub(super) const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
 /// The header with a key's remaining TTL in seconds.
 pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
+/// The least that the encoding of a conditional v3 put adds to its keys and its value.
+const TXN_FRAMING_BYTES: usize = 20;
+
 /// The result of a write of one key.
 pub(super) struct Written {
     /// False if a condition has failed.
@@ -163,7 +166,10 @@ impl RestRequest {
         put: V3Put,
         guard: Option<V3Compare>,
     ) -> Result<Written, RpcError> {
-        if put.key.len() + put.value.len() > self.api.settings.max_request_bytes {
+        // A v3 transaction must be able to write the value back, and names the key three times.
+        if 3 * put.key.len() + put.value.len() + TXN_FRAMING_BYTES
+            > self.api.settings.max_request_bytes
+        {
             return Err(RpcError::RequestTooLarge);
         }
         if guard.is_some() || !self.conditions.is_empty() {

@@ -8,7 +8,7 @@
 //! herd times out needlessly. Beyond that, the newest goes first, because its client has the most time
 //! left. It also gets some turns anyway, so that a health check does not wait for a whole herd.
 //!
-//! A client's handshake ends with the server's first reply, which is about half of the work. After a
+//! With TLS 1.3, a client's handshake ends with the server's first reply, which is about half of the work. After a
 //! long wait, the other half therefore queues again, behind the clients whose time is running.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};

@@ -21,8 +21,8 @@ pub struct Variables {
     pub values: BTreeMap<String, OsString>,
     /// Notes for the user about which keys were skipped and why.
     pub notes: Vec<String>,
-    /// The variables that were skipped because of their values, each with its note.
-    unusable: BTreeMap<String, String>,
+    /// The values that cannot be passed to a program, by the notes that name their keys.
+    unusable: BTreeMap<String, Bytes>,
 }
 
 impl Variables {
@@ -42,7 +42,7 @@ impl Variables {
                     if key.value.contains(&0) { "contains a NUL byte" } else { "is too long" };
                 let note = format!("{key_name}: its value {cause}");
                 variables.notes.push(format!("skipped {note}"));
-                variables.unusable.insert(name, note);
+                variables.unusable.insert(note, key.value.clone());
                 continue;
             }
             if let Some(other) = sources.insert(name.clone(), key)
@@ -68,10 +68,11 @@ impl Variables {
         Ok(variables)
     }
 
-    /// Fails if a value cannot be passed to the program, unless that was so in `earlier` too.
+    /// Fails if a value cannot be passed to the program, unless `earlier` has it too.
     pub fn require_usable(self, earlier: &Variables) -> Result<Variables, CommandError> {
-        match self.unusable.iter().find(|(name, _)| !earlier.unusable.contains_key(*name)) {
-            Some((_, note)) => Err(CommandError::input(note.clone())),
+        match self.unusable.iter().find(|(note, value)| earlier.unusable.get(*note) != Some(value))
+        {
+            Some((note, _)) => Err(CommandError::input(note.clone())),
             None => Ok(self),
         }
     }
@@ -104,6 +105,14 @@ mod tests {
         assert_eq!(found.notes, [""; 0]);
         let expected = [("DB_HOST", "a"), ("DB_PORT", "1"), ("LOG_LEVEL", "x\ny")];
         assert_eq!(found.values, expected.map(|(n, v)| (n.to_owned(), v.into())).into());
+    }
+
+    #[test]
+    fn only_an_unchanged_value_may_stay_unusable() {
+        let with = |value| variables(&[("/app/a", "1"), ("/app/b", value)]).unwrap();
+        assert!(with("\0").require_usable(&with("\0")).is_ok());
+        assert!(with("\0").require_usable(&with("\0\0")).is_err());
+        assert!(with("\0").require_usable(&with("2")).is_err());
     }
 
     #[test]
