@@ -233,7 +233,7 @@ impl SnapshotterDriver {
             RewriteStep::TakeSnapshot if !self.has_just_failed() => _ = self.take_or_log(output),
             RewriteStep::TakeSnapshot | RewriteStep::Wait => {}
             RewriteStep::DiscardWal(sequence) => {
-                _ = wal_writer.try_send(Control::Discard(sequence))
+                _ = wal_writer.try_send(Control::Discard(sequence));
             }
             RewriteStep::RemoveSnapshots(first) => {
                 dir.remove_before(first)?;

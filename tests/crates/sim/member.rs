@@ -41,6 +41,7 @@ pub type StoreMessage = Box<dyn FnOnce(&mut StoreDriver, &mut Outputs<'_>)>;
 pub type LeaseCaller = ReplySender<Result<Vec<LeaseState>, LeaseRequestError>>;
 
 /// The mailboxes of a process. Each `is_due` flag means that the actor's next step is scheduled.
+#[allow(clippy::struct_excessive_bools, reason = "independent flags of several actors")]
 pub struct Mailboxes {
     pub raft: VecDeque<RaftMessage>,
     pub is_raft_due: bool,

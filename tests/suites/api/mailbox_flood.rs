@@ -193,7 +193,10 @@ fn a_flood_through_mailboxes_of_size_one_loses_nothing() {
             while !stop.load(Ordering::Relaxed) {
                 let page = client.get("/metrics").unwrap().text();
                 let depths = mailbox_metric(&page, "callboard_mailbox_depth");
-                assert!(depths.len() >= 4 && depths.iter().all(|(_, n)| *n <= 1), "{depths:?}");
+                // Entries that are in the log already still commit, among them the Store's own.
+                let limit = |name: &str| if name == "apply" { WRITERS + WATCHERS + 2 } else { 1 };
+                let are_bounded = depths.iter().all(|(name, n)| *n <= limit(name) as u64);
+                assert!(depths.len() >= 4 && are_bounded, "{depths:?}");
             }
         });
         let event = expiry.read_rest(TIMEOUT);

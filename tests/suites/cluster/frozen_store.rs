@@ -1,4 +1,5 @@
 //! A Store that applies nothing costs the cluster neither its leader nor a lease.
+#![allow(clippy::disallowed_methods, reason = "the Stores stay frozen for a given time")]
 
 use std::{
     fs,

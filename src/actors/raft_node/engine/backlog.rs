@@ -140,7 +140,9 @@ impl RaftEngine {
     pub(super) fn release_held(&mut self) {
         if !self.backlog.held.is_empty() && !self.is_backlog_full() {
             self.backlog.held_bytes = 0;
-            std::mem::take(&mut self.backlog.held).into_iter().for_each(|input| self.handle(input));
+            for input in std::mem::take(&mut self.backlog.held) {
+                self.handle(input);
+            }
         }
     }
 
