@@ -138,13 +138,13 @@ fn services_show_what_is_missing_or_mistyped() {
     page.wait_until("/\\d+ min/.test(document.querySelector('tbody')?.innerText)");
     assert!(!page.text().contains("invalid registration"));
     dashboard.delete("/services/web/a");
-    page.wait(link("web, 0 instances"));
+    page.wait(link("web, empty"));
     page.screenshot("services-emptied");
-    page.click(link("db, 0 instances"));
+    page.click(link("db, empty"));
     page.wait(link("/services/db/bad"));
     page.click(link("Keys"));
     page.click(link("Services"));
-    page.wait(link("web, 0 instances"));
+    page.wait(link("web, empty"));
 }
 
 #[test]

@@ -116,9 +116,10 @@ class ServicesView {
         {
           href: routeTo("services", `/${textToKey(name)}`),
           "aria-current": textToKey(name) === this.name && "true",
-          "aria-description": formatCount(instances, "instance"),
+          "aria-label": `${name}, ${instances > 0 ? formatCount(instances, "instance") : "empty"}`,
         },
         h("span", { class: "name" }, displayText(name)),
+        " ", // so that the label contains the visible text
         h(
           "span",
           { class: instances > 0 ? "count" : "count bad" },
