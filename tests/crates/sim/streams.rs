@@ -192,7 +192,7 @@ impl World {
                         // Revisions that were read from history may come again, from before the
                         // watch fell behind.
                         if record.record.revision >= watch.next {
-                            self.saw(s, tag as usize, &record.record);
+                            self.saw(s, tag as usize, &record.record, false);
                         }
                     }
                 }
@@ -203,10 +203,10 @@ impl World {
     }
 
     /// Checks a revision that a watch gets.
-    fn saw(&mut self, s: usize, tag: usize, record: &RevisionRecord) {
+    fn saw(&mut self, s: usize, tag: usize, record: &RevisionRecord, is_compacted: bool) {
         let watch = &mut self.streams[s].watches[tag];
         let history = &self.ledger.history;
-        let result = range_watches::is_next(history, &watch.keys, watch.next, record);
+        let result = range_watches::is_next(history, &watch.keys, watch.next, record, is_compacted);
         watch.next = record.revision.next();
         self.stats.watched += 1;
         self.trace.note(&[400, s as u64, tag as u64, record.revision.0]);
@@ -271,7 +271,7 @@ impl World {
                 reached = record.revision.next();
                 let keys = &self.streams[s].watches[tag].keys;
                 if record.changes.iter().any(|change| keys.contains(change.key())) {
-                    self.saw(s, tag, record);
+                    self.saw(s, tag, record, record.revision == compacted);
                 }
             }
             self.streams[s].watches[tag].next = reached;

@@ -22,21 +22,26 @@ pub fn next<'a>(
     later.iter().find(|record| record.changes.iter().any(|change| keys.contains(change.key())))
 }
 
-/// Checks that a revision is the next one, and complete.
+/// Checks that a revision is the next one, and complete. No watch gets the previous values of the
+/// compacted revision, which a purge erases.
 pub fn is_next(
     history: &[Arc<RevisionRecord>],
     keys: &KeyRange,
     from: Revision,
     record: &RevisionRecord,
+    is_compacted: bool,
 ) -> Result<(), Violation> {
     let expected = next(history, keys, from);
-    if expected.is_some_and(|expected| **expected == *record) {
+    let events = |record: &RevisionRecord| {
+        let changes = record.changes.iter().map(|it| (it.key().to_vec(), it.after.clone()));
+        (record.revision, record.time, changes.collect::<Vec<_>>())
+    };
+    if expected.is_some_and(|it| **it == *record || (is_compacted && events(it) == events(record)))
+    {
         return Ok(());
     }
     Err(Invariant::RangeWatches.broken(format!(
-        "a watcher of {keys:?} that saw all before {from} gets revision {}, not {:?}",
-        record.revision,
-        expected.map(|record| record.revision)
+        "a watcher of {keys:?} that saw all before {from} gets {record:?}, not {expected:?}"
     )))
 }
 
