@@ -30,7 +30,8 @@ fn each_version_reads_the_tracked_history_of_the_other() {
     cluster[replica].spawn();
     wait_for(&cluster[replica], "history /app/a", "first");
     for n in [1, replica] {
-        let name = if n == replica { "but n2" } else { "but n1" };
+        // The members are listed by their random IDs.
+        let name = if n == replica { "but n2" } else { "n1" };
         wait_for(&cluster[0], "track --discard-from-largest", &format!("{name} runs 0.7.0"));
         upgrade(&mut cluster[n]);
         wait_for(&cluster[n], "history /app/a", "first");
