@@ -14,7 +14,7 @@ use crate::types::{Index, Revision};
 pub struct RewritePoint {
     /// The last applied entry.
     pub index: Index,
-    /// The compacted revision.
+    /// The revision up to which the history has been compacted.
     pub compacted: Revision,
 }
 

@@ -214,7 +214,7 @@ pub enum Notice {
     },
     /// This member transfers leadership, because its Store makes no progress.
     StoreStalled {
-        /// The successor.
+        /// The voter whose Store is furthest ahead.
         to: MemberId,
     },
 }

@@ -101,7 +101,7 @@ impl StoreDriver {
         &self.engine
     }
 
-    /// Applies committed entries.
+    /// Applies a batch of committed entries, and then frees its place in the `apply` mailbox.
     pub fn apply(&mut self, batch: ApplyBatch, output: &mut impl StoreOutput) {
         let ApplyBatch { entries, waiting, permit: _permit } = batch;
         self.proposing.extend(waiting);

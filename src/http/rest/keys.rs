@@ -175,6 +175,8 @@ impl RestRequest {
         if guard.is_some() || !self.conditions.is_empty() {
             return Box::pin(self.write_if(V3RequestOp::Put(put), guard)).await;
         }
+        // It reads and writes the key atomically, so it counts as a transaction.
+        self.api.monitoring.metrics.mvcc_txns.inc_by(put.prev_kv.into());
         let (revision, outcome) = self.propose(V3Op::Put(put)).await?;
         let V3Outcome::Put(previous) = outcome else { unreachable!("the outcome of a put") };
         Ok(Written { succeeded: true, revision, previous })

@@ -17,7 +17,7 @@ if mv hook hook.used 2>/dev/null; then sh hook.used >/dev/null; fi
 ! grep -q bad "$1" || { printf 'line 1:\n\033[2Jbad value\n' >&2; exit 7; }
 "#;
 
-/// Fails at once if `COLOR` is `bad`.
+/// Fails immediately if `COLOR` is `bad`.
 const PROGRAM: &str = r#"#!/bin/sh
 test "$COLOR" != bad || exit 9
 echo "serving $COLOR"
