@@ -112,6 +112,7 @@ fn the_page_pauses_and_changes_the_server_after_every_error() {
 fn a_named_page_confirms_and_rejects() {
     let (browser, member) = (Browser::shared(), FakeEndpoint::new());
     let page = browser.open(&(page_url(&member.addr().to_string()) + "&watcher=tv"));
+    page.allow_problem("network: "); // the last poll gets no response
     let mut request = next_get(&member);
     for (port, report, shown) in [
         ("80", "", "80"),
