@@ -25,13 +25,10 @@ use crate::{
     storage::v3::V3Outcome,
 };
 
-/// The number of keys in a batch, unless `max-txn-ops` allows more.
-const KEYS_MAX: usize = 10_000;
-
 impl RpcHandlers {
     /// Returns the maximum number of keys in a batch.
     pub fn batch_keys_max(&self) -> usize {
-        KEYS_MAX.max(self.api.settings.max_txn_ops)
+        self.api.settings.max_batch_keys.max(self.api.settings.max_txn_ops)
     }
 
     /// Returns the limits of [`Self::write_keys`].

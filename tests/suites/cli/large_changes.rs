@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 use test_support::{etcd, process::Process, server::Server};
 
-use crate::harness::{run_line, start_cluster, succeed};
+use crate::harness::{run_line, start_cluster, succeed, wait_for_output};
 
 fn write_file(server: &Server, keys: std::ops::Range<usize>, value: &str) {
     let entries: BTreeMap<_, _> = keys.map(|number| (format!("k{number:04}"), value)).collect();
@@ -61,6 +61,27 @@ fn watchers_see_three_states_while_thousands_of_keys_are_applied_replaced_and_re
         revisions.append(&mut counts);
     }
     assert_eq!(revisions, [(2, 5000), (3, 7500), (4, 7500)].into());
+}
+
+#[test]
+fn a_lower_limit_keeps_revisions_small_enough_for_the_mirror_of_etcdctl() {
+    let (source, copy) = (Server::start(&["--max-batch-keys=128"]), Server::start(&[]));
+    succeed(&source, "put /app/first 1");
+    let mut etcdctl = Command::new(etcd::etcdctl());
+    etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", source.endpoint()));
+    let _mirror = Process::spawn(etcdctl.args(["make-mirror", &copy.endpoint()]));
+    let count = ["get", "/app/", "--prefix", "--count-only"];
+    wait_for_output(&copy, &count, "1\n");
+
+    write_file(&source, 0..300, "good");
+    for (line, expected) in [
+        ("apply app.json /app/a/", "301\n"),
+        ("cp /app/a/ /app/b/", "601\n"),
+        ("revert /app/ --to=2", "1\n"),
+    ] {
+        succeed(&source, line);
+        wait_for_output(&copy, &count, expected);
+    }
 }
 
 #[test]
