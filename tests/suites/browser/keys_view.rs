@@ -55,6 +55,23 @@ fn restoring_an_expired_key_warns_that_it_becomes_permanent() {
 }
 
 #[test]
+fn the_history_reports_only_changes_that_it_does_not_list() {
+    let browser = Browser::shared();
+    let dashboard = Dashboard::start();
+    dashboard.put("app/port", "5432");
+    dashboard.put("app/port", "5433");
+    let page = browser.open(&dashboard.url("#/keys?key=app/&history"));
+    page.click(button("Restore previous value…"));
+    page.click(button("Restore"));
+    page.wait(".changes li:nth-child(3)");
+    dashboard.put("later", "1");
+    page.wait(entry("later"));
+    assert!(!page.text().contains("The folder has changed"));
+    dashboard.put("app/port", "5434");
+    page.wait_text("The folder has changed");
+}
+
+#[test]
 fn a_folder_shows_who_changed_it_after_a_compaction_and_restores_a_version() {
     let mut dashboard = Dashboard::start();
     dashboard.call("tracking/track", &json!({"key": "YXBwLw=="}));

@@ -73,9 +73,10 @@ export class FolderPane {
 
   apply(changes) {
     this.refresh();
-    if (!changes.some(({ key }) => key.startsWith(this.key))) return;
+    const last = changes.findLast(({ key }) => key.startsWith(this.key));
+    if (!last) return;
     this.table?.load();
-    this.history?.showChangedNotice();
+    this.history?.showChangedNotice(last.revision);
   }
 
   async delete() {

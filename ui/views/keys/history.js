@@ -47,15 +47,19 @@ export class KeyHistory {
 
   /** Reloads the list, starting with the newest change. */
   restart() {
-    this.shown = { oldest: null, keys: new Set() };
+    this.shown = { oldest: null, keys: new Set(), newestRevision: 0, changedRevision: 0 };
     fill(this.changedNotice);
     fill(this.list);
     this.showMore();
   }
 
-  /** Reports a new change. The list is not updated until the user refreshes it. */
-  showChangedNotice() {
-    if (!this.changedNotice.hasChildNodes()) {
+  /** Reports a change that the list lacks. The list is not updated until the user refreshes it. */
+  showChangedNotice(revision = Infinity) {
+    const { shown } = this;
+    shown.changedRevision = Math.max(shown.changedRevision, revision);
+    if (shown.changedRevision <= shown.newestRevision) {
+      fill(this.changedNotice);
+    } else if (!this.changedNotice.hasChildNodes()) {
       fill(
         this.changedNotice,
         `The ${this.isFolder ? "folder" : "key"} has changed. `,
@@ -75,7 +79,9 @@ export class KeyHistory {
         if (!shown.oldest) this.list.querySelector("details").open = true;
         shown.keys.add(change.key);
         shown.oldest = change;
+        shown.newestRevision ||= change.revision;
       }
+      this.showChangedNotice(shown.changedRevision);
       fill(
         this.footer,
         page.hasMore

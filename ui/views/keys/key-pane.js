@@ -108,7 +108,7 @@ export class KeyPane {
     this.showButtons();
     if (value) this.showMetadata(isChange);
     else fill(this.facts);
-    if (isChange) this.history?.showChangedNotice();
+    if (isChange) this.history?.showChangedNotice(value?.revision);
     if (this.editor) this.editor.update(value);
     else if (hasDraft(this.key) && !this.history) this.startEditing();
     else if (value) this.showValue(isChange);
