@@ -55,6 +55,9 @@ tests:
       - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r2"}', values: "1"}
       - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r3"}', values: "0+60x70"}
       - {series: 'etcd_server_has_leader{job="callboard",instance="r3"}', values: "0x70"}
+      - {series: 'etcd_server_leader_changes_seen_total{job="callboard",instance="r3"}', values: "0+1x70"}
+      - {series: 'callboard_backup_lag_seconds{job="callboard",instance="r3"}', values: "0+60x70"}
+      - {series: 'callboard_backup_problem{job="callboard",instance="r3",reason="upload"}', values: "1x70"}
       - {series: 'etcd_server_is_learner{job="callboard",instance="r3"}', values: "1x70"}
       - {series: 'etcd_server_id{job="callboard",instance="r3",server_id="c"}', values: "1x70"}
       - {series: 'etcd_network_active_peers{job="callboard",instance="n1",Remote="a"}', values: "0x70"}

@@ -130,6 +130,7 @@ groups:
         expr: |
           increase(etcd_server_leader_changes_seen_total[1h]) > 3
             and on (job) callboard_build_info
+            unless on (job, instance) callboard_replica_data_age_seconds
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has seen {{ $value | printf "%.0f" }} leader changes in an hour'
@@ -344,14 +345,16 @@ groups:
           description: "The history holds more than 100,000 revisions and has never been compacted. Every revision uses memory."
           command: "callboard doctor"
       - alert: CallboardBackupBehind
-        expr: callboard_backup_lag_seconds > 300
+        expr: callboard_backup_lag_seconds > 300 unless on (job, instance) callboard_replica_data_age_seconds
         labels: {severity: warning}
         annotations:
           summary: "the backup of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
           description: "The continuous backup is more than five minutes behind or cannot be verified."
           command: "journalctl -u callboard --grep backup -n 20"
       - alert: CallboardBackupFailing
-        expr: max by (job, instance) (callboard_backup_problem{reason!~"local_disk|lagging"}) == 1
+        expr: |
+          max by (job, instance) (callboard_backup_problem{reason!~"local_disk|lagging"}) == 1
+            unless on (job, instance) callboard_replica_data_age_seconds
         for: 10m
         labels: {severity: warning}
         annotations:
