@@ -106,7 +106,8 @@ impl Unavailable {
             }
             Self::NoData | Self::CatchingUp | Self::ReplacingVoter => {
                 "Wait, and do not stop other members. If this lasts, the leader cannot reach its \
-                 peer URL, or its disk or its link to the leader is too slow"
+                 peer URL, its disk or its link to the leader is too slow, or its log asks for a \
+                 later release"
             }
             Self::NoLeader => "Start a quorum of the members, and check that they reach each other",
             Self::CannotCommit => {
