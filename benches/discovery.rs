@@ -10,8 +10,6 @@
 //! - `ETCD`, `COREDNS`: the binaries to compare with, by default those in `PATH`
 //! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
-//!
-//! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{

@@ -1,5 +1,5 @@
 //! Compares Callboard with etcd. Both run in turn on the same disk under the same load, and an
-//! incorrect response ends the run. The output is the Markdown tables of docs/performance.md.
+//! incorrect response ends the run. The output is Markdown tables, from which docs/performance.md selects.
 //!
 //! `cargo bench --bench vs_etcd`, with these environment variables:
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
