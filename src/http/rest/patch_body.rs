@@ -31,7 +31,7 @@ pub fn parse(body: &[u8], keys_max: usize) -> Result<Vec<KeyPatch>, RestError> {
     let (mut patches, mut names) = (Vec::new(), BTreeSet::new());
     for (name, json) in members(text) {
         if patches.len() == keys_max {
-            let text = format!("a change can have at most {keys_max} keys");
+            let text = format!("a change can have at most {keys_max} keys (max-batch-keys)");
             return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
         }
         let name = string(name).map_err(RestError::bad)?;
