@@ -1,10 +1,12 @@
 //! `revert` and `diff` act on exactly what `history` lists.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
-use test_support::server::Server;
+use test_support::{clock::poll, process::WAIT, server::Server};
 
 use crate::{
-    harness::{Output, output_of, run, run_line, succeed},
+    harness::{Output, command, output_of, run, run_line, succeed},
     running::wrapped,
 };
 
@@ -63,6 +65,21 @@ fn every_listed_time_selects_its_line() {
             assert_eq!(selected("/app/a", time), Some(expected), "{time} after {step:?}: {listed}");
         }
     }
+}
+
+#[test]
+fn a_time_that_a_script_takes_before_a_change_does_not_include_it() {
+    let server = start(&["put /app/a good"]);
+    let second = || {
+        let output = Command::new("date").args(["-u", "+%F %T"]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let written = second();
+    let before = poll(WAIT, || Some(second()).filter(|it| *it != written)).unwrap();
+    succeed(&server, "put /app/a bad");
+    let mut revert = command(&server, &["revert", "/app/", "--to", before.trim()]);
+    let output = output_of(revert.env("TZ", "UTC"), b"");
+    assert_eq!((output.status, value(&server, "/app/a").as_str()), (0, "good"), "{output:?}");
 }
 
 #[test]

@@ -76,12 +76,12 @@ fn time_of(change: &KeyChange) -> Option<Timestamp> {
 }
 
 /// Returns how many digits after the seconds give each revision its own time, so that `--to` can
-/// select it.
+/// select it. Whole seconds would select the state before the change.
 fn fraction_digits(changes: &[KeyChange]) -> usize {
     let differs = |pair: &[KeyChange], unit: i64| {
         pair[0].time == pair[1].time || pair[0].time / unit != pair[1].time / unit
     };
-    let mut units = [(0, 1_000_000_000), (3, 1_000_000), (6, 1000)].into_iter();
+    let mut units = [(3, 1_000_000), (6, 1000)].into_iter();
     let found = units.find(|(_, unit)| changes.windows(2).all(|pair| differs(pair, *unit)));
     found.map_or(9, |(digits, _)| digits)
 }
@@ -91,7 +91,7 @@ fn local_time(change: &KeyChange, digits: usize) -> String {
     let Some(time) = time_of(change) else { return String::new() };
     let seconds = time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S");
     let fraction = format!(".{:09}", change.time % 1_000_000_000);
-    format!("{seconds}{}", if digits == 0 { "" } else { &fraction[..=digits] })
+    format!("{seconds}{}", &fraction[..=digits])
 }
 
 async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), CommandError> {

@@ -35,13 +35,10 @@ impl HistoryPoint {
             return Err(RevisionOrTimeError::Repeated);
         }
         let fraction = text.split_once(['.', ',']).filter(|_| has_offset || local.is_some());
-        // `history` prints no whole seconds with an offset. Scripts take such a time just before a
-        // change, which it must not include.
-        let digits = match fraction {
-            Some((_, fraction)) => fraction.bytes().take_while(u8::is_ascii_digit).count(),
-            None if local.is_some() && text.matches(':').count() == 2 => 0,
-            None => 9,
-        };
+        // `history` prints at least milliseconds. Scripts take a coarser time just before a change,
+        // which it must not include.
+        let digits = fraction.map(|(_, it)| it.bytes().take_while(u8::is_ascii_digit).count());
+        let digits = digits.filter(|digits| *digits >= 3).unwrap_or(9);
         let rest = SignedDuration::from_nanos(10_i64.pow(9_u32.saturating_sub(digits as u32)) - 1);
         Ok(HistoryPoint { point, rest })
     }
@@ -125,8 +122,9 @@ mod tests {
         let now = "2026-12-23T10:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
         let rest = |text| HistoryPoint::parse_at(text, &now).map(|it| it.rest.as_nanos());
         for (text, nanos) in [
-            ("2026-12-22 14:30:05", 999_999_999),
-            (" 09:15:30 ", 999_999_999),
+            ("2026-12-22 14:30:05", 0),
+            ("2026-12-22 14:30:05.1", 0),
+            (" 09:15:30.120 ", 999_999),
             ("2026-12-22 14:30:05.120", 999_999),
             ("2026-12-22T14:30:05.000120Z", 999),
             ("2026-12-22T14:30:05,123456789+01:00", 0),
