@@ -61,7 +61,9 @@ fn the_history_reports_only_changes_that_it_does_not_list() {
     dashboard.put("app/port", "5432");
     dashboard.put("app/port", "5433");
     let page = browser.open(&dashboard.url("#/keys?key=app/&history"));
-    page.click(button("Restore previous value…"));
+    // The button moves while the rest of the page loads, so a mouse click could miss it.
+    page.wait(".changes .buttons button");
+    page.eval("document.querySelector('.changes .buttons button').click()");
     page.click(button("Restore"));
     page.wait(".changes li:nth-child(3)");
     dashboard.put("later", "1");
