@@ -239,7 +239,7 @@ options! {
         pub max_txn_ops: usize = setting("max-txn-ops", NUMBER, "128",
             "Maximum number of operations in a transaction.").cluster_wide();
         pub max_batch_keys: usize = setting("max-batch-keys", NUMBER, "10000",
-            "Maximum number of keys that PATCH or a folder command changes in one revision; at least max-txn-ops. The commands split a larger change.").not_in_etcd().cluster_wide();
+            "Maximum number of keys that PATCH or a folder command changes in one revision. The commands split a larger change. If max-txn-ops is higher, it applies instead.").not_in_etcd().cluster_wide();
         pub max_concurrent_streams: u32 = setting("max-concurrent-streams", Kind::Count(0, 4_294_967_295), "4294967295",
             "Maximum concurrent streams per HTTP/2 connection, capped at 32768. 0 selects the cap.").zero_is_default();
         pub enable_gateway: bool = setting("enable-grpc-gateway", Kind::Bool, "true",

@@ -155,7 +155,7 @@ impl Herd {
         // its herds stay as large as possible.
         let kept_percent = if self.is_http2() { 98 } else { 80 };
         let (before, len) = (server.used_mib(), self.kilobytes * 1000);
-        // During an alarm, writes fail at once, and the member needs time to notice the freed memory.
+        // During an alarm, writes fail immediately, and the member needs time to notice freed memory.
         let mut put = || writer.put(KEY, len - others * 1000).then_some(());
         while poll(Duration::from_secs(2), &mut put).is_none() {
             watchers.truncate(watchers.len() * kept_percent / 100);
