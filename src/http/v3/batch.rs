@@ -4,6 +4,8 @@
 //! A batch is logged as an ordinary transaction, which every release can apply. It may be longer
 //! than `max-txn-ops` because it has no ranges, so each operation costs one lookup.
 
+use std::collections::BTreeSet;
+
 use prost::Message as _;
 
 use super::{
@@ -46,7 +48,7 @@ impl RpcHandlers {
         })
     }
 
-    /// Changes keys in one revision, if all conditions hold.
+    /// Changes keys in one revision and in the order of the request, if all conditions hold.
     pub async fn write_keys(
         &self,
         caller: &RequestContext,
@@ -57,9 +59,7 @@ impl RpcHandlers {
         }
         self.check_size(request.encoded_len())?;
         self.api.monitoring.metrics.mvcc_txns.inc();
-        // Watches and reads of the past can search a sorted revision.
-        let mut writes = request.writes;
-        writes.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        let writes = request.writes;
         let op = V3Op::Txn(transaction(&writes)?);
         let (revision, outcome) = self.change(caller, op).await?;
         let V3Outcome::Txn(outcome) = outcome else { unreachable!("the outcome of a transaction") };
@@ -71,8 +71,8 @@ impl RpcHandlers {
         })
     }
 
-    /// Returns the conditions that fail now. Reading them in the transaction would put a third copy
-    /// of each key into the log.
+    /// Returns the conditions that fail now, in key order. Reading them in the transaction would put
+    /// a third copy of each key into the log.
     fn conflicts(&self, writes: Vec<KeyWrite>) -> Vec<KeyConflict> {
         let state = self.api.published.state.load();
         let conditions = writes.into_iter().filter(|it| it.conditional).map(|write| KeyConflict {
@@ -80,16 +80,20 @@ impl RpcHandlers {
             expected_revision: write.mod_revision,
             key: write.key,
         });
-        conditions.filter(|it| it.mod_revision != it.expected_revision).collect()
+        let mut conflicts: Vec<_> =
+            conditions.filter(|it| it.mod_revision != it.expected_revision).collect();
+        conflicts.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        conflicts
     }
 }
 
-/// Validates sorted writes, and converts them.
+/// Validates writes, and converts them.
 fn transaction(writes: &[KeyWrite]) -> Result<V3Txn, RpcError> {
-    if writes.first().is_none_or(|first| first.key.is_empty()) {
+    let keys: BTreeSet<_> = writes.iter().map(|write| &write.key).collect();
+    if keys.first().is_none_or(|first| first.is_empty()) {
         return Err(RpcError::EmptyKey);
     }
-    if !writes.is_sorted_by(|a, b| a.key < b.key) {
+    if keys.len() < writes.len() {
         return Err(RpcError::DuplicateKey);
     }
     let mut txn = V3Txn::default();

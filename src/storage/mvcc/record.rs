@@ -358,8 +358,9 @@ pub struct RevisionRecord {
     /// The changes in key order. For an [`Action::Txn`], they are in operation order, and a key may
     /// appear more than once.
     pub changes: SmallVec<[Change; 1]>,
-    /// Whether the changes are in key order without repetitions, as those of a transaction can be.
-    pub is_sorted: bool,
+    /// The positions of the changes, ordered by key and then by position. `None` if the changes are
+    /// in key order without repetitions.
+    pub key_order: Option<ThinArc<(), u32>>,
     /// The directory change, if v2 reports the revision as one.
     pub dir: Option<Box<DirChange>>,
 }
@@ -373,25 +374,40 @@ impl RevisionRecord {
         changes: SmallVec<[Change; 1]>,
     ) -> RevisionRecord {
         let is_sorted = action != Action::Txn || changes.is_sorted_by(|a, b| a.key() < b.key());
-        RevisionRecord { revision, time, action, refresh: false, changes, is_sorted, dir: None }
+        let key_order = (!is_sorted).then(|| {
+            let mut positions: Vec<u32> = (0..changes.len() as u32).collect();
+            positions.sort_by_key(|&at| changes[at as usize].key());
+            ThinArc::from_header_and_slice((), &positions)
+        });
+        RevisionRecord { revision, time, action, refresh: false, changes, key_order, dir: None }
+    }
+
+    /// Returns the positions of the changes from the key `start` on, for as long as `is_selected`
+    /// holds for their keys. They are ordered by key and then by position.
+    fn positions_from(
+        &self,
+        start: &[u8],
+        is_selected: impl Fn(&[u8]) -> bool,
+    ) -> impl Iterator<Item = usize> {
+        let order = self.key_order.as_ref().map(|order| &order.slice);
+        let first = match order {
+            Some(order) => order.partition_point(|&at| self.changes[at as usize].key() < start),
+            None => self.changes.partition_point(|change| change.key() < start),
+        };
+        (first..self.changes.len())
+            .map(move |rank| order.map_or(rank, |order| order[rank] as usize))
+            .take_while(move |&at| is_selected(self.changes[at].key()))
     }
 
     /// Returns the position of the last change that has written a version of `key`.
     pub(super) fn position_of_put(&self, key: &[u8]) -> Option<usize> {
-        let is_put = |change: &Change| change.after.as_ref().is_some_and(|it| it.key() == key);
-        if !self.is_sorted {
-            return self.changes.iter().rposition(is_put);
-        }
-        let at = self.changes.partition_point(|change| change.key() < key);
-        self.changes.get(at).is_some_and(is_put).then_some(at)
+        let positions = self.positions_from(key, |changed| changed == key);
+        positions.filter(|&at| self.changes[at].after.is_some()).last()
     }
 
     /// Returns the first change to `key` in this revision.
     pub fn change_of(&self, key: &[u8]) -> Option<&Change> {
-        if !self.is_sorted {
-            return self.changes.iter().find(|change| change.key() == key);
-        }
-        let at = self.changes.binary_search_by(|change| change.key().cmp(key)).ok()?;
+        let at = self.positions_from(key, |changed| changed == key).next()?;
         Some(&self.changes[at])
     }
 
@@ -421,8 +437,13 @@ impl RevisionRecord {
 
     /// Returns a range of positions in `changes` outside of which none of `keys` has changed.
     pub fn positions_of(&self, keys: &KeyRange) -> Range<usize> {
-        if !self.is_sorted || self.changes.len() == 1 {
-            return 0..self.changes.len();
+        if self.changes.len() == 1 {
+            return 0..1;
+        }
+        if self.key_order.is_some() {
+            let positions = self.positions_from(&keys.key, |changed| keys.contains(changed));
+            let spans = positions.map(|at| at..at + 1);
+            return spans.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or(0..0);
         }
         let start = self.changes.partition_point(|change| change.key() < &keys.key[..]);
         start..start + self.changes[start..].partition_point(|change| keys.contains(change.key()))
@@ -440,7 +461,8 @@ impl RevisionRecord {
         let has_room = self.changes.iter().map(key_bytes).sum::<usize>() <= KEPT_BYTES_MAX;
         let changes =
             self.changes.iter().take_while(|_| has_room).map(Change::without_previous_value);
-        Arc::new(RevisionRecord { changes: changes.collect(), dir: None, ..**self })
+        let key_order = self.key_order.clone().filter(|_| has_room);
+        Arc::new(RevisionRecord { changes: changes.collect(), key_order, dir: None, ..**self })
     }
 
     /// Returns the record of a compacted revision whose changes are unknown, so that no watch can
@@ -528,5 +550,37 @@ impl Item for Arc<RevisionRecord> {
     }
     fn tag(key: &Revision) -> u32 {
         key.0 as u32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_is_searched_by_key_whatever_its_order() {
+        let change = |name: &str| {
+            let version = Some(KeyRecord::new(&name.as_bytes()[1..], b"", KeyHead::default()));
+            let is_put = name.starts_with('+');
+            Change { before: version.clone(), after: version.filter(|_| is_put) }
+        };
+        let changes = ["+d", "+b", "-a", "+c", "+b", "-b", "+e"].map(change).into_iter().collect();
+        let record = RevisionRecord::new(Revision(2), UnixNanos(0), Action::Txn, changes);
+        for (key, first, last_put) in [
+            ("a", Some(2), None),
+            ("b", Some(1), Some(4)),
+            ("bb", None, None),
+            ("e", Some(6), Some(6)),
+        ] {
+            let found = record.change_of(key.as_bytes()).map(std::ptr::from_ref);
+            assert_eq!(found, first.map(|at| &raw const record.changes[at]), "{key}");
+            assert_eq!(record.position_of_put(key.as_bytes()), last_put, "{key}");
+        }
+        for (key, range_end, expected) in
+            [("c", "", 3..4), ("b", "d", 1..6), ("d", "\0", 0..7), ("f", "g", 0..0)]
+        {
+            let keys = KeyRange { key: key.into(), range_end: range_end.into() };
+            assert_eq!(record.positions_of(&keys), expected, "{keys:?}");
+        }
     }
 }

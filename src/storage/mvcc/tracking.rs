@@ -170,7 +170,8 @@ impl State {
             // A file that the revision has replaced by a directory is in its changes too.
             let dir =
                 record.dir.clone().filter(|it| !matches!(it.before, Some(DirBefore::File(_))));
-            *record = Arc::new(RevisionRecord { changes, dir, ..**record });
+            let key_order = record.key_order.clone();
+            *record = Arc::new(RevisionRecord { changes, key_order, dir, ..**record });
         }
     }
 
@@ -236,17 +237,14 @@ impl Written<'_> {
         let changes = &self.record.changes;
         // A transaction can change a key repeatedly, and only its result counts.
         let mut results = BTreeMap::new();
-        if !self.record.is_sorted {
+        let is_sorted = self.record.key_order.is_none();
+        if !is_sorted {
             results.extend(changes.iter().map(|change| (change.key(), change.after.as_ref())));
         }
         for (position, change) in (0..).zip(changes) {
             let key = change.key();
             let Some(tracked) = kept.prefix_of(key).filter(|it| is_selected(it)) else { continue };
-            let after = if self.record.is_sorted {
-                Some(change.after.as_ref())
-            } else {
-                results.remove(key)
-            };
+            let after = if is_sorted { Some(change.after.as_ref()) } else { results.remove(key) };
             let Some(after) = after else { continue };
             let (id, versions) =
                 (ChangeId { revision: self.record.revision, position }, tracked.versions);

@@ -40,6 +40,16 @@ fn all_keys_change_in_one_revision_and_as_written() {
 }
 
 #[test]
+fn events_have_the_order_of_the_body() {
+    let server = Server::start(&[]);
+    patch(&server, r#"{"old": 1}"#);
+    patch(&server, r#"{"port": 1, "old": null, "host": 1, "commit": 1}"#);
+    let page = server.client().get("/kv/app/?prefix&wait&since=2").unwrap().text();
+    let keys: Vec<_> = page.split("/app/").skip(1).filter_map(|it| it.split('"').next()).collect();
+    assert_eq!(keys, ["port", "old", "host", "commit"]);
+}
+
+#[test]
 fn failed_conditions_are_named_and_change_nothing() {
     let server = Server::start(&[]);
     patch(&server, r#"{"a": 1, "b": 1}"#);
