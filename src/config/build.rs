@@ -101,6 +101,11 @@ fn adjust(config: &mut Config, raw: &RawSettings) {
     if raw.get("log-level").is_none() && raw.value("debug") {
         "debug".clone_into(&mut config.log_level);
     }
+    // A mirror repeats each revision of its source as one transaction.
+    config.plain_txn_ops_max = match raw.get("max-txn-ops") {
+        Some(_) => config.max_txn_ops,
+        None => config.max_txn_ops.max(config.max_batch_keys),
+    };
     // As in etcd: 5 seconds for a slow disk plus two elections.
     config.request_timeout = Duration::from_secs(5) + 2 * config.election_timeout;
     config.watch_progress_interval = config.watch_progress_interval.max(PROGRESS_INTERVAL_MIN);

@@ -62,7 +62,7 @@ impl ConfigFile {
             if setting.is_reloadable {
                 let from = self.latest.text(option);
                 changes.extend((from != to).then_some(Change { option, from, to }));
-            } else if !setting.is_for_bootstrap && self.at_startup.text(option) != to {
+            } else if !setting.is_for_bootstrap && differs(&self.at_startup, &values, option) {
                 needs_restart.push(option);
             }
         }
@@ -73,6 +73,12 @@ impl ConfigFile {
         self.latest = values;
         Ok(Reloaded { config, mailboxes, changes, needs_restart, notices })
     }
+}
+
+/// Whether an option has different effects. `max-txn-ops` limits more once it is set at all.
+fn differs(old: &RawSettings, new: &RawSettings, option: &'static str) -> bool {
+    old.text(option) != new.text(option)
+        || (option == "max-txn-ops" && old.get(option).is_some() != new.get(option).is_some())
 }
 
 #[cfg(test)]
@@ -96,6 +102,7 @@ mod tests {
         let text = "max-txn-ops = 5\n[mailbox]\nstore = 7\nwatch = 128\n";
         assert_eq!(reload(text), Ok((store("4096", "7"), vec!["max-txn-ops"])));
         assert_eq!(reload(text), Ok((vec![], vec!["max-txn-ops"])));
+        assert_eq!(reload(&text.replace('5', "128")), Ok((vec![], vec!["max-txn-ops"])));
         assert!(reload("[mailbox]\nstore = 9\nwatch = 0\n").is_err());
         assert_eq!(reload("[mailbox]\n"), Ok((store("7", "4096"), vec![])));
         std::fs::write(&path, text).unwrap();

@@ -87,6 +87,8 @@ options! {
         pub history_bytes_max: u64,
         /// Whether no option asks for a certain amount of history, so that it may yield to memory.
         pub is_history_default: bool,
+        /// The number of plain puts and deletions of single keys that a transaction may have.
+        pub plain_txn_ops_max: usize,
         /// The window for point-in-time recovery.
         pub backup_recovery_window: Duration,
         /// Retention tiers beyond that window, as (interval between full backups, maximum age).
@@ -237,7 +239,7 @@ options! {
         pub host_whitelist: Vec<String> = setting("host-whitelist", Kind::List, "*",
             "Comma-separated host names accepted in the Host header of requests other than gRPC. * or an empty value accepts all.").zero_is_default();
         pub max_txn_ops: usize = setting("max-txn-ops", NUMBER, "128",
-            "Maximum number of operations in a transaction.").cluster_wide();
+            "Maximum number of operations in a transaction. If this option is not set, a list of plain puts and deletions of single keys may be as long as max-batch-keys.").cluster_wide();
         pub max_batch_keys: usize = setting("max-batch-keys", NUMBER, "10000",
             "Maximum number of keys that PATCH or a folder command changes in one revision. The commands split a larger change. If max-txn-ops is higher, it applies instead.").not_in_etcd().cluster_wide();
         pub max_concurrent_streams: u32 = setting("max-concurrent-streams", Kind::Count(0, 4_294_967_295), "4294967295",

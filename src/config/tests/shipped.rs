@@ -147,13 +147,14 @@ fn callboard_toml_has_every_other_option_with_its_default() {
     let expected = Config { cors: vec!["none".to_owned()], ..Config::default() };
     assert_eq!((&unchanged.config, unchanged.notices.len()), (&expected, 0));
 
-    // Uncommenting every option must not change the configuration.
+    // Uncommenting every option must not change the configuration, except that a `max-txn-ops` that is
+    // set also limits plain writes.
     let uncommented: Vec<&str> = text
         .lines()
         .map(|line| line.strip_prefix('#').filter(|l| !l.starts_with([' ', '#'])).unwrap_or(line))
         .collect();
     let all = from_file("callboard.toml", &uncommented.join("\n")).unwrap();
-    assert_eq!(all.config, expected);
+    assert_eq!(all.config, Config { plain_txn_ops_max: 128, ..expected });
     for setting in with_effect() {
         let start = format!("{} = ", key(setting));
         assert!(uncommented.iter().any(|line| line.starts_with(&start)), "{start}");

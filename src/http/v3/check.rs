@@ -44,16 +44,37 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RpcError> {
 }
 
 /// Checks a transaction. Each operation list is limited to `ops_max` entries, minus those of the
-/// enclosing transactions.
-pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
-    operations(request, ops_max)?;
+/// enclosing transactions. Unlike in etcd, an outermost list of only [plain writes](plain_bytes) may
+/// have `plain_ops_max` entries.
+pub fn txn(request: &TxnRequest, ops_max: usize, plain_ops_max: usize) -> Result<(), RpcError> {
+    operations(request, ops_max, plain_ops_max)?;
     puts_and_deletes(&request.success)?;
     puts_and_deletes(&request.failure)?;
     Ok(())
 }
 
-fn operations(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
-    let longest_list = request.compare.len().max(request.success.len()).max(request.failure.len());
+/// Returns the size of the keys and values of a list, if it has only plain writes. These cost one
+/// lookup each, and neither copy nor return a stored value.
+pub fn plain_bytes(list: &[RequestOp]) -> Option<usize> {
+    let bytes = list.iter().map(|op| match op.request.as_ref()? {
+        Request::RequestPut(put) if !put.prev_kv && !put.ignore_value => {
+            Some(put.key.len() + put.value.len())
+        }
+        Request::RequestDeleteRange(delete) if !delete.prev_kv && delete.range_end.is_empty() => {
+            Some(delete.key.len())
+        }
+        _ => None,
+    });
+    bytes.sum()
+}
+
+fn operations(request: &TxnRequest, ops_max: usize, plain_ops_max: usize) -> Result<(), RpcError> {
+    let counted_len = |list: &[RequestOp]| {
+        let is_long = list.len() > ops_max && list.len() <= plain_ops_max;
+        if is_long && plain_bytes(list).is_some() { ops_max } else { list.len() }
+    };
+    let longest_list =
+        request.compare.len().max(counted_len(&request.success)).max(counted_len(&request.failure));
     if longest_list > ops_max {
         return Err(RpcError::TooManyOps);
     }
@@ -64,7 +85,7 @@ fn operations(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete_range(request),
-        Some(Request::RequestTxn(request)) => operations(request, ops_max - longest_list),
+        Some(Request::RequestTxn(request)) => operations(request, ops_max - longest_list, 0),
         None => Err(RpcError::KeyNotFound),
     })
 }

@@ -123,9 +123,10 @@ impl RpcHandlers {
         caller: &RequestContext,
         request: TxnRequest,
     ) -> Result<WithPermit<TxnResponse>, RpcError> {
-        check::txn(&request, self.api.settings.max_txn_ops)?;
+        let settings = &self.api.settings;
+        check::txn(&request, settings.max_txn_ops, settings.plain_txn_ops_max)?;
         self.api.monitoring.metrics.mvcc_txns.inc();
-        let size = request.encoded_len();
+        let size = txn_size(&request, settings.max_txn_ops);
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;
         let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
@@ -195,6 +196,15 @@ pub fn txn_outcome(revision: Revision, outcome: V3Outcome) -> Result<TxnOutcome,
          but its ranges cover too many keys to return; read them separately"
     );
     Err(RpcError::with_text(Code::Unknown, text))
+}
+
+/// Returns the size that counts toward `--max-request-bytes`. A transaction takes a few more bytes
+/// for each key than a batch. They do not count if it is the copy of a batch, which must fit too.
+fn txn_size(request: &TxnRequest, ops_max: usize) -> usize {
+    let is_batch =
+        request.success.len() > ops_max && request.compare.is_empty() && request.failure.is_empty();
+    let batch_bytes = is_batch.then(|| check::plain_bytes(&request.success)).flatten();
+    batch_bytes.unwrap_or_else(|| request.encoded_len())
 }
 
 /// Returns `header` with the revision of `state`.

@@ -52,7 +52,7 @@ mod watch;
 /// Whether a transaction passes the stateless checks.
 #[doc(hidden)]
 pub fn is_sound(request: &pb::etcdserverpb::TxnRequest, ops_max: usize) -> bool {
-    check::txn(request, ops_max).is_ok() && convert::txn(request.clone()).is_ok()
+    check::txn(request, ops_max, ops_max).is_ok() && convert::txn(request.clone()).is_ok()
 }
 
 /// The implementation of the RPCs. Cheap to clone.

@@ -65,7 +65,8 @@ fn watchers_see_three_states_while_thousands_of_keys_are_applied_replaced_and_re
 
 #[test]
 fn a_lower_limit_keeps_revisions_small_enough_for_the_mirror_of_etcdctl() {
-    let (source, copy) = (Server::start(&["--max-batch-keys=128"]), Server::start(&[]));
+    let source = Server::start(&["--max-batch-keys=128"]);
+    let copy = Server::start(&["--max-txn-ops=128"]);
     succeed(&source, "put /app/first 1");
     let mut etcdctl = Command::new(etcd::etcdctl());
     etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", source.endpoint()));

@@ -145,8 +145,7 @@ pub async fn transactions(client: &mut Client) -> Outcome {
         error_text(client.txn(duplicate_key).await),
         "InvalidArgument: etcdserver: duplicate key given in txn request"
     );
-    let too_many_ops: Vec<TxnOp> =
-        (0..129).map(|n| TxnOp::put(format!("t/{n}"), "", None)).collect();
+    let too_many_ops: Vec<TxnOp> = (0..129).map(|n| TxnOp::get(format!("t/{n}"), None)).collect();
     check_eq!(
         error_text(client.txn(Txn::new().and_then(too_many_ops)).await),
         "InvalidArgument: etcdserver: too many operations in txn request"
