@@ -78,6 +78,8 @@ pub struct ConnectionState {
     pub tracked: OnceCell<Rc<TrackedConnection>>,
     /// A chunk that follows the contents of actix-http's write buffer.
     pub unsent: RefCell<Option<Box<dyn bytes::Buf>>>,
+    /// Set with a part of the body whose HTTP chunk continues in later parts, to their length.
+    pub chunk_rest_len: Cell<usize>,
     /// Number of responses started.
     answered: Cell<u64>,
     /// Whether the rest of the last request's body can be discarded.

@@ -2,7 +2,7 @@
 //!
 //! actix-http copies each chunk into a buffer that no budget counts, and keeps up to 128 KiB of it
 //! while the connection is open. Large chunks therefore bypass that buffer: the connection's stream
-//! sends them after the buffer's contents.
+//! sends them after the buffer's contents. So does a chunk that the body produces in several parts.
 
 use std::{
     rc::Rc,
@@ -50,6 +50,8 @@ pub fn direct_body(
     };
     let is_chunked = head.chunked() && head.status != StatusCode::SWITCHING_PROTOCOLS;
     let connection = Rc::clone(connection);
+    // The bytes that the current HTTP chunk still lacks.
+    let mut missing = 0;
     body_fn(BodySize::Stream, move |cx| {
         if connection.unsent.borrow().is_some() {
             return Poll::Pending; // the stream wakes this task when it has sent the chunk
@@ -59,7 +61,7 @@ pub fn direct_body(
         }
         let chunk = match ready!(poll_chunk(&mut body, cx)) {
             Some(Ok(chunk)) => chunk,
-            None if left.is_none() => return Poll::Ready(None),
+            None if left.is_none() && missing == 0 => return Poll::Ready(None),
             None | Some(Err(_)) => return Poll::Ready(Some(Err(Interrupted))),
         };
         left = left.map(|left| left.saturating_sub(chunk.len() as u64));
@@ -67,14 +69,24 @@ pub fn direct_body(
             // The end of a body passes on its receipts. The client may leave right after this chunk.
             _ = poll_chunk(&mut body, cx);
         }
-        if chunk.len() <= COPIED_BYTES_MAX {
+        let rest_len = connection.chunk_rest_len.take();
+        if chunk.len() <= COPIED_BYTES_MAX && (!is_chunked || missing + rest_len == 0) {
             return Poll::Ready(Some(Ok(chunk)));
         }
-        let (start, end): (Bytes, Bytes) = if is_chunked {
-            (format!("{:X}\r\n", chunk.len()).into(), "\r\n".into())
-        } else {
-            <_>::default()
-        };
+        let (mut start, mut end) = (Bytes::new(), Bytes::new());
+        if is_chunked {
+            if missing == 0 {
+                missing = chunk.len() + rest_len;
+                start = format!("{missing:X}\r\n").into();
+            }
+            let Some(rest) = missing.checked_sub(chunk.len()) else {
+                return Poll::Ready(Some(Err(Interrupted)));
+            };
+            missing = rest;
+            if missing == 0 {
+                end = "\r\n".into();
+            }
+        }
         connection.unsent.replace(Some(Box::new(start.chain(chunk).chain(end))));
         Poll::Pending
     })

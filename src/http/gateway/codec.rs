@@ -77,6 +77,10 @@ impl Codec for Json {
         Bytes::from(out)
     }
 
+    fn piece_len(&self, response: &WatchResponse, piece: Piece) -> usize {
+        split_len(self.encode_piece(response, piece)).map_or(0, |(_, text)| text.len())
+    }
+
     fn encode_long(&self, response: Response, len: usize) -> EncodedResponse {
         let Ok(response) = LongResponse::json(response) else { return Bytes::new().into() };
         let mut chunks = Chunks::measure(response);

@@ -12,7 +12,7 @@
 //!
 //! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, rc::Rc, time::Duration};
 
 use actix_web::{
     HttpRequest, HttpResponse,
@@ -26,7 +26,7 @@ use self::codec::Json;
 use super::{
     body::{self, BodyError, RequestBody},
     chunked::EncodedResponse,
-    connection::{await_event, stream_events},
+    connection::{ConnectionState, await_event, stream_events},
     context::ConnectionContext,
     credentials::caller,
     grpc::{metadata, methods::Method},
@@ -114,7 +114,8 @@ async fn handle(api: ConnectionContext, request: HttpRequest, body: RequestBody)
         (_, Err(error)) => error::to_response(&error),
         (Some(rpc), Ok(timeout)) => {
             let (payload, declared) = body.take();
-            let response = pin!(run(api, rpc, caller(&request), timeout, payload, declared));
+            let (caller, http1) = (caller(&request), ConnectionState::of(&request).cloned());
+            let response = pin!(run(api, rpc, caller, timeout, payload, declared, http1));
             if rpc.awaits_event() {
                 return await_event(&request, response).await;
             }
@@ -124,7 +125,8 @@ async fn handle(api: ConnectionContext, request: HttpRequest, body: RequestBody)
     response.map_into_boxed_body()
 }
 
-/// Runs an RPC with the messages in a request's body.
+/// Runs an RPC with the messages in a request's body. `http1` is the connection, if a streamed response
+/// is sent in HTTP chunks.
 async fn run(
     api: ConnectionContext,
     rpc: Rpc,
@@ -132,6 +134,7 @@ async fn run(
     timeout: Option<Duration>,
     payload: Payload,
     declared: Option<u64>,
+    http1: Option<Rc<ConnectionState>>,
 ) -> ApiResponse {
     Method::from(rpc).imply_max_stale(&api, &mut caller);
     let mut metrics = CallMetricsGuard::begin(&api.monitoring.grpc, Method::from(rpc).index());
@@ -150,7 +153,7 @@ async fn run(
         }
         Rpc::Streaming(rpc) => {
             let deadline = timeout.map(|timeout| Instant::now() + timeout);
-            let call = streaming::StreamingCall { rpc, caller, deadline, metrics };
+            let call = streaming::StreamingCall { rpc, caller, deadline, metrics, http1 };
             streaming::handle(api, call, payload, declared).await
         }
     };

@@ -1,11 +1,11 @@
 //! Runs RPCs with streaming responses. Each response is sent as one line of JSON in a separate
-//! chunk. If the RPC also streams requests, the body is read concurrently.
+//! chunk, because clients such as etcd3gw parse each chunk. If the RPC also streams requests, the body is read concurrently.
 //!
 //! The stream ends when the service closes it, its deadline expires or the member shuts down.
 //! Clients can also opt to end it when the cluster has no leader. When the client disconnects, the
 //! body is dropped, which releases everything the service holds for the call.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, rc::Rc, sync::Arc, time::Duration};
 
 use actix_http::{Payload, StatusCode};
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     http::{
+        connection::ConnectionState,
         context::ConnectionContext,
         grpc::methods::Method,
         response::{self, ApiBody, ApiResponse},
@@ -47,6 +48,8 @@ pub struct StreamingCall {
     pub deadline: Option<Instant>,
     /// Records the call in the metrics.
     pub metrics: CallMetricsGuard,
+    /// The connection, if the responses are sent in HTTP chunks.
+    pub http1: Option<Rc<ConnectionState>>,
 }
 
 /// Starts the RPC and returns a response whose body is the stream of its responses.
@@ -71,14 +74,22 @@ pub async fn handle(
         }
     };
     let cancelled = Box::pin(cancelled(api, call.caller, call.deadline));
-    let lines = JsonLines { first, responses: Some(responses), cancelled, metrics: call.metrics };
+    let (metrics, http1) = (call.metrics, call.http1);
+    let lines = JsonLines { first, responses: Some(responses), cancelled, metrics, http1 };
     let body = stream::unfold(lines, async |mut lines| Some((lines.next().await?, lines)));
     let body = ApiBody::stream(body);
     Ok(response::with_body(StatusCode::OK, "application/json", body))
 }
 
-/// A response's Protobuf length and its JSON line.
-type Line = (usize, Bytes);
+/// The JSON line of a response, or a piece of a long one.
+#[derive(Default)]
+struct Line {
+    text: Bytes,
+    /// The Protobuf length of the response, if it begins here.
+    protobuf_len: usize,
+    /// The length of the later pieces, if the line begins here.
+    rest_len: usize,
+}
 
 /// Starts the RPC. Returns its stream, and the first line if it arrived within `FIRST_WAIT`. The
 /// line is empty if the stream ended without a response.
@@ -121,19 +132,23 @@ struct JsonLines {
     responses: Option<ResponseStream<EncodedMessages>>,
     cancelled: Pin<Box<dyn Future<Output = RpcError>>>,
     metrics: CallMetricsGuard,
+    http1: Option<Rc<ConnectionState>>,
 }
 
 impl JsonLines {
     async fn next(&mut self) -> Option<Bytes> {
         let line = match self.first.take() {
-            Some((_, line)) if line.is_empty() => None,
+            Some(line) if line.text.is_empty() => None,
             Some(line) => Some(Ok(line)),
             None => self.next_response().await,
         };
         match line {
-            Some(Ok((len, line))) => {
-                self.metrics.sent(usize::from(line.ends_with(b"\n")), len);
-                Some(line)
+            Some(Ok(Line { text, protobuf_len, rest_len })) => {
+                self.metrics.sent(usize::from(text.ends_with(b"\n")), protobuf_len);
+                if let Some(connection) = &self.http1 {
+                    connection.chunk_rest_len.set(rest_len);
+                }
+                Some(text)
             }
             Some(Err(error)) => {
                 self.responses = None;
@@ -158,7 +173,9 @@ impl JsonLines {
 }
 
 fn to_line(response: Result<EncodedMessages, RpcError>) -> Result<Line, RpcError> {
-    split_len(response?.bytes)
+    let EncodedMessages { bytes, rest_len, .. } = response?;
+    let (protobuf_len, text) = split_len(bytes)?;
+    Ok(Line { text, protobuf_len, rest_len })
 }
 
 /// Waits until the stream must be cancelled, and returns the error for its client.

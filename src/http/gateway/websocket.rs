@@ -81,7 +81,7 @@ pub(super) fn handle(
     }));
     let messages: BoxedPayloadStream = Box::pin(Messages(Rc::clone(&reader)));
     let payload = Payload::Stream { payload: messages };
-    let pending = run(api.clone(), rpc, caller, timeout, payload, None);
+    let pending = run(api.clone(), rpc, caller, timeout, payload, None, None);
     let session = WebSocketSession {
         reader,
         pending: Some(Box::pin(pending)),

@@ -26,6 +26,10 @@ pub trait Codec: Sync {
     /// Encodes a piece of a watch response. `response` has only the events of that piece. Returns no
     /// bytes if the response cannot be sent.
     fn encode_piece(&self, response: &WatchResponse, piece: Piece) -> Bytes;
+    /// Returns how many bytes of the client's stream such a piece takes.
+    fn piece_len(&self, response: &WatchResponse, piece: Piece) -> usize {
+        self.encode_piece(response, piece).len()
+    }
     /// Returns the function that frames Protobuf messages, so that several can be sent in one
     /// buffer. `None` for other formats.
     fn frame_head(&self) -> Option<FrameHead> {
@@ -42,6 +46,8 @@ pub struct Piece {
     pub is_last: bool,
     /// The Protobuf size of the whole response, in bytes.
     pub response_len: usize,
+    /// For the first piece of a text, the sum of [`Codec::piece_len`] of the others. Otherwise 0.
+    pub rest_len: usize,
 }
 
 /// Writes the frame header for a Protobuf message of this length. The caller appends the message.

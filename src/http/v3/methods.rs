@@ -34,6 +34,8 @@ pub struct EncodedMessages {
     pub bytes: Bytes,
     /// The number of responses that start in this buffer; 0 if it continues the previous one.
     pub messages: usize,
+    /// If a text begins in this buffer and continues in later ones, the length of that rest.
+    pub rest_len: usize,
     /// Whether no further response is ready. The stream wakes its task when there is one and need
     /// not be polled until then.
     pub is_last: bool,
@@ -42,7 +44,7 @@ pub struct EncodedMessages {
 impl From<Bytes> for EncodedMessages {
     /// Wraps a single response.
     fn from(bytes: Bytes) -> EncodedMessages {
-        EncodedMessages { bytes, messages: 1, is_last: false }
+        EncodedMessages { bytes, messages: 1, rest_len: 0, is_last: false }
     }
 }
 

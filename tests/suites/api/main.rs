@@ -12,6 +12,7 @@ mod dashboard;
 mod gateway_v3;
 mod grpc_api;
 mod http_api;
+mod large_revisions;
 mod lease_v3;
 mod load_reports;
 mod mailbox_flood;

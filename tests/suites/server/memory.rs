@@ -16,7 +16,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_request::RequestUnion};
+use callboard::http::v3::pb::{
+    Event,
+    etcdserverpb::{self as pb, request_op, watch_request::RequestUnion},
+};
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
@@ -128,6 +131,18 @@ fn next(stream: &mut Call) -> pb::WatchResponse {
     stream.recv().unwrap().unwrap()
 }
 
+/// Returns the events of all fragments of the next response.
+fn joined_events(stream: &mut Call) -> Vec<Event> {
+    let mut events = Vec::new();
+    loop {
+        let response = next(stream);
+        events.extend(response.events);
+        if !response.fragment {
+            return events;
+        }
+    }
+}
+
 #[test]
 fn deleting_a_full_store_stays_within_the_bound() {
     let quota = format!("--quota-backend-bytes={QUOTA}");
@@ -141,14 +156,11 @@ fn deleting_a_full_store_stays_within_the_bound() {
     // A watcher that pauses while the deletion's response is read could be disconnected.
     let whole = std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(delete_all(&grpc, true).prev_kvs.len(), KEYS));
-        next(&mut live)
+        joined_events(&mut live)
     });
-    assert_eq!(whole.events.len(), KEYS);
+    assert_eq!(whole.len(), KEYS);
     assert!(
-        whole
-            .events
-            .iter()
-            .all(|it| it.prev_kv.as_ref().unwrap().fields().value.len() == VALUE_BYTES)
+        whole.iter().all(|it| it.prev_kv.as_ref().unwrap().fields().value.len() == VALUE_BYTES)
     );
 
     server.signal(Signal::USR1);
@@ -159,13 +171,7 @@ fn deleting_a_full_store_stays_within_the_bound() {
     let grpc = Grpc::connect(server.client_addr());
     let resumed = pb::WatchCreateRequest { start_revision: filled + 1, ..with_values };
     let mut fragments = watch(&grpc, pb::WatchCreateRequest { fragment: true, ..resumed.clone() });
-    let mut events = Vec::new();
-    while events.len() < KEYS {
-        let fragment = next(&mut fragments);
-        events.extend(fragment.events);
-        assert_eq!(fragment.fragment, events.len() < KEYS);
-    }
-    assert!(events == whole.events);
+    assert!(joined_events(&mut fragments) == whole);
     assert_within_bound(&server);
 
     // A watch can still start at the compacted revision, but its values are freed.

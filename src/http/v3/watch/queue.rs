@@ -22,7 +22,10 @@ use super::{
 };
 use crate::{
     http::v3::{
-        codec::Piece, error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse,
+        codec::{Codec, Piece},
+        error::RpcError,
+        methods::EncodedMessages,
+        pb::etcdserverpb::WatchResponse,
     },
     service::activity::{progress::Receipt, trace},
 };
@@ -89,9 +92,9 @@ impl ResponseSender {
         self.0.borrow().is_empty()
     }
 
-    /// Returns whether the API allows [`Self::push_piece`].
-    pub fn can_send_pieces(&self) -> bool {
-        self.0.borrow().has_codec()
+    /// Returns the codec, if the API allows [`Self::push_piece`].
+    pub fn codec(&self) -> Option<&'static dyn Codec> {
+        self.0.borrow().codec()
     }
 
     /// Like [`Self::push`], for a piece of a response.

@@ -101,13 +101,13 @@ impl ResponseBuffer {
             self.open.extend_from_slice(&bytes);
             return Ok(());
         }
-        self.push_alone(bytes, 1);
+        self.push_alone(bytes.into());
         Ok(())
     }
 
-    /// Returns whether [`Self::push_piece`] may be used.
-    pub fn has_codec(&self) -> bool {
-        self.codec.is_some()
+    /// Returns the codec, without which [`Self::push_piece`] must not be used.
+    pub fn codec(&self) -> Option<&'static dyn Codec> {
+        self.codec
     }
 
     /// Returns whether responses are sent as Protobuf rather than as text.
@@ -117,7 +117,8 @@ impl ResponseBuffer {
 
     pub fn push_piece(&mut self, response: &WatchResponse, piece: Piece) {
         let bytes = self.codec.expect("a buffer with a codec").encode_piece(response, piece);
-        self.push_alone(bytes, piece.is_first.into());
+        let (messages, rest_len) = (piece.is_first.into(), piece.rest_len);
+        self.push_alone(EncodedMessages { messages, rest_len, ..bytes.into() });
     }
 
     /// Returns the budget for the memory of unsent responses.
@@ -146,13 +147,13 @@ impl ResponseBuffer {
             changes.write_head(&mut head);
             self.close();
             self.closed.push_back(head.freeze().into());
-            self.closed.push_back(EncodedMessages { bytes: events, messages: 0, is_last: false });
+            self.closed.push_back(EncodedMessages { messages: 0, ..events.into() });
             return Ok(());
         }
         let mut alone = BytesMut::with_capacity(framed_len);
         put_head(&mut alone, len);
         changes.write(&mut alone);
-        self.push_alone(alone.freeze(), 1);
+        self.push_alone(alone.freeze().into());
         Ok(())
     }
 
@@ -255,11 +256,11 @@ impl ResponseBuffer {
         }
     }
 
-    /// Adds a separate item in which this many responses start.
-    fn push_alone(&mut self, bytes: Bytes, messages: usize) {
-        let bytes = self.budget.track_shared(self.connection, bytes);
+    /// Adds an item that is not part of a batch.
+    fn push_alone(&mut self, item: EncodedMessages) {
+        let bytes = self.budget.track_shared(self.connection, item.bytes);
         self.close();
-        self.closed.push_back(EncodedMessages { bytes, messages, is_last: false });
+        self.closed.push_back(EncodedMessages { bytes, ..item });
     }
 
     /// Completes the current batch.
@@ -280,6 +281,6 @@ impl ResponseBuffer {
             }
         };
         let messages = std::mem::take(&mut self.messages);
-        (messages > 0).then_some(EncodedMessages { bytes, messages, is_last: false })
+        (messages > 0).then(|| EncodedMessages { messages, ..bytes.into() })
     }
 }

@@ -53,6 +53,13 @@ impl WatchStream {
                 Ok(Backlog::Empty) => return self.subscribe(tag).await,
                 Ok(Backlog::CompactedRevision) => {
                     watch.next = state.compacted.next();
+                    if let Some(record) =
+                        state.compacted_record().filter(|it| it.is_large()).cloned()
+                    {
+                        drop(state);
+                        self.catching_up.push_back(tag);
+                        return self.send_large(tag, &record, false).await;
+                    }
                     history::events_of_compacted_revision(&state, &watch.keys, watch.filter)?
                 }
                 Ok(Backlog::From(next)) => {
@@ -62,7 +69,7 @@ impl WatchStream {
                         watch.next = record.revision.next();
                         drop(state);
                         self.catching_up.push_back(tag);
-                        return self.send_large(tag, &record).await;
+                        return self.send_large(tag, &record, true).await;
                     }
                     let shared = self.chunk.take().filter(|chunk| chunk.covers(watch));
                     let chunk = shared.unwrap_or_else(|| HistoryChunk::read(&state, watch));

@@ -61,7 +61,7 @@ impl WatchStream {
             let Some(watch) = watch else { continue };
             watch.next = revision.next();
             if is_large {
-                self.send_large(*tag, &shared.record).await?;
+                self.send_large(*tag, &shared.record, true).await?;
                 continue;
             }
             let events = watch.filter.shared_events(&watch.keys, shared);
