@@ -56,6 +56,8 @@ pub struct V3Cluster<'a> {
     pub is_callboard: bool,
     /// The major and minor version that the cluster reports.
     pub version: (u32, u32),
+    /// Whether a watch has failed to get its events in whole responses.
+    pub needs_fragments: Cell<bool>,
     /// Whether the user has been told that the cluster is unresponsive.
     is_unresponsive: Cell<bool>,
 }
@@ -80,6 +82,7 @@ impl<'a> V3Cluster<'a> {
             },
             is_callboard: false,
             version: (0, 0),
+            needs_fragments: Cell::new(false),
             is_unresponsive: Cell::new(false),
         }
     }
@@ -201,7 +204,9 @@ impl From<RpcError> for Error {
             _ if is_temporary(&error) => Error::Unavailable,
             Some(ServerErrorKind::Compacted) => Error::Compacted,
             Some(ServerErrorKind::LeaseNotFound) => Error::LeaseNotFound,
-            Some(ServerErrorKind::RequestTooLarge) => Error::TooLarge,
+            Some(ServerErrorKind::RequestTooLarge | ServerErrorKind::AboveReceiveLimit) => {
+                Error::TooLarge
+            }
             Some(ServerErrorKind::TooManyOperations) => Error::TooManyOperations,
             _ => CommandError::from(error).into(),
         }

@@ -157,7 +157,10 @@ impl contract::Cluster for Remote<'_> {
         wait: Duration,
     ) -> Result<Vec<Revision>, Error> {
         if with_previous {
-            return Watch::open(self.cluster, after, true).await?.next(wait).await;
+            let revisions = Watch::open(self.cluster, after, true).await?.next(wait).await?;
+            // The revisions exist, so their response may be too large to arrive in that time.
+            self.cluster.needs_fragments.update(|it| it || revisions.is_empty());
+            return Ok(revisions);
         }
         let mut watch = match self.watch.take().filter(|watch| watch.continues(after)) {
             Some(watch) if watch.is_on_current_member() => watch,

@@ -62,7 +62,8 @@ impl<'a> Watch<'a> {
             range_end: NUL,
             start_revision: revision + 1,
             prev_kv,
-            fragment: true,
+            // The time that etcd takes to build a fragment is quadratic in its number of events.
+            fragment: cluster.is_callboard || cluster.needs_fragments.get(),
             ..WatchCreateRequest::default()
         }));
         // Some v2 operations create a revision without a v3 event, which only a progress response
@@ -130,6 +131,10 @@ impl<'a> Watch<'a> {
         let error = self.cluster.client().failed(&self.endpoint, status);
         if error.code() == Some(tonic::Code::Unauthenticated) {
             return Error::Unavailable; // a password change has invalidated the token
+        }
+        if error.is(ServerErrorKind::AboveSendLimit) && !self.cluster.needs_fragments.replace(true)
+        {
+            return Error::Unavailable;
         }
         self.cluster.note_outcome::<()>(&Err(error.clone()));
         error.into()

@@ -126,7 +126,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         (entry.mod_revision == cursor.guard.mod_revision).then_some(revision).ok_or(Error::Outdated)
     }
 
-    /// Makes progress with a first step that leaves no room for the position.
+    /// Makes progress with a first step that does not fit in an ordinary transaction.
     async fn write_large(
         &self,
         cursor: &mut Cursor,
@@ -143,9 +143,14 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         let lease = if is_in_step { self.emptied_lease(step).await? } else { None };
         let count = step.operations.len();
+        let is_long = count >= self.options.operations_max;
+        if is_in_step && is_long && lease.is_none() && self.commit_long(cursor, step).await? {
+            self.complete(cursor, &steps.pop_front().expect("this is the first step"));
+            return Ok(());
+        }
         // A revocation cannot be conditional, so it is the last resort for a lease that is in use.
         let has_ended = matches!(lease, Some(id) if !self.source.is_alive(id).await?);
-        if !has_ended && count >= self.options.operations_max {
+        if !has_ended && is_long {
             let coalesced = self.coalesce_deletes(step.operations.clone()).await?;
             // Counts prove nothing once another process or an expiry has deleted some of the keys.
             if is_in_step && self.check_position(cursor).await? != cursor.target_revision {
@@ -182,6 +187,29 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Applies a step of many operations with its position. Returns whether the target accepts that
+    /// much, as it does in nested transactions.
+    async fn commit_long(&self, cursor: &mut Cursor, step: &WriteStep) -> Result<bool, Error> {
+        let leases = step.leases().collect();
+        self.leases.ensure(&leases, true).await?;
+        let (mut after, mut operations) = (cursor.clone(), step.operations.clone());
+        operations.push(after.advance(step.revision, self.next_position()));
+        match self.target.commit(Some(cursor.guard.clone()), operations).await {
+            Ok(written_at) => {
+                after.confirm(written_at.ok_or(Error::Outdated)?);
+                *cursor = after;
+                Ok(true)
+            }
+            Err(Error::TooLarge | Error::TooManyOperations) => Ok(false),
+            Err(error) => {
+                if error == Error::LeaseNotFound {
+                    self.leases.forget(&leases);
+                }
+                Err(error)
+            }
+        }
     }
 
     /// Applies a step by itself. If even its condition does not fit, that is checked beforehand.

@@ -83,6 +83,8 @@ fn a_revision_with_thousands_of_keys_goes_back_to_etcd() {
     }
     clusters.migrate("--reverse --switch").exits(0, &[]);
     assert_eq!(old.ok("get /app/ --prefix"), new.ok("get /app/ --prefix"));
+    let position = old.ok(&format!("get callboard/migration --rev={}", new.revision()));
+    assert!(position.contains(&format!(r#""revision":{},"#, new.revision())), "{position}");
     assert_eq!(old.revision(), new.revision() + 1, "only the cutover is recorded");
 }
 

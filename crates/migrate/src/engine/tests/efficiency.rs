@@ -68,6 +68,17 @@ fn range_delete_leaves_room_for_the_position() {
 }
 
 #[test]
+fn revision_with_many_operations_stores_its_position() {
+    let mut world = quiet(true);
+    world.model(1).has_nesting = true;
+    let keys: Vec<_> = (0..9).rev().map(|number| format!("many{number}")).collect();
+    world.put(0, &keys, 0);
+    replicate_once(&mut world);
+    assert_eq!(position(&world).revision, world.model(0).revision());
+    assert_eq!(world.model(1).revision(), world.model(0).revision());
+}
+
+#[test]
 fn revision_with_too_many_bytes_is_split() {
     let mut world = quiet(true);
     let large = |key| Operation { content: Some((vec![0; 60].into(), 0)), ..set(key, "", 0) };

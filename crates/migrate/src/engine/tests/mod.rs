@@ -86,6 +86,8 @@ fn prepare(seed: u64) -> World {
     let network = world.network.clone();
     network.record(format!("seed {seed}"));
     world.model(0).is_callboard = network.one_in(3);
+    world.model(0).has_nesting = seed % 2 == 1;
+    world.model(1).has_nesting = seed % 4 >= 2;
     world.has_clients = true;
     world.put(0, &["first".to_owned()], 0);
     world.grant(2);

@@ -32,6 +32,8 @@ pub struct Model {
     pub is_callboard: bool,
     /// Whether alarms stop writes and leases can be listed, unlike in etcd 3.2.
     pub is_blockable: bool,
+    /// Whether nested transactions allow any number of operations.
+    pub has_nesting: bool,
     /// The keys and changes of each revision since the last compaction.
     history: BTreeMap<i64, (Rc<Keys>, Vec<Change>)>,
     /// The TTL and the expiration time of each lease.
@@ -52,6 +54,7 @@ impl Model {
         Model {
             is_callboard,
             is_blockable: true,
+            has_nesting: false,
             history: BTreeMap::from([(1, (Rc::default(), Vec::new()))]),
             leases: BTreeMap::new(),
             access: Access::Accepted,
@@ -131,7 +134,8 @@ impl Model {
         operations: &[Operation],
     ) -> Result<Option<i64>, Error> {
         let conditions = operations.iter().filter(|it| it.expected.is_some()).count();
-        if operations.len().max(conditions + 2) > OPERATIONS_MAX {
+        let outermost = if self.has_nesting { 1 } else { operations.len() };
+        if outermost.max(conditions + 2) > OPERATIONS_MAX {
             return Err(Error::TooManyOperations);
         }
         let bytes = operations.iter().map(|operation| match &operation.content {
