@@ -15,6 +15,7 @@
 //! batch requests and responses between threads, and [`pacing`] spreads large batches over time.
 
 pub(crate) mod pacing;
+pub(crate) mod reservation;
 pub(crate) mod send_batch;
 pub mod thread_waker;
 pub(crate) mod wake_batch;
@@ -131,7 +132,7 @@ impl MailboxLimiter {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return Err(MailboxError::Full);
         }
-        Ok(MailboxPermit { limiter: Arc::clone(self), bytes: 0, slots: 0, since: now() })
+        Ok(self.permit(0, 0))
     }
 
     /// Acquires a permit regardless of the capacity. For a sole sender that has checked
@@ -144,7 +145,7 @@ impl MailboxLimiter {
     pub fn force_acquire_many(self: &Arc<Self>, slots: usize) -> MailboxPermit {
         let slots = slots.max(1);
         self.peak.record(self.depth.fetch_add(slots, Ordering::Relaxed) + slots);
-        MailboxPermit { limiter: Arc::clone(self), bytes: 0, slots, since: now() }
+        self.permit(slots, 0)
     }
 
     /// Acquires a permit for a message of the given size. A message larger than the limit is
@@ -187,7 +188,11 @@ impl MailboxLimiter {
             return None;
         };
         self.peak.record(depth + 1);
-        Some(MailboxPermit { limiter: Arc::clone(self), bytes, slots: 1, since: now() })
+        Some(self.permit(1, bytes))
+    }
+
+    fn permit(self: &Arc<Self>, slots: usize, bytes: usize) -> MailboxPermit {
+        MailboxPermit { limiter: Arc::clone(self), bytes, slots, since: now(), reservation: None }
     }
 }
 
@@ -257,6 +262,8 @@ pub struct MailboxPermit {
     /// The share of the capacity, which is 0 for an exempt request.
     slots: usize,
     since: Instant,
+    /// Tells a [`reservation::Reservation`] that its sender has a message in the mailbox.
+    reservation: Option<Arc<()>>,
 }
 
 impl Drop for MailboxPermit {

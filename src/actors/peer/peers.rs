@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem::{Discriminant, discriminant},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -18,7 +19,7 @@ use super::{
     engine::{PeerSession, SessionTimeouts},
 };
 use crate::{
-    actors::mailbox::MailboxLimiter,
+    actors::mailbox::{MailboxLimiter, reservation::Reservation},
     published::{PeerStatus, PublishedState},
     storage::mvcc::Membership,
     tls::Dialer,
@@ -35,7 +36,7 @@ pub struct PeersDeps {
     pub arbiter: ArbiterHandle,
     /// This member's identity, and where the status of the peers is published.
     pub published: Arc<PublishedState>,
-    /// Limits the queued messages across all tasks.
+    /// Limits the queued messages across all tasks, beyond one of each kind for each peer.
     pub mailbox_limiter: Arc<MailboxLimiter>,
     pub timeouts: SessionTimeouts,
     /// Opens connections.
@@ -66,12 +67,26 @@ struct Peer {
     urls: Vec<String>,
     commands: UnboundedSender<PeerCommand>,
     status: Arc<PeerStatus>,
+    /// One for each kind of message, because a turn sends the kinds in a fixed order too.
+    reservations: Vec<(Discriminant<OutboundMessage>, Reservation)>,
     /// Drops caused by a full queue have been reported to RaftNode.
     is_full_reported: bool,
     /// The peer connected to this member but is not in the local membership.
     is_unknown: bool,
     /// Snapshot uploads to the peer. Dropping a sender cancels its upload.
     uploads: Vec<oneshot::Sender<()>>,
+}
+
+impl Peer {
+    fn reservation_for(&mut self, message: &OutboundMessage) -> &Reservation {
+        let kind = discriminant(message);
+        let known = self.reservations.iter().position(|(other, _)| *other == kind);
+        let at = known.unwrap_or_else(|| {
+            self.reservations.push((kind, Reservation::default()));
+            self.reservations.len() - 1
+        });
+        &self.reservations[at].1
+    }
 }
 
 /// The maximum number of peers that are not in the local membership.
@@ -108,6 +123,7 @@ impl Peers {
             urls,
             commands,
             status,
+            reservations: Vec::new(),
             is_full_reported: false,
             is_unknown: false,
             uploads: Vec::new(),
@@ -132,7 +148,9 @@ impl Network for Peers {
             (self.deps.send_snapshot)(to, peer.urls.clone(), message, cancelled);
             return;
         }
-        let Ok(permit) = self.deps.mailbox_limiter.try_acquire_bytes(message.bytes()) else {
+        let reservation = peer.reservation_for(&message);
+        let Ok(permit) = reservation.try_acquire(&self.deps.mailbox_limiter, message.bytes())
+        else {
             peer.status.sent_failures.fetch_add(1, Ordering::Relaxed);
             if !std::mem::replace(&mut peer.is_full_reported, true) {
                 (self.deps.unreachable)(to);

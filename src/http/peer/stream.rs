@@ -21,7 +21,7 @@ use super::PeerApiContext;
 use crate::{
     actors::{
         lease_keeper::{self, PeerLeaseMessage},
-        mailbox::MailboxPermit,
+        mailbox::{MailboxPermit, reservation::Reservation},
         peer::{InboundMessage, LinkEvent},
         raft_node::PeerMessageReceived,
     },
@@ -57,8 +57,15 @@ pub(super) async fn read(
     let replaced = api.streams.replace(from).await;
     let peer = format!("{from:x}");
     info!(peer, "peer stream opened");
-    let mut reader =
-        PeerStreamReader { api, from, address, raft: Vec::new(), responses: Vec::new() };
+    let mut reader = PeerStreamReader {
+        api,
+        from,
+        address,
+        raft: Vec::new(),
+        responses: Vec::new(),
+        raft_reservation: Reservation::default(),
+        other_reservation: Reservation::default(),
+    };
     if let Some(status) = reader.status() {
         status.has_connected.notify_one();
     }
@@ -91,6 +98,10 @@ struct PeerStreamReader<'a> {
     raft: Vec<Message>,
     /// Encoded frames to send back.
     responses: Vec<u8>,
+    /// Admits a batch of Raft messages, whatever else has filled the mailbox.
+    raft_reservation: Reservation,
+    /// Does the same for the other messages, which wait for their turn.
+    other_reservation: Reservation,
 }
 
 impl PeerStreamReader<'_> {
@@ -252,7 +263,8 @@ impl PeerStreamReader<'_> {
             return;
         }
         let message = InboundMessage::Raft(std::mem::take(&mut self.raft));
-        if let Ok(permit) = self.api.mailbox_limiter.try_acquire_bytes(message.bytes()) {
+        let limiter = &self.api.mailbox_limiter;
+        if let Ok(permit) = self.raft_reservation.try_acquire(limiter, message.bytes()) {
             self.send(message, permit);
         }
     }
@@ -278,7 +290,7 @@ impl PeerStreamReader<'_> {
     async fn acquire_permit(&self, bytes: usize) -> Option<MailboxPermit> {
         let acquire_permit = async {
             loop {
-                match self.api.mailbox_limiter.try_acquire_bytes(bytes) {
+                match self.other_reservation.try_acquire(&self.api.mailbox_limiter, bytes) {
                     Ok(permit) => return permit,
                     Err(_) => sleep(PERMIT_POLL_INTERVAL).await,
                 }

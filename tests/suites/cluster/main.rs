@@ -26,6 +26,7 @@ mod peer_stream;
 mod rejoin;
 mod replicas;
 mod rolling_options;
+mod small_mailboxes;
 mod snapshot_state;
 mod snapshot_transfer;
 mod stale_reads;
