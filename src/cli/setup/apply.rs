@@ -20,7 +20,7 @@ use super::{
 #[command(after_help = "Examples:
   callboard setup apply --dry-run
   callboard setup apply
-  callboard setup apply --package callboard_0.8.0_amd64.deb")]
+  callboard setup apply --package callboard_0.9.0_amd64.deb")]
 pub(super) struct ApplyArgs {
     /// Show the differences and run the checks, but change nothing
     #[arg(long, conflicts_with = "no_ssh")]
@@ -28,7 +28,7 @@ pub(super) struct ApplyArgs {
     /// Install only certificates and revocations, and start or restart nothing. Meant for a timer
     #[arg(long, conflicts_with_all = ["no_ssh", "allow_downtime"])]
     certificates_only: bool,
-    /// Install this .deb or .rpm first, on each host that has another version or none
+    /// Install this .deb or .rpm together with the options, on each host that does not have it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["no_ssh", "certificates_only"])]
     package: Option<PathBuf>,
     /// Update only these members. May be repeated

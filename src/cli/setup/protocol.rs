@@ -29,7 +29,15 @@ pub(super) enum Request {
     /// Compares the files with the host's, and changes nothing. Returns a [`Plan`].
     Plan { files: MemberFiles, overwrite: bool },
     /// Installs the files, provided that the plan still has these `changes`. Returns nothing.
-    Install { files: MemberFiles, overwrite: bool, changes: Vec<String>, action: Action },
+    Install {
+        files: MemberFiles,
+        overwrite: bool,
+        changes: Vec<String>,
+        action: Action,
+        /// Whether the files are for another binary than the running one. Release 0.8.0 ignores this.
+        #[serde(default)]
+        skips_reload: bool,
+    },
     /// Waits until the member is ready. Returns its [`DataIds`].
     AwaitReady { seconds: u64 },
 }

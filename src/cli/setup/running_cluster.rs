@@ -138,6 +138,23 @@ impl RunningCluster {
             .or_else(|| self.members.iter().find(is_added))
     }
 
+    /// Returns the member of the description that an entry stands for.
+    pub fn described(&self, dir: &ClusterDir, entry: &Member) -> Option<MemberAddress> {
+        dir.description.members().into_iter().find(|member| self.entry(dir, member) == Some(entry))
+    }
+
+    /// Returns the endpoints that have responded, and belong to a `member` or its `entry`.
+    pub fn responding_urls(
+        &self,
+        dir: &ClusterDir,
+        member: Option<&MemberAddress>,
+        entry: Option<&Member>,
+    ) -> Vec<String> {
+        let mut own = member.map(|member| dir.client_urls(member)).unwrap_or_default();
+        own.extend(entry.iter().flat_map(|entry| entry.client_ur_ls.clone()));
+        self.endpoints.iter().filter(|url| own.contains(url)).cloned().collect()
+    }
+
     /// Records the cluster's ID and members, and the hosts that `member update` has changed.
     pub fn record(&self, dir: &mut ClusterDir) {
         let mut described = BTreeMap::new();

@@ -83,6 +83,9 @@ pub enum Fault {
     NoSpaceAlarm,
     CorruptAlarm,
     Backup,
+    /// Another member was ready before the update, and no longer is. This is never an earlier fault,
+    /// so it is never stored.
+    OtherUnready,
 }
 
 impl Fault {
@@ -103,6 +106,12 @@ pub struct Attempt {
     pub has_new_certificates: bool,
     /// Whether the member has gone back, and works as before.
     pub is_undone: bool,
+    /// The other members that were ready before the update.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ready_members: BTreeSet<String>,
+    /// The version of the package that the update was to replace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_package: Option<String>,
 }
 
 /// A member of the cluster.
@@ -144,8 +153,12 @@ mod tests {
         assert_eq!(toml::to_string(&parsed).unwrap(), text);
         assert_eq!(State::parse(FILE, text).unwrap().attempts["n1"], Attempt::default());
 
-        let text = include_str!("../../../../tests/golden/formats/setup-v1/state-attempts.toml");
-        let parsed: BTreeMap<String, Attempt> = toml::from_str(text).unwrap();
-        assert_eq!(toml::to_string(&parsed).unwrap(), text);
+        for text in [
+            include_str!("../../../../tests/golden/formats/setup-v1/state-attempts.toml"),
+            include_str!("../../../../tests/golden/formats/setup-v1/state-attempts-package.toml"),
+        ] {
+            let parsed: BTreeMap<String, Attempt> = toml::from_str(text).unwrap();
+            assert_eq!(toml::to_string(&parsed).unwrap(), text);
+        }
     }
 }

@@ -34,12 +34,12 @@ pub fn run(console: &mut Console<'_>) -> Result<(), CommandError> {
         Request::Plan { files, overwrite } => {
             response(Installation::prepare(&files, overwrite).map(|it| it.plan))
         }
-        Request::Install { files, overwrite, changes, action } => {
+        Request::Install { files, overwrite, changes, action, skips_reload } => {
             response(Installation::prepare(&files, overwrite).and_then(|installation| {
                 if installation.plan.changes != changes {
                     return Err(CommandError::failure("the host's files have changed meanwhile"));
                 }
-                installation.run(action)
+                installation.run(action, skips_reload)
             }))
         }
         Request::AwaitReady { seconds } => response(await_ready(Duration::from_secs(seconds))),

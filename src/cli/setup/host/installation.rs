@@ -223,7 +223,7 @@ impl<'a> Installation<'a> {
     }
 
     /// Installs the files. Does not wait for a member that it starts.
-    pub fn run(&self, action: Action) -> Result<(), CommandError> {
+    pub fn run(&self, action: Action, skips_reload: bool) -> Result<(), CommandError> {
         self.plan.check(action)?;
         self.write_files(action)?;
         if action == Action::Start || (action == Action::Reload && self.plan.service.is_running()) {
@@ -235,6 +235,7 @@ impl<'a> Installation<'a> {
             systemctl(&["restart", "--no-block"])?;
             self.service.wait_for_stop()?;
         } else if self.plan.service == ServiceState::Active
+            && !skips_reload
             && (action == Action::Reload || !self.plan.changed_tls_files.is_empty())
         {
             // Also without changes, because the reload of an earlier run may have failed.

@@ -52,7 +52,7 @@ pub(super) fn run(args: &HostArgs, console: &mut Console<'_>) -> Result<(), Comm
         && (plan.service == ServiceState::Active || (plan.service.is_running() && !has_changes));
     let action = if keeps_running { Action::Reload } else { Action::Start };
     plan.check(action).map_err(|error| error.with_hint("nothing was changed"))?;
-    installation.run(action)?;
+    installation.run(action, false)?;
 
     let has_edits = !config_change.kept.is_empty();
     if config_change.is_new {

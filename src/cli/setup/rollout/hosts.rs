@@ -3,7 +3,11 @@
 //! `sudo` would take whatever follows a wrong password for further passwords. So the password is
 //! tried alone, and a request is sent only after the agent has announced itself.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -63,6 +67,8 @@ struct Session {
     /// Each program that has announced itself, with its way to root and its first output. `sudoers`
     /// can treat the programs differently.
     programs: BTreeMap<&'static str, (Sudo, String)>,
+    /// The unpacked binary that serves as the agent, instead of the installed one.
+    unpacked: Option<String>,
 }
 
 /// One command's connections. All methods take the destination for `ssh`.
@@ -98,14 +104,20 @@ impl Hosts {
         host: &str,
         request: &Request,
     ) -> Result<T, HostError> {
-        let (sudo, _) = self.start_agent(host)?;
+        let (sudo, agent) = match self.session(host)?.unpacked.clone() {
+            Some(binary) => {
+                let script = shell_quoted(&unpacked_agent(&binary));
+                (self.start_shell(host)?, format!("sh -c {script}"))
+            }
+            None => (self.start_agent(host)?.0, AGENT.to_owned()),
+        };
         let limit = match request {
             Request::AwaitReady { seconds } => STEP_TIMEOUT_MIN + Duration::from_secs(*seconds),
             Request::Install { action: Action::Start, .. } => self.step_timeout + STOP_TIMEOUT,
             Request::Install { .. } | Request::Plan { .. } => self.step_timeout,
         };
         let request = serde_json::to_string(request).expect("a request is plain data");
-        let script = self.pipeline(sudo, AGENT, &request);
+        let script = self.pipeline(sudo, &agent, &request);
         let text = self.use_shell(host, |shell| shell.run(&script, limit))?.text;
         match text.lines().rev().find_map(|it| serde_json::from_str::<Result<T, String>>(it).ok()) {
             Some(response) => response.map_err(|it| HostError::Rejected(CommandError::failure(it))),
@@ -115,7 +127,32 @@ impl Hosts {
 
     /// Returns whether the host's agent is that of release 0.7.0, which has no greeting.
     pub(super) fn has_first_agent(&mut self, host: &str) -> Result<bool, HostError> {
-        Ok(!self.start_agent(host)?.1.contains(GREETING))
+        let greeting = match self.session(host)?.unpacked.clone() {
+            Some(binary) => self.check_agent(host, &binary)?,
+            None => self.start_agent(host)?.1,
+        };
+        Ok(!greeting.contains(GREETING))
+    }
+
+    /// Fails unless the agent of an unpacked binary runs. Returns its first output.
+    pub(super) fn check_agent(&mut self, host: &str, binary: &str) -> Result<String, HostError> {
+        let script = format!("({}) || echo \"exit status $?\"", unpacked_agent(binary));
+        let text = self.run_as_root(host, &script, Duration::ZERO)?;
+        if text.contains(GREETING) || text.contains(UNKNOWN_REQUEST) {
+            return Ok(text);
+        }
+        Err(HostError::Rejected(CommandError::failure(text)))
+    }
+
+    /// Sends further requests to an unpacked binary, or else to the installed one. That lasts as
+    /// long as the connection, like the unpacked files.
+    pub(super) fn select_agent(
+        &mut self,
+        host: &str,
+        binary: Option<&str>,
+    ) -> Result<(), HostError> {
+        self.session(host)?.unpacked = binary.map(str::to_owned);
+        Ok(())
     }
 
     /// Records that a host has a new binary.
@@ -127,6 +164,10 @@ impl Hosts {
 
     fn start_agent(&mut self, host: &str) -> Result<(Sudo, String), HostError> {
         self.start(host, AGENT, "", &[GREETING, UNKNOWN_REQUEST])
+    }
+
+    fn start_shell(&mut self, host: &str) -> Result<Sudo, HostError> {
+        Ok(self.start(host, "sh", &format!("-c 'echo {READY}'"), &[READY])?.0)
     }
 
     /// Runs a script as the user who logs in.
@@ -142,7 +183,7 @@ impl Hosts {
         script: &str,
         extra: Duration,
     ) -> Result<String, HostError> {
-        let (sudo, _) = self.start(host, "sh", &format!("-c 'echo {READY}'"), &[READY])?;
+        let sudo = self.start_shell(host)?;
         // With its output in a variable, the script is completed even if the connection is lost.
         let script = format!(
             "echo {READY}; text=$({{ {script}\n}} 2>&1 < /dev/null); status=$?; printf %s \
@@ -172,14 +213,14 @@ impl Hosts {
         text.strip_prefix(':').map(decode).transpose()
     }
 
-    /// Writes a temporary file, which lasts as long as the connection. Returns its path for the
-    /// shell.
+    /// Writes a file into a new directory, which lasts as long as the connection. Returns the
+    /// directory.
     pub(super) fn upload(
         &mut self,
         host: &str,
         name: &str,
         contents: &Bytes,
-    ) -> Result<String, HostError> {
+    ) -> Result<PathBuf, HostError> {
         let create = "uploads=$(mktemp -d \"${TMPDIR:-/var/tmp}/callboard-XXXXXX\") && \
                       trap 'rm -rf \"$uploads\"' EXIT && trap 'exit 1' HUP PIPE TERM && echo \"$uploads\"";
         let Output { is_success, text } = self.run(host, create)?;
@@ -196,7 +237,7 @@ impl Hosts {
         let reason = output.text.rsplit(READY).next().unwrap_or_default().trim();
         let failed =
             || HostError::Rejected(CommandError::failure(format!("cannot write {path}: {reason}")));
-        if output.is_success { Ok(path) } else { Err(failed()) }
+        if output.is_success { Ok(text.into()) } else { Err(failed()) }
     }
 
     /// Finds out how a program becomes root, by running it until it prints one of the `greetings`.
@@ -310,12 +351,27 @@ impl Hosts {
                 ))
             })?;
             let is_root = user.text.lines().next_back() == Some("0");
-            Ok(Session { shell, is_root, programs: BTreeMap::new() })
+            Ok(Session { shell, is_root, programs: BTreeMap::new(), unpacked: None })
         };
         let session =
             self.sessions.entry(host.to_owned()).or_insert_with(|| log_in().map_err(explained));
         session.as_mut().map_err(|error| unreachable(error.clone()))
     }
+}
+
+/// Returns the script that runs the agent of an unpacked binary. Hardened hosts mount their
+/// temporary directories with `noexec`, so it may have to run a copy.
+fn unpacked_agent(binary: &str) -> String {
+    format!(
+        "binary={binary}
+        if [ ! -x \"$binary\" ]; then
+            copy=$(mktemp -d /usr/lib/callboard-XXXXXX) || exit
+            trap 'rm -rf \"$copy\"' EXIT; trap 'exit 1' HUP PIPE TERM
+            cp \"$binary\" \"$copy\" || exit
+            binary=$copy/callboard
+        fi
+        \"$binary\" setup agent"
+    )
 }
 
 fn unreachable(message: String) -> HostError {
@@ -330,8 +386,8 @@ fn start_hint(program: &str, text: &str) -> String {
             "allow this user to run {name} with sudo; --ask-sudo-password prompts for a password"
         )
     } else {
-        "the host needs sudo, and Callboard 0.7.0 or later; `setup apply --package` installs it \
-         on a new host"
+        "the host needs sudo, and Callboard 0.7.0 or later; `setup apply --package` installs or \
+         repairs it"
             .to_owned()
     }
 }

@@ -11,9 +11,8 @@ use callboard_common::cluster::Metrics;
 
 use super::{
     decision::Standing,
-    hosts::HostError,
     limits, probe,
-    visit::{Host, Visit, label},
+    visit::{Host, Visit},
 };
 use crate::{
     cli::setup::{
@@ -22,18 +21,13 @@ use crate::{
         host::installed_path,
         member_files::Port,
         names::MemberAddress,
-        protocol::{
-            DataIds, HAS_OTHER_DATA, LACKS_REVOCATIONS, Plan, Previous, Request, TAKE_OVER_HINT,
-            release_reason,
-        },
+        protocol::{DataIds, HAS_OTHER_DATA, LACKS_REVOCATIONS, Plan, TAKE_OVER_HINT},
         running_cluster::{RunningCluster, has_started},
     },
     config::{self, PACKAGED_FILE, Url},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The release whose agent neither greets nor reports what it replaces.
-const FIRST_AGENT_RELEASE: &str = "0.7.0";
 
 /// Each member with its host, or with the reason why that cannot be updated.
 pub(super) type Inspections = Vec<(MemberAddress, Result<Host, CommandError>)>;
@@ -83,7 +77,7 @@ impl Visit<'_> {
     }
 
     /// Inspects one host. `metrics` has those of the members that have responded, by endpoint.
-    pub fn inspect(
+    fn inspect(
         &mut self,
         member: &MemberAddress,
         dir: &ClusterDir,
@@ -116,11 +110,7 @@ impl Visit<'_> {
         let own =
             entry.and_then(|it| metrics.iter().find(|(url, _)| it.client_ur_ls.contains(url)));
         let (own, any) = (own.map(|it| &it.1), own.or(metrics.first()).map(|it| &it.1));
-        if self.prepare_package(&mut host, console)? {
-            host.plan = self.plan(&host, own).map_err(|error| with_better_hint(error, dir))?;
-        } else {
-            host.plan.changes.push("new configuration and certificates".to_owned());
-        }
+        self.plan(&mut host, own, console).map_err(|error| with_better_hint(error, dir))?;
         if let Some(entry) = entry.filter(|_| !host.plan.service.is_running()) {
             check_former_host(entry, &dir.client_urls(member))?;
         }
@@ -138,52 +128,6 @@ impl Visit<'_> {
             host.objection.get_or_insert(explained(error));
         }
         Ok(host)
-    }
-
-    /// Checks the package on a host. A host without Callboard has no member to harm, so it gets the
-    /// package now. Returns whether the host has an agent.
-    fn prepare_package(
-        &mut self,
-        host: &mut Host,
-        console: &mut Console<'_>,
-    ) -> Result<bool, CommandError> {
-        let Some(package) = self.package else { return Ok(true) };
-        let (name, destination) = (&host.member.name, &host.destination);
-        let has_binary = self.hosts.run(destination, "command -v callboard")?.is_success;
-        let known = self.uploads.get(name).cloned();
-        host.upload = match known.map_or_else(|| package.upload(self.hosts, destination), Ok) {
-            Err(HostError::Rejected(error)) if has_binary => {
-                host.objection = Some(explained(error));
-                return Ok(true);
-            }
-            upload => upload?,
-        };
-        if let Some(upload) = host.upload.take_if(|_| !has_binary && !self.policy.is_dry_run) {
-            console.print(format!(
-                "{}:\n  installing the package {}",
-                label(&host.member),
-                upload.version
-            ));
-            upload.install(self.hosts, destination)?;
-        }
-        self.uploads.insert(name.clone(), host.upload.clone());
-        Ok(has_binary || host.upload.is_none())
-    }
-
-    /// Asks the agent for its plan, and adds what the first agent leaves out.
-    fn plan(&mut self, host: &Host, metrics: Option<&Metrics>) -> Result<Plan, CommandError> {
-        let request = Request::Plan { files: host.files.clone(), overwrite: self.policy.overwrite };
-        let mut plan: Plan = self.hosts.send(&host.destination, &request)?;
-        if plan.is_installed && self.hosts.has_first_agent(&host.destination)? {
-            let config = self.hosts.run(&host.destination, &format!("cat {PACKAGED_FILE}"))?;
-            plan.previous =
-                config.is_success.then(|| Previous { config: config.text, ..Previous::default() });
-            let running = metrics.and_then(|it| it.info("callboard_build_info", "version"));
-            if plan.service.is_running() && running.is_some_and(|it| it != FIRST_AGENT_RELEASE) {
-                plan.restart_for.insert(release_reason(FIRST_AGENT_RELEASE));
-            }
-        }
-        Ok(plan)
     }
 
     /// Adds the revocations that only the hosts know to the directory. Returns whether there were

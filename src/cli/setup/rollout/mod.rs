@@ -1,20 +1,23 @@
 //! Brings the directory up to date, and then the hosts. Every command that changes hosts uses this.
 //!
-//! [`inspection`] checks all hosts first. [`pass`] then takes one at a time through the
-//! [`procedure`], whose steps [`update`] carries out.
+//! [`inspection`] checks all hosts first, with their plans from [`planning`]. [`pass`] then takes
+//! one at a time through the [`procedure`], whose steps [`update`] carries out.
 
 mod decision;
 mod hosts;
 mod inspection;
 mod limits;
+mod others;
 mod package;
 mod pass;
+mod planning;
 mod previous;
 mod probe;
 mod procedure;
 mod refresh;
 mod ssh;
 mod update;
+mod upgrade;
 mod visit;
 
 use std::time::Duration;

@@ -7,7 +7,7 @@ use callboard_client::error::CommandError;
 use super::{
     decision::Standing,
     inspection::Inspections,
-    probe,
+    package::Upload,
     procedure::Halt,
     update::Update,
     visit::{Host, SHORT_WAIT, Visit, label},
@@ -91,7 +91,7 @@ impl Visit<'_> {
         hosts
     }
 
-    /// Gives a host the package, and then its files.
+    /// Gives a host its files and the package.
     fn update(
         &mut self,
         host: &Host,
@@ -99,39 +99,31 @@ impl Visit<'_> {
         cluster: Option<&RunningCluster>,
         console: &mut Console<'_>,
     ) -> Result<(), CommandError> {
-        let Host { member, plan, upload, .. } = host;
-        let mut result = Update { visit: self, host, dir, cluster, console }.run();
-        if result.is_ok() && upload.is_some() && !self.policy.is_dry_run {
-            // The new agent has its own checks.
-            let metrics =
-                cluster.map(|it| probe::read_metrics(dir, &it.endpoints)).unwrap_or_default();
-            result = self.inspect(member, dir, cluster, &metrics, console).and_then(|new| {
-                let host = &Host { standing: host.standing, ..new };
-                Update { visit: self, host, dir, cluster, console }.run()
-            });
-            if result.is_err() {
-                self.stop(Halt { member: member.name.clone(), includes_certificates: false });
-            }
-        }
-        let has_package = self.uploads.get(&member.name).is_some_and(Option::is_none);
-        let is_harmed = dir.state.attempts.get(&member.name).is_some_and(|it| !it.is_undone);
-        result.map_err(|error| {
-            if !has_package || !is_harmed {
-                return error;
-            }
-            let version = upload.as_ref().and_then(|it| it.installed_version.as_deref());
-            error.with_hint(format!(
-                "to go back, run `callboard setup apply --only {} --package FILE` with the {}",
-                member.name,
-                version.map_or("previous package".to_owned(), |it| format!("package {it}"))
-            ))
+        let result =
+            Update { visit: self, host, dir, cluster, console, has_restarted: false }.run();
+        result.map_err(|error| match self.replaced_package(host, dir) {
+            Some(version) => error.with_hint(format!(
+                "to go back, run `callboard setup apply --only {} --package FILE` with the package \
+                 {version}",
+                host.member.name
+            )),
+            None => error,
         })?;
+        let plan = &host.plan;
         match self.policy.required_files.iter().find(|name| plan.unused_tls_files.contains(**name))
         {
             Some(name) => Err(CommandError::failure(format!("the member does not use {name}"))
                 .with_hint("remove the option that names another file")),
             None => Ok(()),
         }
+    }
+
+    /// Returns the package that a harmed member had before its update, if the host no longer has it.
+    fn replaced_package(&mut self, host: &Host, dir: &ClusterDir) -> Option<String> {
+        let attempt = dir.state.attempts.get(&host.member.name).filter(|it| !it.is_undone)?;
+        let previous = attempt.previous_package.clone()?;
+        let installed = self.package?.installed(self.hosts, &host.destination).ok()?;
+        (installed.version() != Some(&previous)).then_some(previous)
     }
 
     /// Waits for founders, and for members that have lost their quorum. They become ready only together.
@@ -163,22 +155,24 @@ impl Visit<'_> {
         }
     }
 
-    fn print_plan(&self, Host { member, plan, upload, .. }: &Host, console: &mut Console<'_>) {
+    fn print_plan(&self, host: &Host, console: &mut Console<'_>) {
+        let Host { member, plan, upload, objection, .. } = host;
         if self.is_quiet {
             return;
         }
-        let is_current = plan.changes.is_empty() && plan.restart_for.is_empty() && upload.is_none();
+        let is_current = plan.changes.is_empty()
+            && plan.restart_for.is_empty()
+            && upload.is_none()
+            && objection.is_none();
         console.print(format!(
             "{}:{}",
             label(member),
             if is_current { " no differences" } else { "" }
         ));
-        console.print_all(upload.as_ref().map(|it| {
-            format!(
-                "  package: {} -> {}",
-                it.installed_version.as_deref().unwrap_or("not installed"),
-                it.version
-            )
+        console.print_all(upload.as_ref().map(|Upload { installed, version, .. }| {
+            let is_same = installed.version() == Some(version);
+            let reason = if is_same { ", because the host's binary differs" } else { "" };
+            format!("  package: {} -> {version}{reason}", installed.shown())
         }));
         console.print_all(plan.changes.iter().map(|line| format!("  {line}")));
         for (names, text) in [

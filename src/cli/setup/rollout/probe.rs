@@ -46,6 +46,12 @@ pub(super) fn check_access(dir: &ClusterDir, urls: &[String]) -> Result<(), Comm
     })
 }
 
+/// Like [`check_access`], without repeating the request.
+pub(super) fn check_access_once(dir: &ClusterDir, urls: &[String]) -> Result<(), CommandError> {
+    Connection::new(dir, ROOT, urls)?.call_once(MemberListRequest { linearizable: true })?;
+    Ok(())
+}
+
 /// Returns the faults that a write through one of `endpoints` meets, and the alarms.
 pub(super) fn find_write_faults(dir: &ClusterDir, endpoints: &[String]) -> Faults {
     let mut faults = Faults::new();

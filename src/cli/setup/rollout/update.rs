@@ -2,10 +2,10 @@
 
 use std::{thread, time::Duration};
 
-use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
+use callboard_client::error::CommandError;
 
 use super::{
-    decision::{Standing, check_quorum},
+    decision::Standing,
     hosts::HostError,
     previous::files_for_going_back,
     probe,
@@ -16,8 +16,8 @@ use crate::cli::setup::{
     console::{Console, explained, listed},
     directory::{ClusterDir, Fault},
     member_files::{ENVIRONMENT, MemberFiles, Port},
-    protocol::{Action, DataIds, Plan, Request, ServiceState},
-    running_cluster::{RunningCluster, is_replica},
+    protocol::{Action, Plan, Request, ServiceState},
+    running_cluster::RunningCluster,
 };
 
 /// How long a member gets to apply a reload, which it does not confirm.
@@ -32,10 +32,12 @@ pub(super) struct Update<'a, 'v, 'c> {
     pub dir: &'a mut ClusterDir,
     pub cluster: Option<&'a RunningCluster>,
     pub console: &'a mut Console<'c>,
+    /// Whether the installation of a package has restarted the member.
+    pub has_restarted: bool,
 }
 
 impl Update<'_, '_, '_> {
-    /// Runs the procedure, for the package if the host needs that, and otherwise for its files.
+    /// Runs the procedure.
     pub fn run(&mut self) -> Result<(), CommandError> {
         let Host { member, plan, standing, files, upload, objection, .. } = self.host;
         let (previous, halt) = (files_for_going_back(files, plan), self.visit.halt.clone());
@@ -46,13 +48,14 @@ impl Update<'_, '_, '_> {
             policy: self.visit.policy,
             options: &files.options_checksum(),
             needs_package: upload.is_some(),
+            previous_package: upload.as_ref().and_then(|upload| upload.installed.version()),
             objection: objection.as_deref(),
             can_go_back: previous.is_some(),
             halt: halt.as_ref(),
         };
         let attempt = self.dir.state.attempts.get(&member.name).cloned();
         let (mut procedure, mut step) = Procedure::begin(situation, attempt);
-        let (mut action, mut has_gone_back) = (Action::Certificates, false);
+        let (mut change, mut has_gone_back) = (Change::Files(Action::Certificates), false);
         loop {
             if procedure.attempt.as_ref() != self.dir.state.attempts.get(&member.name) {
                 self.dir.state.attempts.remove(&member.name);
@@ -66,20 +69,22 @@ impl Update<'_, '_, '_> {
             }
             let event = match step {
                 Step::AskOtherVoters => self.ask_other_voters().map(|()| Event::Done),
-                Step::Observe => self.observe().map(Event::Found),
-                Step::Change(Change::Package) => {
-                    action = Action::Start;
-                    self.install_package().map(|()| Event::Done)
+                Step::Observe => self.observe(),
+                Step::Change(chosen) => {
+                    change = chosen;
+                    let result = match change {
+                        Change::Package(action) => self.install_package(action),
+                        Change::Files(action) => self.install_files(action),
+                    };
+                    result.map(|()| Event::Done)
                 }
-                Step::Change(Change::Files(chosen)) => {
-                    action = chosen;
-                    self.install_files(action).map(|()| Event::Done)
+                Step::AwaitReady => {
+                    self.await_ready(self.wait_after(change.action())).map(Event::Found)
                 }
-                Step::AwaitReady => self.await_ready(self.wait_after(action)).map(Event::Found),
-                Step::Verify => self.verify(action, has_gone_back).map(Event::Found),
+                Step::Verify => self.verify(change.action(), has_gone_back).map(Event::Found),
                 Step::GoBack => {
                     has_gone_back = true;
-                    self.go_back(previous.clone().expect("it can go back"), action)
+                    self.go_back(previous.clone().expect("it can go back"), change)
                         .map(|()| Event::Done)
                 }
                 Step::Finish { result, halt } => {
@@ -93,50 +98,14 @@ impl Update<'_, '_, '_> {
         }
     }
 
-    /// Fails unless the cluster keeps its quorum without this member.
-    fn ask_other_voters(&mut self) -> Result<(), HostError> {
-        let (Some(cluster), Standing::Listed { ids, .. }) = (self.cluster, self.host.standing)
-        else {
-            unreachable!("only a member of a quorum is checked");
-        };
-        let (dir, Visit { hosts, policy, ready, .. }) = (&*self.dir, &mut *self.visit);
-        let described = |entry: &Member| {
-            dir.description.members().into_iter().find(|it| cluster.entry(dir, it) == Some(entry))
-        };
-        let was_ready =
-            |entry: &Member| described(entry).is_some_and(|it| ready.contains(&it.name));
-        // A learner that has become ready during this command has been promoted.
-        let voters = cluster
-            .members
-            .iter()
-            .filter(|it| !is_replica(it) && (!it.is_learner || was_ready(it)));
-        let (own, others): (Vec<_>, Vec<_>) = voters.partition(|it| it.id == ids.member);
-        if own.is_empty() {
-            return Ok(());
-        }
-        let (mut unready, mut unreachable) = (Vec::new(), Vec::new());
-        for entry in others.iter().filter(|entry| !(policy.is_dry_run && was_ready(entry))) {
-            let request = Request::AwaitReady { seconds: SHORT_WAIT.as_secs() };
-            let ask = |it| hosts.send::<DataIds>(&dir.description.ssh_destination(&it), &request);
-            match described(entry).map(ask) {
-                Some(Ok(found)) if found == (DataIds { member: entry.id, ..ids }) => {}
-                Some(Err(HostError::Unreachable(error))) => {
-                    unreachable.push((entry.name.clone(), explained(error)));
-                }
-                _ => unready.push(entry.name.clone()),
-            }
-        }
-        check_quorum(others.len() + 1, &unready, &unreachable).map_err(HostError::Rejected)
-    }
-
-    fn observe(&mut self) -> Result<Faults, HostError> {
+    fn observe(&mut self) -> Result<Event, HostError> {
         let is_active = self.host.plan.service == ServiceState::Active && self.cluster.is_some();
         let mut faults =
             self.await_ready(if is_active { OBSERVATION_WAIT } else { Duration::ZERO })?;
         let own = self.responding_urls();
         faults.extend(own.is_empty().then(|| (Fault::Unserved, String::new())));
         faults.extend(self.find_cluster_faults(&own));
-        Ok(faults)
+        Ok(Event::Observed { faults, ready_members: self.find_ready_others() })
     }
 
     #[allow(clippy::disallowed_methods, reason = "a fault takes time to appear")]
@@ -162,9 +131,7 @@ impl Update<'_, '_, '_> {
         }
         let mut own = self.responding_urls();
         if !own.is_empty() || is_new(Fault::Unserved) {
-            if own.is_empty()
-                || (!has_gone_back && action != Action::Certificates && self.host.upload.is_none())
-            {
+            if own.is_empty() || (!has_gone_back && action != Action::Certificates) {
                 own = self.dir.client_urls(member);
             }
             if let Err(error) = probe::check_access(self.dir, &own) {
@@ -176,6 +143,7 @@ impl Update<'_, '_, '_> {
             faults.extend(self.try_backup(cluster, &own).map(|it| (Fault::Backup, it)));
         }
         faults.extend(self.find_cluster_faults(&own));
+        faults.extend(self.find_harmed_other()?.map(|it| (Fault::OtherUnready, it)));
         Ok(faults)
     }
 
@@ -196,10 +164,8 @@ impl Update<'_, '_, '_> {
     /// Returns the member's client URLs at which it has served this machine when the command began.
     fn responding_urls(&self) -> Vec<String> {
         let Some(cluster) = self.cluster else { return Vec::new() };
-        let (member, mut urls) = (&self.host.member, cluster.endpoints.clone());
-        let advertised = cluster.entry(self.dir, member).map_or(&[][..], |it| &it.client_ur_ls);
-        urls.retain(|url| advertised.contains(url) || self.dir.client_urls(member).contains(url));
-        urls
+        let member = &self.host.member;
+        cluster.responding_urls(self.dir, Some(member), cluster.entry(self.dir, member))
     }
 
     /// Tries a write, if possible through the member's `own` URLs, and checks the alarms and the
@@ -237,16 +203,6 @@ impl Update<'_, '_, '_> {
         }
     }
 
-    fn install_package(&mut self) -> Result<(), HostError> {
-        let Host { member, destination, upload, .. } = self.host;
-        let upload = upload.as_ref().expect("the host needs it");
-        if !self.announce(Some(("install", format!(" the package {}", upload.version)))) {
-            return Ok(());
-        }
-        self.visit.uploads.insert(member.name.clone(), None);
-        upload.install(self.visit.hosts, destination)
-    }
-
     fn install_files(&mut self, action: Action) -> Result<(), HostError> {
         let Host { member, plan, files, .. } = self.host;
         let reasons = if plan.is_installed { listed(&plan.restart_for) } else { String::new() };
@@ -265,36 +221,63 @@ impl Update<'_, '_, '_> {
             return Ok(());
         }
         self.install(files.clone(), self.visit.policy.overwrite, plan, action)?;
+        self.record_revocations(action);
+        Ok(())
+    }
+
+    /// Records that the member has the latest revocations, if `action` has made it load them.
+    pub(super) fn record_revocations(&mut self, action: Action) {
+        let Host { member, plan, .. } = self.host;
         let has_loaded = action == Action::Start || !plan.restart_for.contains("client-crl-file");
         if has_loaded && !plan.unused_tls_files.contains(Port::Client.files().crl) {
             self.dir.state.awaiting_revocations.remove(&member.name);
         }
-        Ok(())
     }
 
-    /// Installs the `files` from before an update that was made with `action`.
-    fn go_back(&mut self, files: MemberFiles, action: Action) -> Result<(), HostError> {
+    /// Installs the `files` from before a `change`.
+    fn go_back(&mut self, files: MemberFiles, change: Change) -> Result<(), HostError> {
         self.console.print("  going back");
-        let request = Request::Plan { files: files.clone(), overwrite: false };
-        let plan: Plan = self.visit.hosts.send(&self.host.destination, &request)?;
+        let plan = self.plan_for(&files, false)?;
         let is_untouched = plan.service == ServiceState::Active && plan.restart_for.is_empty();
-        let action = if action == Action::Start && is_untouched { Action::Reload } else { action };
+        let action = match change {
+            // The process has never had the new options, and its binary may be gone.
+            Change::Package(_) if !self.has_restarted => {
+                return self.write_files(&files, false, &plan);
+            }
+            _ if change.action() == Action::Start && is_untouched => Action::Reload,
+            _ => change.action(),
+        };
         self.install(files, false, &plan, action)
     }
 
-    fn install(
+    pub(super) fn plan_for(
+        &mut self,
+        files: &MemberFiles,
+        overwrite: bool,
+    ) -> Result<Plan, HostError> {
+        let request = Request::Plan { files: files.clone(), overwrite };
+        self.visit.hosts.send(&self.host.destination, &request)
+    }
+
+    pub(super) fn install(
         &mut self,
         files: MemberFiles,
         overwrite: bool,
         plan: &Plan,
         action: Action,
     ) -> Result<(), HostError> {
-        let request = Request::Install { files, overwrite, changes: plan.changes.clone(), action };
+        let request = Request::Install {
+            files,
+            overwrite,
+            changes: plan.changes.clone(),
+            action,
+            skips_reload: false,
+        };
         self.visit.hosts.send(&self.host.destination, &request)
     }
 
     /// Prints a step's verb and the rest of its line. Returns false in a dry run.
-    fn announce(&mut self, step: Option<(&str, String)>) -> bool {
+    pub(super) fn announce(&mut self, step: Option<(&str, String)>) -> bool {
         let is_dry_run = self.visit.policy.is_dry_run;
         let line = step.filter(|_| !self.visit.is_quiet).map(|(verb, rest)| {
             if is_dry_run { format!("  would {verb}{rest}") } else { format!("  {verb}ing{rest}") }

@@ -27,9 +27,16 @@ pub(super) type Faults = BTreeMap<Fault, String>;
 /// The change that a host gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// The package, which restarts a running member.
-    Package,
+    /// The package with all files. The action is [`Action::Start`], unless the member stays stopped.
+    Package(Action),
     Files(Action),
+}
+
+impl Change {
+    pub fn action(self) -> Action {
+        let (Change::Package(action) | Change::Files(action)) = self;
+        action
+    }
 }
 
 /// The failure of one member, which keeps the same change from the others.
@@ -49,6 +56,8 @@ pub(super) struct Situation<'a> {
     /// The checksum of the member's new options, which tells a repetition from a correction.
     pub options: &'a str,
     pub needs_package: bool,
+    /// The version that the package replaces.
+    pub previous_package: Option<&'a str>,
     /// Why the host has failed the checks of its new limits or its package.
     pub objection: Option<&'a str>,
     pub can_go_back: bool,
@@ -60,7 +69,7 @@ pub(super) struct Situation<'a> {
 pub(super) enum Step {
     /// Check that the other voters have a quorum without this member. Yields [`Event::Done`].
     AskOtherVoters,
-    /// Find the faults from before the change. Yields [`Event::Found`].
+    /// Find the faults from before the change. Yields [`Event::Observed`].
     Observe,
     /// Yields [`Event::Done`].
     Change(Change),
@@ -80,6 +89,11 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) enum Event {
     Done,
+    Observed {
+        faults: Faults,
+        /// The other members that are ready.
+        ready_members: BTreeSet<String>,
+    },
     Found(Faults),
     Failed(HostError),
 }
@@ -127,15 +141,15 @@ impl<'a> Procedure<'a> {
     /// Takes the result of the last step, and returns the next.
     pub fn handle(&mut self, event: Event) -> Step {
         use {
-            Event::{Done, Failed, Found},
+            Event::{Done, Failed, Found, Observed},
             HostError::Rejected,
             Phase::{Changing, Checking, GoingBack, Observing, Verifying, VerifyingReturn},
         };
         match (self.phase, event) {
             (Checking, Done) => self.prepare(),
             (Checking, Failed(error)) => self.refuse(error.into()),
-            (Observing, Found(faults)) => {
-                self.record(faults.into_keys().collect());
+            (Observing, Observed { faults, ready_members }) => {
+                self.record(faults.into_keys().collect(), ready_members);
                 self.enter(Changing, Step::Change(self.change))
             }
             (Changing, Done) => self.verify(),
@@ -160,12 +174,15 @@ impl<'a> Procedure<'a> {
     fn check(&mut self) -> Result<Step, CommandError> {
         let Situation { member, standing, plan, policy, needs_package, objection, .. } =
             self.situation;
-        let action = policy.restrict(choose_action(member, standing, plan)?, plan)?;
+        let mut action = policy.restrict(choose_action(member, standing, plan)?, plan)?;
+        if needs_package && plan.service.is_running() {
+            action = Action::Start;
+        }
         plan.check(action)?;
         if let Some(objection) = objection.filter(|_| action != Action::Certificates) {
             return Err(CommandError::failure(objection));
         }
-        self.change = if needs_package { Change::Package } else { Change::Files(action) };
+        self.change = if needs_package { Change::Package(action) } else { Change::Files(action) };
         if let Some(Halt { member, .. }) = self.obstacle() {
             return Err(CommandError::failure(format!(
                 "not updated, because the update of {member} has failed"
@@ -208,7 +225,7 @@ impl<'a> Procedure<'a> {
         let Situation { plan, policy, .. } = self.situation;
         let is_risky = self.changes_member()
             || !plan.changed_tls_files.is_empty()
-            || self.change == Change::Files(Action::Start);
+            || self.change.action() == Action::Start;
         let is_observable = self.has_quorum() || plan.service == ServiceState::Active;
         if is_risky && is_observable && !policy.is_dry_run {
             self.enter(Phase::Observing, Step::Observe)
@@ -218,25 +235,38 @@ impl<'a> Procedure<'a> {
     }
 
     /// Records the attempt. An earlier one that is still open keeps its faults.
-    fn record(&mut self, mut faults: BTreeSet<Fault>) {
+    fn record(&mut self, mut faults: BTreeSet<Fault>, ready_members: BTreeSet<String>) {
         // Members without a quorum become ready only together, so none can be judged alone.
         if faults.contains(&Fault::Unready) && !self.has_quorum() {
             return;
         }
         self.before = Some(faults.clone());
-        if self.change == Change::Package {
+        let is_package = matches!(self.change, Change::Package(_));
+        if is_package {
             // A package cannot be taken back, so only a member that works lets it spread.
             faults.remove(&Fault::Unready);
         }
         let mut attempt = Attempt {
             options: self.situation.options.to_owned(),
             has_new_certificates: self.changes_certificates(),
+            ready_members,
+            previous_package: self
+                .situation
+                .previous_package
+                .filter(|_| is_package)
+                .map(str::to_owned),
             ..Attempt::default()
         };
         if let Some(open) = self.open_attempt() {
             faults.retain(|fault| !self.is_blamed_on_earlier(*fault));
             faults.extend(&open.earlier_faults);
             attempt.has_new_certificates |= open.has_new_certificates;
+            attempt.previous_package = open.previous_package.clone().or(attempt.previous_package);
+            if self.is_blamed_on_earlier(Fault::OtherUnready)
+                && !self.situation.policy.allow_downtime
+            {
+                attempt.ready_members.extend(open.ready_members.iter().cloned());
+            }
         }
         self.attempt = Some(Attempt { earlier_faults: faults, ..attempt });
     }
@@ -252,9 +282,8 @@ impl<'a> Procedure<'a> {
 
     fn verify(&mut self) -> Step {
         let Situation { plan, policy, .. } = self.situation;
-        let is_start = matches!(self.change, Change::Package | Change::Files(Action::Start));
-        let stays_stopped =
-            !plan.service.is_running() && self.change != Change::Files(Action::Start);
+        let is_start = self.change.action() == Action::Start;
+        let stays_stopped = !plan.service.is_running() && !is_start;
         if stays_stopped || (policy.is_dry_run && is_start) {
             // An open attempt is left to the procedure that starts the member.
             Step::Finish { result: self.result(), halt: None }
@@ -316,8 +345,9 @@ impl<'a> Procedure<'a> {
     fn report(&mut self, faults: Faults) -> bool {
         let mut is_harmed = false;
         for (fault, description) in faults {
-            // The user can accept that a member no longer serves this machine.
-            let is_accepted = fault == Fault::Unserved && self.situation.policy.allow_downtime;
+            // The user can accept that a member no longer serves this machine, or that another is down.
+            let is_accepted = matches!(fault, Fault::Unserved | Fault::OtherUnready)
+                && self.situation.policy.allow_downtime;
             let is_new = self.before.as_ref().is_some_and(|before| !before.contains(&fault))
                 || (self.is_blamed_on_earlier(fault) && !is_accepted);
             is_harmed |= is_new;
@@ -363,14 +393,13 @@ impl<'a> Procedure<'a> {
     }
 
     fn is_restart(&self) -> bool {
-        self.situation.plan.service.is_running()
-            && matches!(self.change, Change::Package | Change::Files(Action::Start))
+        self.situation.plan.service.is_running() && self.change.action() == Action::Start
     }
 
     /// Returns whether the change gives the member other options, another binary or a restart.
     fn changes_member(&self) -> bool {
         match self.change {
-            Change::Package => true,
+            Change::Package(_) => true,
             Change::Files(Action::Certificates) => false,
             Change::Files(_) => self.is_restart() || changes_options(self.situation.plan),
         }
@@ -379,15 +408,12 @@ impl<'a> Procedure<'a> {
     /// Returns whether the change has TLS files other than revocation lists.
     fn changes_certificates(&self) -> bool {
         let mut names = self.situation.plan.changed_tls_files.iter();
-        self.change != Change::Package && names.any(|name| name.contains(".crt"))
+        names.any(|name| name.contains(".crt"))
     }
 
     fn can_go_back(&self) -> bool {
         let has_changes = self.changes_certificates()
             || (self.changes_member() && changes_options(self.situation.plan));
-        self.situation.can_go_back
-            && self.before.is_some()
-            && self.change != Change::Package
-            && has_changes
+        self.situation.can_go_back && self.before.is_some() && has_changes
     }
 }

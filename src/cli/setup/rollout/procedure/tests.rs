@@ -52,6 +52,7 @@ fn run(facts: &str, script: &str) -> String {
         policy: &policy,
         options: if has("corrected") { "other" } else { "" },
         needs_package: has("package"),
+        previous_package: None,
         objection: has("bad-limit").then_some("too low"),
         can_go_back: !has("no-way-back"),
         halt: (has("halted") || has("halted-fully")).then_some(&halt),
@@ -63,12 +64,12 @@ fn run(facts: &str, script: &str) -> String {
         let (expected, result) = item.split_once(':').unwrap_or((item, ""));
         assert_eq!(name_of(&step), expected, "{facts}: {script}");
         let fault = |name: &str| (toml::Value::from(name).try_into().unwrap(), name.to_owned());
+        let faults = || result.split_terminator(',').map(fault).collect();
         step = procedure.handle(match (result, expected) {
             ("rejected", _) => Event::Failed(HostError::Rejected(CommandError::failure(result))),
             ("lost", _) => Event::Failed(HostError::Unreachable(CommandError::failure(result))),
-            (_, "observe" | "await" | "verify") => {
-                Event::Found(result.split_terminator(',').map(fault).collect())
-            }
+            (_, "observe") => Event::Observed { faults: faults(), ready_members: BTreeSet::new() },
+            (_, "await" | "verify") => Event::Found(faults()),
             _ => Event::Done,
         });
     }
@@ -85,7 +86,8 @@ fn name_of(step: &Step) -> &'static str {
     match step {
         Step::AskOtherVoters => "ask",
         Step::Observe => "observe",
-        Step::Change(Change::Package) => "package",
+        Step::Change(Change::Package(Action::Start)) => "package",
+        Step::Change(Change::Package(_)) => "package-only",
         Step::Change(Change::Files(Action::Certificates)) => "certificates",
         Step::Change(Change::Files(Action::Reload)) => "reload",
         Step::Change(Change::Files(Action::Start)) => "start",
@@ -112,6 +114,8 @@ fn a_harmless_change_is_verified() {
         ("option", "ask observe start verify", "ok"),
         ("option downtime", "observe start verify", "ok"),
         ("package", "ask observe package verify", "ok"),
+        ("package option certificate", "ask observe package verify", "ok"),
+        ("package stopped no-quorum", "package-only", "ok"),
         ("option certificate timer", "observe certificates verify", "ok"),
         ("option dry-run", "ask start", "ok"),
         ("reloadable dry-run", "reload await", "ok"),
@@ -126,6 +130,7 @@ fn a_failed_check_leaves_only_the_certificates() {
         ("reloadable bad-path", "observe reload verify", "ok"),
         ("reloadable bad-limit revocation", "observe certificates verify", "error"),
         ("reloadable bad-limit revocation timer", "observe certificates verify", "ok"),
+        ("package bad-path", "certificates await", "error"),
         ("package bad-limit", "certificates await", "error"),
         ("option", "ask:rejected certificates await", "error"),
         ("option no-quorum", "certificates", "error"),
@@ -137,16 +142,27 @@ fn a_failed_check_leaves_only_the_certificates() {
 
 #[test]
 fn a_harmed_member_goes_back_and_halts_the_rollout() {
-    for fault in ["unready", "unserved", "no-writes", "no-space-alarm", "corrupt-alarm", "backup"] {
+    for fault in [
+        "unready",
+        "unserved",
+        "no-writes",
+        "no-space-alarm",
+        "corrupt-alarm",
+        "backup",
+        "other-unready",
+    ] {
         let (reload, start) =
             (format!("observe reload verify:{fault}"), format!("ask observe start verify:{fault}"));
+        let package = format!("ask observe package verify:{fault}");
         check(&[
             ("reloadable", &format!("{reload} back verify"), "error halted undone"),
             ("option", &format!("{start} back verify"), "error halted undone"),
             ("option revocation", &format!("{start} back verify:{fault}"), "error halted open"),
             ("option", &format!("{start} back:rejected"), "error halted open"),
             ("option no-way-back", &start, "error halted open"),
-            ("package option", &format!("ask observe package verify:{fault}"), "error halted open"),
+            ("package", &package, "error halted open"),
+            ("package option", &format!("{package} back verify"), "error halted undone"),
+            ("package option", &format!("{package} back verify:{fault}"), "error halted open"),
         ]);
     }
     check(&[
@@ -168,6 +184,7 @@ fn a_harmed_member_goes_back_and_halts_the_rollout() {
             "error halted undone",
         ),
         ("package", "ask observe package:rejected", "error halted open"),
+        ("package option", "ask observe package:rejected back verify", "error halted undone"),
     ]);
 }
 
@@ -208,8 +225,12 @@ fn a_repetition_does_not_pass_the_failed_member() {
         ("open failed no-quorum", "start verify:unready", "error halted open"),
         ("open failed option", "observe:unready start verify:unready", "error halted open"),
         ("open failed option", "observe:unready start verify", "ok"),
-        ("open failed package", "observe:unready package", "ok open"),
-        ("stopped package", "observe:unready package", "ok open"),
+        ("open failed package", "observe:unready package verify", "ok"),
+        ("stopped package", "observe:unready package verify", "ok"),
+        ("failed package", "observe:unready package verify:unready", "error halted open"),
+        ("open", "reload verify:other-unready", "error halted open"),
+        ("open downtime", "reload verify:other-unready", "ok"),
+        ("open corrected", "reload verify:other-unready", "ok"),
     ]);
 }
 
