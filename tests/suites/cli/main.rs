@@ -31,6 +31,7 @@ mod running;
 mod screens;
 mod separate_stores;
 mod snapshots;
+mod template_filters;
 mod templates;
 mod tracking;
 mod users;

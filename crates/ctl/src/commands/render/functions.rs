@@ -1,4 +1,4 @@
-//! The template functions that read keys, services and environment variables.
+//! The template functions that read keys, services and environment variables, and `fail`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -33,6 +33,9 @@ pub struct Fetch {
     pub reply: oneshot::Sender<Vec<KeyValue>>,
 }
 
+/// The warnings of one rendering.
+pub type Warnings = Arc<Mutex<BTreeSet<String>>>;
+
 /// A call of a function, with its key or prefix.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Query {
@@ -50,6 +53,7 @@ struct KeyReader {
     services_prefix: String,
     /// The result of each query; `None` for a key that does not exist.
     results: Mutex<HashMap<Query, Option<Value>>>,
+    warnings: Warnings,
 }
 
 impl KeyReader {
@@ -65,8 +69,8 @@ impl KeyReader {
                 let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
                 self.fetch(request, false)?.first().map(|found| to_value(&found.value))
             }
-            Query::Keys(prefix) => Some(list(&self.fetch(range_of(prefix), false)?, prefix)),
-            Query::Folder(prefix) => Some(tree(&self.fetch(range_of(prefix), false)?, prefix)),
+            Query::Keys(prefix) => Some(list(&self.folder(prefix)?, prefix)),
+            Query::Folder(prefix) => Some(tree(&self.folder(prefix)?, prefix)),
             Query::Services => Some(self.service_names()?),
             // A template may have found this name among the keys.
             Query::Service(name, _) if name == DRAINS_NAME => Some(Vec::<Value>::new().into()),
@@ -80,6 +84,27 @@ impl KeyReader {
         let (reply, keys) = oneshot::channel();
         _ = self.fetches.blocking_send(Fetch { request, is_drains, reply });
         keys.blocking_recv().map_err(|_| failed("the keys could not be read".to_owned()))
+    }
+
+    fn warn(&self, message: String) {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message);
+    }
+
+    /// Returns the keys in a folder. confd accepts patterns here, but they are also valid names.
+    fn folder(&self, prefix: &Bytes) -> Result<Vec<KeyValue>, Error> {
+        let keys = self.fetch(range_of(prefix), false)?;
+        if keys.is_empty()
+            && let Some(wildcard) = prefix.iter().position(|byte| b"*?".contains(byte))
+        {
+            let slash = prefix[..wildcard].iter().rposition(|&byte| byte == b'/');
+            self.warn(format!(
+                "there are no keys in {}, because * and ? are not wildcards; keys(\"{}\") lists a \
+                 whole folder",
+                shown(prefix),
+                shown(&prefix[..slash.map_or(0, |slash| slash + 1)]),
+            ));
+        }
+        Ok(keys)
     }
 
     /// Returns the sorted names of the services that have a valid instance. A drain removes no name,
@@ -101,6 +126,13 @@ impl KeyReader {
         let prefix = &self.services_prefix;
         let folder = folder_of(prefix, name);
         let keys = self.fetch(range_of(&folder), false)?;
+        if keys.is_empty()
+            && let Some(call) = call_for_consul_query(name)
+        {
+            self.warn(format!(
+                "there is no service named {name:?}; if that is a query of consul-template, write {call}"
+            ));
+        }
         let mut drains = Vec::new();
         for folder in drain_folders(prefix, Some(name)) {
             drains.extend(self.fetch(range_of(&folder), true)?);
@@ -136,8 +168,10 @@ pub fn add_to(
     fetches: mpsc::Sender<Fetch>,
     variables: Arc<BTreeMap<String, String>>,
     services_prefix: String,
+    warnings: Warnings,
 ) {
-    let shared = Arc::new(KeyReader { fetches, services_prefix, results: Mutex::default() });
+    let results = Mutex::default();
+    let shared = Arc::new(KeyReader { fetches, services_prefix, results, warnings });
     let reader = Arc::clone(&shared);
     environment.add_function("key", move |key: String, rest: Rest<Value>, named: Kwargs| {
         let by_name = named.has("default").then(|| named.get::<Value>("default")).transpose()?;
@@ -172,6 +206,17 @@ pub fn add_to(
         let value = variables.get(&name).map(Value::from).or(default);
         value.ok_or_else(|| failed(format!("the environment variable {name} is not set")))
     });
+    environment.add_function("fail", |message: String| Err::<Value, _>(failed(message)));
+}
+
+/// Returns the call that corresponds to consul-template's `TAG.NAME@DATACENTER~NEAR|FILTER`, or `None`
+/// for a plain name.
+fn call_for_consul_query(query: &str) -> Option<String> {
+    let name = query.split(['@', '~', '|']).next()?;
+    match name.rsplit_once('.') {
+        Some((tag, name)) => Some(format!("service({name:?}, tag={tag:?})")),
+        None => (name != query).then(|| format!("service({name:?})")),
+    }
 }
 
 /// Returns the default argument, which may be `none`. A parameter of type `Option` cannot tell that

@@ -10,8 +10,9 @@ use std::{
     error::Error as _,
     fs,
     io::{self, Read as _},
+    mem,
     path::{Component, Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, PoisonError},
     thread,
 };
 
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use callboard_client::{
     context::Context, error::CommandError, input::encoding, rpc::api::etcdserverpb::RangeRequest,
 };
+use fancy_regex::Regex;
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
 };
@@ -26,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     filters::{self, failed},
-    functions::{self, Fetch},
+    functions::{self, Fetch, Warnings},
 };
 use crate::{
     commands::services::note_unreadable_drains, documents::reader::suspect_character,
@@ -35,6 +37,13 @@ use crate::{
 
 /// The stack size of the rendering thread, which matches that of a main thread.
 const STACK_BYTES: usize = 8 << 20;
+/// Matches the start of an action in Go's templates: a field, a variable, a comment, a keyword, or a
+/// function whose arguments have no parentheses.
+const GO_ACTION: &str =
+    r#"\{\{-?\s*([.$]|/\*|(range|if|else|with|end|define|template)[\s}]|\w+\s+["`$.])"#;
+const GO_HINT: &str = r#"this looks like Go's template syntax, but templates use Jinja
+write {{ key("/app/port") }} or {% for server in keys("/app/servers/") %}
+to keep Go's syntax in the result, enclose it in {% raw %} and {% endraw %}"#;
 
 /// A template that is ready to be rendered.
 pub struct Template {
@@ -44,6 +53,8 @@ pub struct Template {
     services_prefix: String,
     /// The folders of drains that were not readable in the last rendering.
     unreadable_drains: RefCell<BTreeSet<Bytes>>,
+    /// The warnings of the last rendering, which are not repeated.
+    warnings: RefCell<BTreeSet<String>>,
 }
 
 /// The result of rendering a template.
@@ -86,6 +97,7 @@ impl Template {
             variables: Arc::new(variables.collect()),
             services_prefix: services_prefix.to_owned(),
             unreadable_drains: RefCell::default(),
+            warnings: RefCell::default(),
         })
     }
 
@@ -102,11 +114,13 @@ impl Template {
     ) -> Result<Rendered, CommandError> {
         let (sender, mut fetches) = mpsc::channel(1);
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
+        let warnings = Warnings::default();
         functions::add_to(
             &mut environment,
             sender,
             Arc::clone(&self.variables),
             self.services_prefix.clone(),
+            Arc::clone(&warnings),
         );
         let (result, mut rendered) = oneshot::channel();
         let render = move || {
@@ -137,10 +151,19 @@ impl Template {
                 }
                 text = &mut rendered => {
                     let text = text.expect("the rendering thread does not panic");
+                    self.note_new_warnings(context, &warnings);
                     return Ok(Rendered { text, requests, revision: reader.revision() });
                 }
             }
         }
+    }
+
+    fn note_new_warnings(&self, context: &Context, warnings: &Warnings) {
+        let warnings = mem::take(&mut *warnings.lock().unwrap_or_else(PoisonError::into_inner));
+        for warning in warnings.difference(&self.warnings.borrow()) {
+            context.note(format_args!("warning: {}: {warning}", self.name));
+        }
+        self.warnings.replace(warnings);
     }
 }
 
@@ -191,15 +214,19 @@ fn describe(mut error: &Error) -> CommandError {
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),
     };
+    let mut is_go = false;
     if error.kind() == ErrorKind::SyntaxError
         && let (Some(source), Some(line)) = (error.template_source(), error.line())
         && let Some(text) = source.lines().nth(line.saturating_sub(1))
-        && let Some(suspect) = suspect_character(text, line)
     {
-        message = format!("{message}; {suspect}");
+        if let Some(suspect) = suspect_character(text, line) {
+            message = format!("{message}; {suspect}");
+        }
+        is_go = Regex::new(GO_ACTION).and_then(|action| action.is_match(text)).unwrap_or(false);
     }
-    CommandError::input(match (error.name(), error.line()) {
+    let described = CommandError::input(match (error.name(), error.line()) {
         (Some(name), Some(line)) => format!("{name}, line {line}: {message}"),
         _ => message,
-    })
+    });
+    if is_go { described.with_hint(GO_HINT) } else { described }
 }

@@ -1,14 +1,27 @@
-//! The template filters that convert stored values, which are always strings.
+//! The template filters that convert stored values, which are always strings. Those that Jinja lacks
+//! have Ansible's names and arguments.
+
+mod arguments;
+mod encodings;
+mod patterns;
+mod regex;
+mod yaml;
 
 use minijinja::{
     Environment, Error, ErrorKind, State, Value, filters,
-    value::{Kwargs, Serde, ValueKind},
+    value::{Kwargs, Serde},
 };
+
+pub use self::arguments::failed;
+use self::arguments::require_defined;
 
 /// Adds the filters, and Python's string and dictionary methods.
 pub fn add_to(environment: &mut Environment<'_>) {
     minijinja_contrib::add_to_environment(environment);
     environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
+    encodings::add_to(environment);
+    regex::add_to(environment);
+    yaml::add_to(environment);
     environment.add_filter("bool", to_bool);
     environment.add_filter("from_json", |text: String| {
         let value: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
@@ -44,36 +57,6 @@ pub fn add_to(environment: &mut Environment<'_>) {
         require_defined(state, value)?;
         filters::urlencode(value)
     });
-}
-
-/// Returns an error that is shown without a prefix.
-pub fn failed(message: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, message)
-}
-
-/// Fails if a value is or contains an undefined one. The error is the engine's own, which names the
-/// undefined expression.
-fn require_defined(state: &State, value: &Value) -> Result<(), Error> {
-    let mut pending = vec![value.clone()];
-    while let Some(value) = pending.pop() {
-        match value.kind() {
-            ValueKind::Undefined => {
-                filters::int(
-                    state,
-                    &value,
-                    None,
-                    None,
-                    Kwargs::from_iter::<[(&str, Value); 0]>([]),
-                )?;
-            }
-            ValueKind::Seq => pending.extend(value.try_iter()?),
-            ValueKind::Map => {
-                pending.extend(value.try_iter()?.filter_map(|name| value.get_item(&name).ok()));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
 }
 
 /// Converts a value to a number, ignoring surrounding whitespace.
