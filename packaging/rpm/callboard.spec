@@ -55,9 +55,15 @@ if [ "$1" -eq 1 ]; then
 fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Blocks until the member is serving again.
-    if [ "$1" -gt 1 ] && ! systemctl try-restart callboard.service; then
-        echo "callboard failed to restart; see: journalctl -u callboard" >&2
+    # The restart blocks until the member is serving again. It skips a member that has failed before.
+    if [ "$1" -gt 1 ] &&
+        { ! systemctl try-restart callboard.service || systemctl is-failed --quiet callboard.service; }; then
+        cat >&2 <<'END'
+WARNING: The Callboard member on this host is NOT RUNNING, although the package is installed.
+WARNING: Do not upgrade or restart another member: the cluster could lose its quorum.
+WARNING: For the reason, see: journalctl -u callboard
+WARNING: To automate upgrades safely, see /usr/share/callboard/docs/ansible.md.
+END
     fi
 fi
 # The first startup bootstraps a cluster, after which ETCD_INITIAL_* has no effect, so it is left to
@@ -65,6 +71,8 @@ fi
 if [ "$1" -eq 1 ]; then
     echo "Callboard is not running yet. Configure it in /etc/default/callboard, then run:"
     echo "  systemctl enable --now callboard"
+    echo "In a new cluster, that command waits for the other members. If a script or a tool handles"
+    echo "one host at a time, add --no-block; see /usr/share/callboard/docs/ansible.md."
     echo "For a cluster with TLS and users, follow /usr/share/callboard/docs/clustering.md instead."
     echo "To replace an etcd on this host, follow /usr/share/callboard/docs/migrate-systemd.md."
     echo "The manual begins at /usr/share/callboard/docs/introduction.md."
