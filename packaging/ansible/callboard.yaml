@@ -2,7 +2,7 @@
 #
 #   ansible-playbook -i inventory callboard.yaml -e package=callboard_VERSION_amd64.deb
 
-- name: Start the members that have no data
+- name: Start the members that have never run
   hosts: callboard
   become: true
   gather_facts: false
@@ -11,11 +11,14 @@
     - name: Upload the package
       ansible.builtin.copy: {src: "{{ package }}", dest: /root/callboard.deb, mode: "0644"}
 
-    - name: Look for the member's data
-      ansible.builtin.stat: {path: /var/lib/callboard/member}
-      register: data
+    - name: Look for an existing member
+      ansible.builtin.shell: systemctl is-enabled callboard || systemctl is-active callboard || test -e /var/lib/callboard/member
+      register: existing
+      changed_when: false
+      failed_when: false
+      check_mode: false
 
-    - when: not data.stat.exists
+    - when: existing.rc != 0
       block:
         - name: Install the package
           ansible.builtin.apt: {deb: /root/callboard.deb}
