@@ -1,6 +1,6 @@
 //! Rereads the configuration file of a running member and finds the options that have changed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use super::{
     Config, ConfigError, build,
@@ -48,6 +48,10 @@ pub struct Change {
 impl ConfigFile {
     pub(super) fn new(inputs: Inputs, values: RawSettings) -> ConfigFile {
         ConfigFile { inputs, at_startup: values.clone(), latest: values }
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.inputs.config_file().expect("the member has a configuration file")
     }
 
     /// Reads and validates the file again. Blocks on file I/O. After an error, the next reload

@@ -170,7 +170,8 @@ impl<'a> RunningMember<'a> {
         Ok(ClientServer { socket_files, server, _arbiter: client_arbiter })
     }
 
-    /// Starts a task that reloads the configuration file on each `hangup`.
+    /// Starts a task that reloads the configuration file on each `hangup`, and when it changes if it is
+    /// watched.
     pub(super) fn reload_on_hangup(
         &self,
         hangup: Signal,

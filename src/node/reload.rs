@@ -1,9 +1,9 @@
-//! Applies changes to the configuration file on SIGHUP.
+//! Applies changes to the configuration file on SIGHUP, or as soon as the file changes.
 
-use std::sync::Arc;
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use actix::Addr;
-use tokio::signal::unix::Signal;
+use tokio::{signal::unix::Signal, task::spawn_blocking, time::sleep};
 use tracing::{error, info, warn};
 
 use crate::{
@@ -12,21 +12,58 @@ use crate::{
     service::{ApiContext, overload},
 };
 
-/// Reloads `file` on each SIGHUP. Certificates are reloaded separately.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Detects changes to a file by its content, because Kubernetes replaces a symbolic link above the file.
+struct FileWatcher {
+    path: PathBuf,
+    /// The content at the last change; `None` if the file was unreadable. It is `None` at first too,
+    /// because the file may have changed since the member read it.
+    content: Option<Vec<u8>>,
+}
+
+impl FileWatcher {
+    /// Waits until two consecutive reads find the same new content, which skips a half-written file.
+    async fn changed(&mut self) {
+        let mut previous = self.content.clone();
+        loop {
+            sleep(WATCH_INTERVAL).await;
+            let path = self.path.clone();
+            let content = spawn_blocking(|| fs::read(path).ok()).await.unwrap_or_default();
+            if content == previous && content != self.content {
+                self.content = content;
+                return;
+            }
+            previous = content;
+        }
+    }
+}
+
+/// Reloads `file` on each SIGHUP and, with `watch-config-file`, after each change. Certificates are
+/// reloaded separately.
 pub(super) async fn on_hangup(
     mut hangup: Signal,
     file: Option<ConfigFile>,
     api: Arc<ApiContext>,
     server: Addr<HttpServer>,
 ) {
+    let is_watched = api.settings.watch_config_file;
     let Some(mut file) = file else {
+        if is_watched {
+            warn!("option watch-config-file has no effect: config-file is not set");
+        }
         while hangup.recv().await.is_some() {
             info!("no configuration file to reload; flags and variables require a restart");
         }
         return;
     };
-    while hangup.recv().await.is_some() {
-        let read = tokio::task::spawn_blocking(move || (file.reload(), file));
+    let mut watcher = FileWatcher { path: file.path(), content: None };
+    loop {
+        tokio::select! {
+            signal = hangup.recv() => if signal.is_none() { return },
+            () = watcher.changed(), if is_watched => {}
+        }
+        let read = spawn_blocking(move || (file.reload(), file));
         let Ok((result, same_file)) = read.await else { return }; // the runtime is shutting down
         file = same_file;
         match result {

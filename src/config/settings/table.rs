@@ -111,6 +111,8 @@ options! {
             "Keep the flags and environment variables for the options that the configuration file does not set. Otherwise, as in etcd, a file replaces all of them.").not_in_etcd();
         setting("config-relative-paths", Kind::Bool, "false",
             "Resolve the configuration file's relative paths, such as cert-file and data-dir, from the directory of that file. Otherwise, as in etcd, they start at the working directory.").not_in_etcd().for_proxy();
+        pub watch_config_file: bool = setting("watch-config-file", Kind::Bool, "false",
+            "Reload the configuration file within a few seconds of each change, as on SIGHUP. For a file that is mounted into a container, such as a Kubernetes ConfigMap.").not_in_etcd();
         pub name: String = setting("name", Kind::Text, "default",
             "Name of this member. Must be unique in the cluster.").for_proxy();
         pub data_dir: PathBuf = setting("data-dir", Kind::Path, "",
