@@ -7,7 +7,7 @@
 name: callboard
 
 x-member: &member
-  image: callboard:0.8.0
+  image: callboard:0.9.0
   entrypoint: [callboard, serve]
   restart: on-failure
   stop_grace_period: 90s

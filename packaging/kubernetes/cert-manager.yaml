@@ -55,6 +55,7 @@ spec:
     - callboard.default.svc
     - callboard.default.svc.cluster.local
     - "*.callboard-members.default.svc"
+    - "*.callboard-members.default.svc.cluster.local"
   ipAddresses: [127.0.0.1]
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}

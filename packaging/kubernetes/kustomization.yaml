@@ -4,10 +4,11 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
+  - config.yaml
   - services.yaml
   - statefulset.yaml
   - disruption-budget.yaml
 images:
   - name: callboard
     newName: callboard # prefix with your registry
-    newTag: 0.8.0
+    newTag: 0.9.0

@@ -56,6 +56,11 @@ spec:
             - {name: ETCD_NAME, value: $(POD_NAME)}
             - {name: ETCD_DATA_DIR, value: /var/lib/callboard}
 
+            # The file from config.yaml, which adds to these variables and is reloaded when it changes.
+            - {name: ETCD_CONFIG_FILE, value: /etc/callboard/config/callboard.toml}
+            - {name: ETCD_MERGE_WITH_FLAGS, value: "true"}
+            - {name: ETCD_WATCH_CONFIG_FILE, value: "true"}
+
             - {name: ETCD_LISTEN_CLIENT_URLS, value: "https://0.0.0.0:2379"}
             - name: ETCD_ADVERTISE_CLIENT_URLS
               value: https://$(POD_NAME).callboard-members.$(POD_NAMESPACE).svc:2379
@@ -135,7 +140,11 @@ spec:
             - {name: data, mountPath: /var/lib/callboard}
             - {name: clients, mountPath: /etc/callboard/clients, readOnly: true}
             - {name: members, mountPath: /etc/callboard/members, readOnly: true}
+            # Kubernetes would never update a file that is mounted with subPath.
+            - {name: config, mountPath: /etc/callboard/config, readOnly: true}
       volumes:
+        - name: config
+          configMap: {name: callboard}
         # Renewed certificates are reloaded without a restart.
         - name: clients
           secret: {secretName: callboard-clients, defaultMode: 0440}

@@ -128,3 +128,21 @@ setup_cluster() {
     hosts && callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod &&
         describe options "$@" && eventually callboard setup apply && eventually callboard move-leader n1
 }
+
+# Follows the guide in SOURCE_TREE, by default this one, up to a cluster with authentication.
+kubernetes_cluster() {
+    local tree=${1:-$SOURCE} guide=${1:-$SOURCE}/docs/kubernetes.md
+    export KUBERNETES=${OUTPUTS%/*}/kubernetes PATH=$SOURCE/tests/scripts/manual/kubernetes:$PATH
+    mkdir -p "$KUBERNETES" packaging && cp -r "$tree/packaging/kubernetes" packaging &&
+        ip address add 10.3.0.100 dev lo && echo 1 > /proc/sys/net/ipv4/ip_forward || return
+    sed -n '/^## Create the certificates/,/^## Operate/p' "$guide" | sed -n '/^```[a-z]/,/^```$/p' |
+        sed '/^```/d; /^\.\.\.$/d; s/^\$ //; s/^kubectl exec -it/printf "secret\\nsecret\\n" | &/; s/^kubectl exec/eventually &/' > guide.sh
+    bash -ec 'source "$SOURCE/tests/scripts/manual/functions.sh"; source guide.sh'
+}
+
+# pod_curl N PATH FLAGS: sends a request as root to a pod, under the full name of the service.
+pod_curl() {
+    local name=callboard.default.svc${CLUSTER_DOMAIN-.cluster.local}:2379
+    curl --silent --show-error --fail --max-time 10 --resolve "$name:10.3.0.$(($1 + 1))" --cacert clients/ca.crt \
+        --cert clients/client-root.crt --key clients/client-root.key "https://$name$2" "${@:3}"
+}

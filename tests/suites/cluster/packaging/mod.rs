@@ -84,6 +84,37 @@ fn pods_start_and_resolve_before_any_is_ready() {
     assert_eq!(headless["spec"]["publishNotReadyAddresses"], true);
 }
 
+/// No test enforces the policy, but a wrong label or port name would cut the members off or do nothing.
+#[test]
+fn the_network_policy_matches_the_pods() {
+    let pod = &yaml("packaging/kubernetes/statefulset.yaml")["spec"]["template"];
+    let policy = &yaml("packaging/kubernetes/network-policy.yaml")["spec"];
+    let labels = &pod["metadata"]["labels"];
+    assert_eq!(policy["podSelector"]["matchLabels"], *labels);
+    for port in list(&pod["spec"]["containers"][0]["ports"]) {
+        let is_open =
+            |rule: &&Value| list(&rule["ports"]).iter().any(|open| open["port"] == port["name"]);
+        let sources =
+            list(&policy["ingress"]).iter().filter(is_open).flat_map(|rule| list(&rule["from"]));
+        let are_members: Vec<bool> =
+            sources.map(|source| source["podSelector"]["matchLabels"] == *labels).collect();
+        let expected: &[bool] = match text(&port["name"]) {
+            "members" => &[true],
+            "clients" => &[true, false],
+            _ => &[false],
+        };
+        assert_eq!(are_members, expected, "{port}");
+    }
+}
+
+#[test]
+fn a_restore_creates_the_volume_of_the_stateful_set() {
+    let restore: Vec<Value> =
+        serde_saphyr::from_multiple(&read("packaging/kubernetes/restore.yaml")).unwrap();
+    let stateful_set = yaml("packaging/kubernetes/statefulset.yaml");
+    assert_eq!(restore[0]["spec"], stateful_set["spec"]["volumeClaimTemplates"][0]["spec"]);
+}
+
 #[test]
 fn manifests_allow_no_foreign_origin() {
     let stateful_set = yaml("packaging/kubernetes/statefulset.yaml");

@@ -45,6 +45,11 @@ impl Pods {
             certs::write_file(&dir, "ca.crt", &ca.pem);
             ca.sign(&dir, "tls", VALID);
         }
+        let config = secrets.path().join("config");
+        fs::create_dir(&config).unwrap();
+        let config_map = yaml("packaging/kubernetes/config.yaml");
+        fs::write(config.join("callboard.toml"), text(&config_map["data"]["callboard.toml"]))
+            .unwrap();
         let addresses = [(); 3].map(|()| {
             let [clients, peers, metrics] = free_addrs();
             Addresses { clients, peers, metrics }
