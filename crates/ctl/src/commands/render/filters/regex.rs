@@ -29,12 +29,12 @@ pub fn add_to(environment: &mut Environment<'_>) {
     );
 }
 
-fn search<'t>(
-    text: &'t str,
+fn search(
+    text: &str,
     pattern: Option<Value>,
     ignorecase: Option<Value>,
     multiline: Option<Value>,
-) -> Result<Search<'t>, Error> {
+) -> Result<Search<'_>, Error> {
     let pattern = pattern.ok_or(ErrorKind::MissingArgument)?.to_string();
     let flags = Flags { is_case_insensitive: is_set(ignorecase), is_multiline: is_set(multiline) };
     Search::new(&pattern, flags, text)
