@@ -4,7 +4,7 @@
 //! lock. It is deleted when its client releases the lock or the client's lease expires. etcd
 //! clients use the same key layout.
 
-use std::{future::Future, time::Duration};
+use std::{cell::Cell, future::Future, time::Duration};
 
 use bytes::Bytes;
 use callboard_client::{
@@ -29,8 +29,11 @@ use callboard_client::{
     },
     system::signals::StopSignals,
 };
-use futures_util::stream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Streaming;
 
 use crate::keys::{
@@ -73,25 +76,16 @@ impl LeaseRenewer<'_> {
     /// error if no endpoint renewed it in time.
     pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, RpcError> {
         sleep_until(self.next).await;
-        loop {
-            let started = Instant::now();
-            // Leaves time to try another endpoint.
-            let limit = ((self.deadline - started) / 2).max(RETRY_DELAY);
-            let error = match try_renew(self.client, self.lease, limit).await {
-                Ok(response) if response.ttl <= 0 => return Ok(None),
-                Ok(response) => {
-                    let ttl = Duration::from_secs(response.ttl as u64);
-                    self.next = started + ttl / 3;
-                    self.deadline = started + ttl;
-                    return Ok(Some(response));
-                }
-                Err(error) => error,
-            };
-            if Instant::now() + RETRY_DELAY >= self.deadline {
-                return Err(error);
-            }
-            sleep(RETRY_DELAY).await;
+        let now = Instant::now();
+        let limit = (self.deadline - now).max(RETRY_DELAY);
+        let (sent, response) = renew_within(self.client, self.lease, now, limit, |_| true).await?;
+        if response.ttl <= 0 {
+            return Ok(None);
         }
+        let ttl = Duration::from_secs(response.ttl as u64);
+        self.next = sent + ttl / 3;
+        self.deadline = sent + ttl;
+        Ok(Some(response))
     }
 }
 
@@ -102,34 +96,59 @@ pub async fn renew_with_failover(
     lease: i64,
     limit: Duration,
 ) -> Result<LeaseKeepAliveResponse, RpcError> {
-    let deadline = Instant::now() + limit;
+    let started = Instant::now();
     client.wait_for_endpoint(limit).await?;
-    // Leaves time to try another endpoint.
-    let attempt_limit = if client.endpoints().len() > 1 { limit / 2 } else { limit };
-    loop {
-        let time_left = deadline - Instant::now();
-        match try_renew(client, lease, attempt_limit.min(time_left)).await {
-            Err(error) if error.is_temporary() && Instant::now() + RETRY_DELAY < deadline => {
-                sleep(RETRY_DELAY).await;
-            }
-            response => return response,
-        }
-    }
+    let (_, response) = renew_within(client, lease, started, limit, RpcError::is_temporary).await?;
+    Ok(response)
 }
 
-/// Renews a lease on one responsive endpoint. After a failure, the client moves on to the next.
-async fn try_renew(
+/// Attempts a renewal until `limit` after `started`. Returns the first response, and when its attempt
+/// began.
+///
+/// A frozen member cannot be told from a busy cluster. An attempt that has used half of the remaining
+/// time therefore stays open while the next endpoint is tried.
+async fn renew_within(
     client: &Client,
     lease: i64,
+    started: Instant,
     limit: Duration,
-) -> Result<LeaseKeepAliveResponse, RpcError> {
-    let mut endpoint = client.current_endpoint();
-    let renewed = timeout(limit, async {
-        endpoint = client.select_endpoint().await?;
-        renew(client, endpoint, lease).await
-    });
-    let renewed = renewed.await.unwrap_or_else(|_| Err(RpcError::no_response(endpoint, limit)));
-    renewed.inspect_err(|_| client.leave(endpoint))
+    is_retryable: fn(&RpcError) -> bool,
+) -> Result<(Instant, LeaseKeepAliveResponse), RpcError> {
+    let deadline = started + limit;
+    let latest_endpoint = Cell::new(client.current_endpoint());
+    let attempt = async |sent: Instant| {
+        let endpoint = client.select_endpoint().await?;
+        latest_endpoint.set(endpoint);
+        let response = renew(client, endpoint, lease).await;
+        response.map(|response| (sent, response)).inspect_err(|_| client.leave(endpoint))
+    };
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        let now = Instant::now();
+        latest_endpoint.set(client.current_endpoint());
+        attempts.push(attempt(now));
+        let mut next = now + ((deadline - now) / 2).max(RETRY_DELAY);
+        loop {
+            tokio::select! {
+                biased;
+                Some(result) = attempts.next() => {
+                    let Err(error) = &result else { return result };
+                    let retry = Instant::now() + RETRY_DELAY;
+                    if !is_retryable(error) || (attempts.is_empty() && retry >= deadline) {
+                        return result;
+                    }
+                    next = next.min(retry);
+                }
+                () = sleep_until(next.min(deadline)) => break,
+            }
+        }
+        if !attempts.is_empty() {
+            client.leave(latest_endpoint.get());
+        }
+        if next >= deadline {
+            return Err(RpcError::no_response(latest_endpoint.get(), limit));
+        }
+    }
 }
 
 /// Renews a lease once. The response has a TTL of 0 if the lease does not exist.

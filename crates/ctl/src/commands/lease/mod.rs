@@ -206,10 +206,11 @@ async fn renew_once(context: &Context, lease: i64) -> Result<(), CommandError> {
 
 async fn keep_alive(context: &Context, lease: i64) -> Result<(), CommandError> {
     // etcdctl uses the same timeout for the first response.
-    let limit = context.global.dial_timeout + Duration::from_secs(1);
+    let mut limit = context.global.dial_timeout + Duration::from_secs(1);
     let client = context.client().await?;
     if context.program == Program::Callboard {
         client.wait_for_endpoint(limit).await?;
+        limit = limit.max(context.global.command_timeout());
     }
     let mut renewer = LeaseRenewer::new(client, lease, limit);
     loop {

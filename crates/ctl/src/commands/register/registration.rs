@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::keys::{
-    lease_session::LeaseRenewer,
+    lease_session::{LeaseRenewer, renew_with_failover},
     watcher::{WatchUpdate, Watcher},
 };
 
@@ -172,7 +172,14 @@ impl<'a> Registration<'a> {
             self.lease.set(Some((lease, ttl)));
             let (key, value) = (self.key.clone(), self.value.clone());
             let request = PutRequest { key, value, lease, ..PutRequest::default() };
-            match self.client.call(request, limit).await {
+            // The key may still exist, and must not expire while writes are slow or rejected.
+            let renewal = async {
+                if known.is_some() {
+                    _ = renew_with_failover(self.client, lease, limit).await;
+                }
+            };
+            let (stored, ()) = tokio::join!(self.client.call(request, limit), renewal);
+            match stored {
                 Ok(_) => return Ok(LeaseRenewer::new(self.client, lease, ttl)),
                 Err(error) if error.is(ServerErrorKind::LeaseNotFound) && known.is_some() => {
                     self.lease.set(None);
