@@ -25,7 +25,8 @@ pub fn fatal_limit() -> Option<u64> {
 }
 
 /// Makes the allocator return free pages to the system, which an idle process would otherwise keep.
-/// Unless `is_urgent`, it keeps those that were freed within the last second.
+/// Unless `is_urgent`, it keeps those that were freed within the last second. Pages that another
+/// thread still owns are not returned.
 pub fn return_freed_memory(is_urgent: bool) {
     use mimalloc as _; // links the function into programs with another allocator, such as tests
 

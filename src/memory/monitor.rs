@@ -56,7 +56,7 @@ pub async fn monitor(
         let (policy, effects) = engine.handle(&input);
         let interval =
             if input.used > input.limit / 2 { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
-        // Whatever has delayed this thread has also delayed the work that holds reservations.
+        // Whatever has delayed this thread may also have delayed the work that holds reservations.
         status.publish(policy, input.elapsed.min(interval));
         apply(&input, effects);
         sleep(FAST_CHECK_INTERVAL).await;

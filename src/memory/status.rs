@@ -18,7 +18,10 @@ use super::{
     pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, UNCHARGED_BYTES},
     sends::Sends,
 };
-use crate::{storage::mvcc::State, types::MemberId};
+use crate::{
+    storage::mvcc::{State, record::KeyRecord},
+    types::MemberId,
+};
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -26,6 +29,8 @@ pub struct MemoryStatus {
     /// The memory of each member, as far as it has announced it.
     limits: ArcSwap<BTreeMap<MemberId, u64>>,
     derived_bytes: AtomicU64,
+    /// The versions outside the Store's state when it last finished a batch or a tick.
+    outside_bytes: AtomicU64,
     policy: watch::Sender<MemoryPolicy>,
     pub sends: Arc<Sends>,
     /// The memory that the data leaves for the Raft log, or 0 until that is known.
@@ -64,6 +69,17 @@ impl MemoryStatus {
     /// Records the memory of the service catalog, which is derived from the state.
     pub fn set_derived_bytes(&self, bytes: u64) {
         self.derived_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records the memory of the versions outside `state`. The Store calls this between two batches.
+    pub fn count_outside_versions(&self, state: &State) {
+        self.outside_bytes.store(versions_outside(state), Relaxed);
+    }
+
+    /// Returns the memory of the versions that only snapshots and readers hold. Those of a batch that
+    /// is being applied are not in the `published` state either, and must not count.
+    pub fn outside_version_bytes(&self, published: &State) -> u64 {
+        versions_outside(published).min(self.outside_bytes.load(Relaxed))
     }
 
     /// Returns the memory that counts toward the capacity.
@@ -159,6 +175,10 @@ impl MemoryStatus {
             || self.policy().peer_bytes.is_none()
             || self.peer_allowance.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
+}
+
+fn versions_outside(state: &State) -> u64 {
+    KeyRecord::allocated_bytes().saturating_sub(state.version_bytes())
 }
 
 #[cfg(test)]

@@ -86,8 +86,8 @@ impl<'a> RunningMember<'a> {
         connect_peer_port(config, &runtime, &api);
 
         drivers::log_capacity(config);
-        let guarded = Arc::clone(&api); // on Store's thread, so that it runs between two batches
-        runtime.threads.store.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
+        let guarded = Arc::clone(&api);
+        runtime.threads.memory.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
         actix::spawn(machine::report_promotion(Arc::clone(&api)));
         // DNS needs no leader, so it starts as soon as the data is loaded.
         let dns = match dns {
@@ -153,7 +153,7 @@ impl<'a> RunningMember<'a> {
             HttpServer::start_in_arbiter(&client_arbiter.handle(), move |_| HttpServer::new(api))
         };
         let guarded = Arc::clone(api);
-        runtime.threads.store.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
+        runtime.threads.memory.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
         // A member without data that finds changes in the store may be replacing another.
         if has_data || api.published.state.load().revision > Revision(1) {
             api.monitoring.activity.watchers.record_restart();

@@ -3,20 +3,27 @@
 use actix::Arbiter;
 use callboard_common::platform;
 
-/// The threads of the actors that make a write.
+/// The threads of the actors that make a write, and of the tasks that watch their memory.
 pub(super) struct ActorThreads {
     /// Also runs LeaseKeeper. Nothing on it takes time in proportion to the data.
     pub(super) raft_node: Arbiter,
-    /// Also loads the state, and measures and returns the memory between two batches.
+    /// Also loads the state. A busy Store never yields, so no task may share its thread.
     pub(super) store: Arbiter,
+    /// Runs the memory monitor and the quota guard.
+    pub(super) memory: Arbiter,
 }
 
 impl ActorThreads {
     pub(super) fn start() -> ActorThreads {
-        ActorThreads { raft_node: named("raft-node"), store: named("store") }
+        ActorThreads {
+            raft_node: named("raft-node"),
+            store: named("store"),
+            memory: named("memory"),
+        }
     }
 
     pub(super) fn stop(&self) {
+        self.memory.stop();
         self.raft_node.stop();
         self.store.stop();
     }

@@ -85,6 +85,7 @@ impl Actors {
             cancel: store.clone().recipient(),
             lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(store_limiter)),
             relocate_keys: store.clone().recipient(),
+            return_memory: store.clone().recipient(),
             defragmenting: tokio::sync::Mutex::default(),
         }
     }

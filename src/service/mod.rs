@@ -17,7 +17,9 @@ use crate::{
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
         snapshotter::SnapshotterHandle,
-        store::{Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, Subscribe},
+        store::{
+            Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, ReturnFreedMemory, Subscribe,
+        },
     },
     audit_log::AuditLog,
     command::AlarmKind,
@@ -112,6 +114,8 @@ pub struct StoreHandle {
     pub lease_expiries: Mailbox<ListLeaseExpiries>,
     /// Performs a step of defragmentation.
     pub relocate_keys: Recipient<RelocateKeys>,
+    /// Returns the free pages of the Store's thread to the system.
+    pub return_memory: Recipient<ReturnFreedMemory>,
     /// Held while the member defragments.
     pub defragmenting: tokio::sync::Mutex<()>,
 }

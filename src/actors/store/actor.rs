@@ -5,12 +5,13 @@ use actix::{Actor, Context, Handler};
 use super::{
     AppliedUpTo, ApplyBatch, Cancel, CheckpointLeases, ConnectRaftNode, FailWaiting, Install,
     ListLeaseExpiries, LocalLeaseRequest, ProposeInternal, RelocateKeys, RequestProgress,
-    Subscribe, Tick,
+    ReturnFreedMemory, Subscribe, Tick,
     driver::{StoreDriver, StoreOutput},
 };
 use crate::{
     actors::mailbox::Envelope,
     command::{Command, UnsupportedCommand},
+    memory::return_freed_memory,
     storage::mvcc::State,
     types::Index,
 };
@@ -120,6 +121,14 @@ impl Handler<RelocateKeys> for Store {
 
     fn handle(&mut self, step: RelocateKeys, _ctx: &mut Self::Context) -> Self::Result {
         self.driver.relocate_keys(step.0)
+    }
+}
+
+impl Handler<ReturnFreedMemory> for Store {
+    type Result = ();
+
+    fn handle(&mut self, request: ReturnFreedMemory, _ctx: &mut Self::Context) {
+        return_freed_memory(request.is_urgent);
     }
 }
 

@@ -112,6 +112,7 @@ impl StoreDriver {
             wake_batch::batch_wakes(|| self.handle(StoreInput::Apply(entries), output));
         }
         self.timer.batch_applied(started, count);
+        self.published.memory.count_outside_versions(self.engine.state());
     }
 
     /// Reports a failed proposal to its caller.
@@ -199,6 +200,7 @@ impl StoreDriver {
         }
         gauge.set(is_shortened.into());
         self.discard_log.tick(self.engine.state());
+        self.published.memory.count_outside_versions(self.engine.state());
     }
 
     /// See [`StoreEngine::relocate_keys`].

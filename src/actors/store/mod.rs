@@ -99,6 +99,15 @@ pub struct AppliedUpTo(pub Index);
 #[rtype(result = "Option<bytes::Bytes>")]
 pub struct RelocateKeys(pub Option<bytes::Bytes>);
 
+/// Returns the free pages of the Store's thread to the system, which no other thread can do. One is
+/// sent at a time, so it needs no permit.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct ReturnFreedMemory {
+    /// See [`crate::memory::return_freed_memory`].
+    pub is_urgent: bool,
+}
+
 /// Subscribes to every revision after `after` that changes the topic. Past revisions are
 /// replayed first, unless there are too many.
 #[derive(Debug)]

@@ -1,7 +1,9 @@
 //! Adds the store to the measurements of a member, and carries out the effects that follow.
 
 use std::{
+    cell::Cell,
     mem,
+    rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -12,6 +14,7 @@ use tracing::{error, info, warn};
 
 use super::{defragment::defragment, has_too_many_versions};
 use crate::{
+    actors::store::ReturnFreedMemory,
     memory::{self, InsufficientMemory, Measurement, MemoryEffect, MemoryTable},
     service::{ApiContext, limits::RequestClass},
     storage::mvcc::record::KeyRecord,
@@ -42,7 +45,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         *input = Measurement {
             data: status.data_bytes(&state),
             size: state.size_bytes(),
-            pinned: KeyRecord::allocated_bytes().saturating_sub(state.version_bytes() + input.kept),
+            pinned: status.outside_version_bytes(&state).saturating_sub(input.kept),
             has_too_many_versions: has_too_many_versions(&api),
             has_waiting_responses: api.budgets.has_waiting_responses(),
             has_revisions_to_free: state.has_revisions_to_free(),
@@ -52,6 +55,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         };
         api.limits.connections.open.load(Relaxed)
     };
+    let is_store_asked = Rc::default();
     let apply = |input: &Measurement, effects: Vec<MemoryEffect>| {
         let used = input.data + input.pinned;
         let table = MemoryTable::new(api.settings.quota_backend_bytes, input.soft_limit, used);
@@ -59,15 +63,31 @@ pub async fn guard(api: Arc<ApiContext>) {
         status.raft_log_bytes.store(table.raft_log, Relaxed);
         api.limits.class(RequestClass::Held).set_ceiling(status.clients_max());
         for effect in effects {
-            perform(&api, effect, input);
+            perform(&api, effect, input, &is_store_asked);
         }
     };
     memory::monitor(status, limit(), complete, apply).await;
 }
 
-fn perform(api: &Arc<ApiContext>, effect: MemoryEffect, input: &Measurement) {
+/// Carries out an effect. `is_store_asked` is set while the Store has yet to return its free pages.
+fn perform(
+    api: &Arc<ApiContext>,
+    effect: MemoryEffect,
+    input: &Measurement,
+    is_store_asked: &Rc<Cell<bool>>,
+) {
     match effect {
-        MemoryEffect::ReturnFreedMemory { is_urgent } => memory::return_freed_memory(is_urgent),
+        MemoryEffect::ReturnFreedMemory { is_urgent } => {
+            memory::return_freed_memory(is_urgent);
+            if !is_store_asked.replace(true) {
+                let returned = api.store.return_memory.send(ReturnFreedMemory { is_urgent });
+                let is_store_asked = Rc::clone(is_store_asked);
+                actix::spawn(async move {
+                    _ = returned.await; // fails only if the Store has stopped
+                    is_store_asked.set(false);
+                });
+            }
+        }
         MemoryEffect::Defragment => {
             let api = Arc::clone(api);
             actix::spawn(async move {

@@ -294,7 +294,8 @@ impl Member {
                 request_progress,
                 cancel: store.clone().recipient(),
                 lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
-                relocate_keys: store.recipient(),
+                relocate_keys: store.clone().recipient(),
+                return_memory: store.recipient(),
                 defragmenting: tokio::sync::Mutex::default(),
             },
             snapshotter: callboard::actors::snapshotter::SnapshotterHandle::channel(
