@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod commands;
 pub mod diff;
 pub mod etcd;
+pub mod examples;
 pub mod fake;
 pub mod gate;
 pub mod golden;

@@ -15,13 +15,13 @@ fn each_version_reads_the_tracked_history_of_the_other() {
     cluster.put(0, "/app/a", "first");
     cluster.put(1, "/app/a", "second");
     expect(&cluster[0], "compaction 3", "compacted");
-    // The previous release applies a change of more keys than it accepts.
     let keys: Vec<_> = (0..300).map(|number| format!(r#""{number}": "x""#)).collect();
     let patch =
         Request::new("PATCH", "/kv/app/many/?prefix").body(format!("{{{}}}", keys.join(",")));
     assert_eq!(cluster.client(0).send(&patch).unwrap().status(), 200);
-    expect(&cluster[1], "revert /app/many/", "300 keys do not fit in one transaction");
-    expect(&cluster[0], "revert /app/many/", "to undo all of them, use --to 4");
+    // The previous release undoes a large change of this build in one revision.
+    expect(&cluster[1], "revert /app/many/", "to undo all of them, use --to 4");
+    wait_for(&cluster[0], "track --discard-from-largest", "the prefix that uses the most");
     cluster.agree();
 
     // A late replica gets the versions with its snapshot.
@@ -30,17 +30,8 @@ fn each_version_reads_the_tracked_history_of_the_other() {
     cluster[replica].spawn();
     wait_for(&cluster[replica], "history /app/a", "first");
     for n in [1, replica] {
-        // The members are listed by their random IDs.
-        let name = if n == replica { "but n2" } else { "n1" };
-        wait_for(&cluster[0], "track --discard-from-largest", &format!("{name} runs 0.7.0"));
         upgrade(&mut cluster[n]);
         wait_for(&cluster[n], "history /app/a", "first");
     }
-    wait_for(&cluster[0], "track --discard-from-largest", "the prefix that uses the most");
     cluster.agree();
-
-    let late = cluster.add_replica(0, &[]);
-    cluster[late].set_binary(&previous_release());
-    cluster[late].spawn();
-    cluster[late].wait_for_log("install callboard 0.8.0 or later");
 }

@@ -1,5 +1,6 @@
-//! Runs this build with the last releases that lack a cluster version (0.4.0), replicas (0.5.0) and
-//! tracking (0.6.0). `tests/scripts/long-runs` builds those releases and runs these tests.
+//! Runs this build with the last releases that lack a cluster version (0.4.0), replicas (0.5.0),
+//! tracking (0.6.0), and large batches and named watchers (0.7.0). `tests/scripts/long-runs` builds
+//! those releases and runs these tests.
 
 mod examples;
 mod folders;

@@ -4,7 +4,6 @@ use std::{
     collections::BTreeSet,
     net::{SocketAddr, TcpListener},
     os::unix::process::CommandExt as _,
-    path,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -17,42 +16,20 @@ use test_support::{
     certs::{CertificateSpec, TestCa, VALID},
     clock::{now, poll},
     cluster::Cluster,
+    examples::{GO, JAVA, RUST, program},
     fake::FakeEndpoint,
     http::{Request, Response, escape},
     matrix,
     process::{Process, WAIT, free_addr},
-    programs::{previous_release, require, require_built},
+    programs::{previous_release, require},
     recipes::documented,
     server::Server,
 };
 
-const RUST: &str = "watch.rs";
-const GO: &str = "watch.go";
-const JAVA: &str = "Watch.java";
-/// All command-line watchers.
-pub const FILES: [&str; 6] = ["watch.sh", "watch.py", "watch.mjs", RUST, GO, JAVA];
 const PREFIX: &str = "/ä +&/";
 
 /// Has characters that are special in a URL, in a list of URLs, and in the shell.
 const PASSWORD: &str = r#"s3cret ,:@/#?"\n$ä s3cret"#;
-
-/// Returns the command for a watcher, without its arguments.
-pub fn program(file: &str) -> Command {
-    let mut command = Command::new(match file {
-        GO => require_built("examples", "debug/examples/watch-go"),
-        JAVA => require("java"),
-        RUST => require_built("examples", "debug/examples/watch"),
-        _ => path::absolute(format!("examples/{file}")).unwrap(),
-    });
-    if file == JAVA {
-        let class = require_built("examples", "debug/examples/java/Watch.class");
-        // These options save CPU time at startup.
-        command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp"]);
-        command.arg(class.parent().unwrap()).arg("Watch").env("LC_ALL", "C.UTF-8");
-    }
-    command.env("no_proxy", "*");
-    command
-}
 
 fn command(file: &str, urls: &str) -> Command {
     let mut command = program(file);
@@ -227,7 +204,6 @@ fn follows_the_previous_release(file: &str) {
     let mut server = Server::prepare(&[]);
     server.set_binary(&previous_release());
     let server = server.started();
-    // Callboard 0.7.0 rejects the parameter with the name.
     let mut command = command(file, &format!("http://{}", server.client_addr()));
     let watcher = Process::spawn_piped(command.env("CALLBOARD_WATCHER", "web-1"));
     for value in ["1", "2", "3"] {

@@ -2,13 +2,13 @@
 
 use std::os::unix::process::CommandExt as _;
 
+use test_support::examples::{FILES, program};
 use test_support::{
     clock::poll,
     process::{Process, WAIT},
 };
 
 use super::Workstation;
-use crate::examples::{FILES, program};
 
 #[test]
 fn the_examples_confirm_and_reject_changes_across_a_failover() {
