@@ -354,6 +354,12 @@ pub enum V2Op {
 }
 
 impl V2Op {
+    /// Returns whether the write only refreshes a TTL, which is how v2 renews a lease.
+    pub fn is_refresh(&self) -> bool {
+        matches!(self, V2Op::Set(write) | V2Op::Update(write) | V2Op::CompareAndSwap { write, .. }
+            if write.refresh)
+    }
+
     /// Returns whether the write may consume additional space. True for all writes except deletions
     /// and TTL refreshes.
     pub fn takes_space(&self) -> bool {

@@ -162,6 +162,11 @@ impl MailboxLimiter {
         self.delayed.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a message that its sender has given up, because there was no room in time.
+    pub fn count_rejection(&self) {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn reject(&self) -> MailboxError {
         self.rejected.fetch_add(1, Ordering::Relaxed);
         let rejected = self.burst_rejected.fetch_add(1, Ordering::Relaxed) + 1;

@@ -12,9 +12,12 @@ pub enum ProposeError {
     /// No leader is known; nothing was proposed.
     #[error("no leader")]
     NoLeader,
-    /// Too many proposals are in flight. Nothing was proposed; retry later.
+    /// The proposals in flight take too much memory. Nothing was proposed; retry later.
     #[error("too many requests")]
     TooManyRequests,
+    /// The `apply` mailbox has stayed full. Nothing was proposed; retry later.
+    #[error("too many requests")]
+    StoreBehind,
     /// The encoded command exceeds the limit. Nothing was proposed.
     #[error("request is too large")]
     TooLarge,

@@ -21,6 +21,7 @@ use crate::{
             ActorRequest, MailboxError, ReplyReceiver,
             send_batch::{self, BatchNumber},
         },
+        proposal::ProposeError,
         raft_node::{Propose, ReadIndex},
     },
     clock::wall_clock,
@@ -65,6 +66,9 @@ impl ApiContext {
                 _ => None,
             }
             .inspect(|seconds| seconds.observe(took.as_secs_f64()));
+            if matches!(outcome, Ok(Ok(Err(ProposeError::TooManyRequests)))) {
+                self.limits.large_writes_rejected.fetch_add(1, Ordering::Relaxed);
+            }
             match outcome {
                 Ok(Ok(result)) => result.map_err(|error| self.with_cause(started, error.into())),
                 // The entry may be in a log already, and the other members can commit it.

@@ -99,7 +99,7 @@ impl From<ProposeError> for RequestError {
     fn from(error: ProposeError) -> RequestError {
         match error {
             ProposeError::NoLeader => RequestError::NoLeader,
-            ProposeError::TooManyRequests => RequestError::MailboxFull,
+            ProposeError::TooManyRequests | ProposeError::StoreBehind => RequestError::MailboxFull,
             ProposeError::Unsupported(version) => RequestError::Unsupported(version),
             ProposeError::TooLarge => RequestError::TooLarge,
             ProposeError::NoSpace => RequestError::NoSpace,

@@ -30,7 +30,7 @@ fn class_limits(config: &Config) -> [usize; 5] {
 /// The class of a request, which determines its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
-    /// Lease grants, revocations, keep-alives and queries.
+    /// Lease grants, revocations, keep-alives and queries, and v2 refreshes.
     Leases,
     /// Key writes and compactions.
     Writes,
@@ -80,6 +80,7 @@ impl RequestClass {
     /// commands, which are rare and must succeed, and to commands that free resources.
     pub fn of(command: &Command) -> Option<RequestClass> {
         match command {
+            Command::V2(command) if command.op.is_refresh() => Some(RequestClass::Leases),
             Command::V2(_) => Some(RequestClass::Writes),
             Command::V3(command) => match command.op {
                 V3Op::LeaseGrant { .. } | V3Op::LeaseRevoke { .. } => Some(RequestClass::Leases),
@@ -251,7 +252,7 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use crate::{
-        command::{V2Command, V2Op, V3Command},
+        command::{V2Command, V2Op, V2Write, V3Command},
         service::limits::*,
         types::LeaseId,
     };
@@ -286,7 +287,10 @@ mod tests {
             op: V2Op::Delete { dir: false, recursive: false },
             caller: None,
         };
+        let refresh = V2Write { ttl: Some(5), refresh: true, ..V2Write::default() };
+        let refresh = V2Command { op: V2Op::Update(refresh), ..v2.clone() };
         for (command, class) in [
+            (Command::V2(refresh), Some(RequestClass::Leases)),
             (Command::V2(v2), Some(RequestClass::Writes)),
             (v3(V3Op::LeaseRevoke { id: LeaseId(1) }), Some(RequestClass::Leases)),
             (v3(V3Op::Compact { revision: 1 }), Some(RequestClass::Writes)),

@@ -43,6 +43,18 @@ impl CheckedForward {
         &self.forward
     }
 
+    /// Moves the proposals that are `is_selected` to a message of their own.
+    #[must_use]
+    pub fn split_off(
+        &mut self,
+        is_selected: impl Fn(&ForwardedProposal) -> bool,
+    ) -> CheckedForward {
+        let selected = self.forward.proposals.extract_if(.., |proposal| is_selected(proposal));
+        let proposals = selected.collect();
+        let forward = Forward { proposals, ..self.forward };
+        CheckedForward { from: self.from, forward, invalid_count: 0 }
+    }
+
     /// Returns the valid proposals.
     pub fn into_forward(self) -> Forward {
         self.forward

@@ -25,10 +25,15 @@ use crate::{
 
 /// The maximum number of lease requests waiting for the next flush.
 const WAITING_MAX: usize = 1 << 16;
-/// The maximum number of batches that the leader processes concurrently. Further requests wait.
-const LOCAL_BATCHES_MAX: usize = 16;
-/// The maximum number of batches awaiting the leader's response.
-const FORWARDED_BATCHES_MAX: usize = 1024;
+/// The maximum number of lease requests that the leader processes concurrently. Further ones wait.
+const IN_PROCESS_MAX: usize = 1 << 16;
+/// The number of batches of any size that the leader processes concurrently. A further one needs this
+/// fraction of the requests in process. That keeps the batches few while the Store is slow, without
+/// making a request wait for the whole latency of earlier ones.
+const SMALL_BATCHES_MAX: usize = 16;
+/// The maximum number of batches awaiting the leader's response. It covers the renewals of several
+/// seconds, because a busy leader responds that late.
+const FORWARDED_BATCHES_MAX: usize = 1 << 14;
 /// The maximum number of leases per checkpoint.
 const CHECKPOINT_LEASES_MAX: usize = 1000;
 
@@ -246,7 +251,7 @@ impl LeaseKeeperEngine {
 
     fn begin_local_batches(&mut self, term: Term) -> Vec<LeaseKeeperEffect> {
         let mut effects = Vec::new();
-        while self.local.len() < LOCAL_BATCHES_MAX
+        while self.may_begin_batch()
             && let Some((batch, requesters, requests)) = self.next_batch(|_| true)
         {
             let (states, checkpoints) = (Vec::new(), Vec::new());
@@ -255,6 +260,12 @@ impl LeaseKeeperEngine {
             effects.push(LeaseKeeperEffect::ReadIndex { batch });
         }
         effects
+    }
+
+    fn may_begin_batch(&self) -> bool {
+        let in_process: usize = self.local.values().map(|local| local.requests.len()).sum();
+        let is_large = self.waiting_requests * SMALL_BATCHES_MAX > in_process;
+        in_process < IN_PROCESS_MAX && (self.local.len() < SMALL_BATCHES_MAX || is_large)
     }
 
     fn ask_store(

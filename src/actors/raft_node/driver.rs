@@ -277,6 +277,9 @@ impl RaftDriver {
             }
             RaftEffect::Reject(id, error) => {
                 status.failed.fetch_add(1, Ordering::Relaxed);
+                if error == ProposeError::StoreBehind {
+                    self.config.apply_limiter.count_rejection();
+                }
                 match self.proposing.remove(id) {
                     Some(caller) => _ = caller.send(Err(error)), // the receiver may be dropped
                     None => output.fail_proposal(id, error),

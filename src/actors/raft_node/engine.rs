@@ -211,7 +211,7 @@ impl RaftEngine {
                     self.now,
                     self.config.pending_bytes_max,
                 ) {
-                    self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
+                    self.effects.push(RaftEffect::Reject(id, self.overload_error()));
                 }
                 return; // the node takes it at the end of the turn
             }
@@ -351,11 +351,12 @@ impl RaftEngine {
         self.check_followers();
         self.release_transfers();
         self.tick_replicas();
+        self.propose_refreshes();
         self.batches.hard_state_due = self.is_quiet();
         for abandoned in self.requests.proposals.expire(self.now, self.config.proposal_ticks) {
             self.effects.push(match abandoned {
                 AbandonedProposal::NeverProposed(id) if self.is_backlog_full() => {
-                    RaftEffect::Reject(id, ProposeError::TooManyRequests)
+                    RaftEffect::Reject(id, ProposeError::StoreBehind)
                 }
                 AbandonedProposal::NeverProposed(id) => {
                     RaftEffect::Reject(id, ProposeError::NoLeader)

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     actors::ascending_map::AscendingMap,
-    command::ProposalId,
+    command::{Command, Proposal, ProposalId},
     types::{MemberId, Term},
     wire::{CheckedForward, Forward, ForwardRejected, ForwardedProposal},
 };
@@ -26,6 +26,8 @@ pub(super) struct Pending {
     since: u64,
     /// Term and tick in which it was appended or forwarded. `None` while it waits for a leader.
     sent: Option<(Term, u64)>,
+    /// Whether it is a v2 refresh, once that has been needed.
+    is_refresh: Option<bool>,
 }
 
 impl Pending {
@@ -34,6 +36,16 @@ impl Pending {
     fn may_be_sent_in(&self, term: Term) -> bool {
         self.sent.is_none_or(|(sent, _)| sent == term)
     }
+}
+
+/// Returns whether an encoded proposal is a v2 refresh.
+pub(super) fn is_refresh(encoded: &Bytes) -> bool {
+    /// A refresh has no value, so larger proposals need no decoding.
+    const BYTES_MAX: usize = 4 << 10;
+    encoded.len() <= BYTES_MAX
+        && Proposal::decode(encoded).is_ok_and(
+            |proposal| matches!(proposal.command, Command::V2(command) if command.op.is_refresh()),
+        )
 }
 
 /// The pending proposals of this member.
@@ -66,7 +78,8 @@ impl Proposals {
         }
         self.newest = id;
         self.bytes += data.len() as u64;
-        self.pending.insert(id, Pending { data, members, since: now, sent: None });
+        self.pending
+            .insert(id, Pending { data, members, since: now, sent: None, is_refresh: None });
         self.waiting.insert(id, ());
         true
     }
@@ -87,6 +100,20 @@ impl Proposals {
         let pending = ids.filter_map(|id| Some((id, self.pending.get(id)?)));
         let unsuspended = pending.filter(|(_, pending)| pending.may_be_sent_in(term));
         unsuspended.map(|(id, pending)| (id, pending.clone())).collect()
+    }
+
+    /// Takes the waiting proposals that are not v2 refreshes, for [`Self::put_back`].
+    pub fn take_all_but_refreshes(&mut self) -> Vec<ProposalId> {
+        let mut others = Vec::new();
+        for (id, ()) in std::mem::take(&mut self.waiting) {
+            let Some(pending) = self.pending.get_mut(id) else { continue };
+            if *pending.is_refresh.get_or_insert_with(|| is_refresh(&pending.data)) {
+                self.waiting.insert(id, ());
+            } else {
+                others.push(id);
+            }
+        }
+        others
     }
 
     /// Requeues proposals that cannot be appended yet.

@@ -13,6 +13,7 @@ use std::{
 use actix_http::StatusCode;
 use bytes::Bytes;
 use callboard_common::lease_id::{is_key_lease, key_lease_id};
+use futures_util::future::OptionFuture;
 
 use super::{
     RestError, RestRequest,
@@ -31,6 +32,7 @@ use crate::{
         },
     },
     service::access::Confirm,
+    storage::mvcc::State,
     types::{LeaseId, Revision},
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
@@ -118,7 +120,12 @@ impl RestRequest {
         put: &mut TtlPut,
         is_guarded: bool,
     ) -> Result<Option<Outcome>, RpcError> {
-        self.api.read_index().await?;
+        // The renewal does not wait for this member's Store, which may be busy until the lease has
+        // expired. If the copy is outdated, the worst effect is that a lease lasts longer.
+        let expected = self.renewable_lease(&self.api.published.state.load(), put, is_guarded);
+        let early_renewal = OptionFuture::from(expected.map(|lease| self.renew(lease)));
+        let (early_renewal, read_index) = tokio::join!(early_renewal, self.api.read_index());
+        read_index?;
         let state = self.api.sound_state()?;
         let revision = state.revision;
         let current = state.key(&put.key);
@@ -128,20 +135,33 @@ impl RestRequest {
         }
         let old_lease = current.map_or(0, |record| record.lease.0);
         let is_same_value = current.is_some_and(|record| put.value == record.value());
-        let is_reusable = is_key_lease(&put.key, old_lease)
-            && state.lease(LeaseId(old_lease)).is_some_and(|lease| lease.ttl as i64 == put.ttl)
-            && self.authorize_put(&put.key, old_lease).is_ok();
+        let renewable = self.renewable_lease(&state, put, is_guarded);
         drop(state); // do not keep old versions alive while waiting
 
-        // Without the guard, another request could revoke the old lease while the key returns to it.
-        let is_renewed =
-            is_reusable && (is_same_value || is_guarded) && self.renew(old_lease).await?;
+        let is_renewed = match (renewable, early_renewal) {
+            (Some(_), Some(is_renewed)) if renewable == expected => is_renewed?,
+            (Some(lease), _) => self.renew(lease).await?,
+            (None, _) => false,
+        };
         if let (true, true, Some(mod_revision)) = (is_renewed, is_same_value, mod_revision) {
             let (effect, lease) = (Effect::Renewed, old_lease);
             return Ok(Some(Outcome::Stored { effect, lease, mod_revision, revision }));
         }
         let lease = if is_renewed { old_lease } else { self.grant(put).await? };
         self.write(put, lease, old_lease, is_guarded).await
+    }
+
+    /// Returns the key's lease if, according to `state`, the write renews it instead of granting one.
+    fn renewable_lease(&self, state: &State, put: &TtlPut, is_guarded: bool) -> Option<i64> {
+        let record = state.key(&put.key)?;
+        let lease = record.lease.0;
+        // Without the guard, another request could revoke the old lease while the key returns to it.
+        let is_renewable = (is_guarded || put.value == record.value())
+            && self.conditions.permit_write(Some(record.mod_revision.0 as i64))
+            && is_key_lease(&put.key, lease)
+            && state.lease(record.lease).is_some_and(|lease| lease.ttl as i64 == put.ttl)
+            && self.authorize_put(&put.key, lease).is_ok();
+        is_renewable.then_some(lease)
     }
 
     /// Writes the key with `lease`, and revokes the own lease that this replaces. If `is_guarded`,

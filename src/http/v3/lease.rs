@@ -4,16 +4,19 @@
 //! member forwards renewals and queries to it through [`crate::actors::lease_keeper`].
 
 use std::{
-    collections::VecDeque,
+    future::poll_fn,
+    rc::Rc,
     sync::{
         Arc, LazyLock,
         atomic::{AtomicI64, Ordering},
     },
+    task::{Poll, ready},
     time::Duration,
 };
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tokio::time::Instant;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use smallvec::SmallVec;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     RequestStream, ResponseStream, RpcHandlers,
@@ -28,6 +31,7 @@ use super::{
 use crate::{
     actors::{
         lease_keeper::{LeaderLeaseRequest, LeaseRequestError},
+        mailbox::{MailboxError, ReplyReceiver},
         store::ListLeaseExpiries,
     },
     command::V3Op,
@@ -49,6 +53,8 @@ const TTL_MAX: i64 = 9_000_000_000;
 const ID_RETRIES_MAX: usize = 8;
 /// Maximum number of keep-alives from one stream sent to the leader in a single batch.
 const BATCH_MAX: usize = 256;
+/// Maximum number of batches of one stream that wait for the leader's response.
+const BATCHES_IN_FLIGHT_MAX: usize = 16;
 /// The delay before another attempt to reach the leader, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -155,20 +161,13 @@ impl RpcHandlers {
     ) -> Result<ResponseStream<LeaseKeepAliveResponse>, RpcError> {
         let user =
             self.api.confirm_denial(Confirm::Always, || self.api.stream_user(caller)).await?;
-        let keep_alive_stream = KeepAlive {
-            user,
-            token: caller.token.clone(),
-            rpcs: self.clone(),
-            requests: Some(requests),
-            responses: VecDeque::new(),
-        };
-        Ok(Box::pin(stream::unfold(keep_alive_stream, |mut keep_alive_stream| async move {
-            let response = keep_alive_stream.next().await?;
-            if response.is_err() {
-                keep_alive_stream.requests = None; // an error ends the stream
-            }
-            Some((response, keep_alive_stream))
-        })))
+        let caller = Rc::new(KeepAlive { user, token: caller.token.clone(), rpcs: self.clone() });
+        // A renewal must not wait here for the responses to earlier ones, or it could be too late.
+        let batches = until_error(requests).ready_chunks(BATCH_MAX).map(move |requests| {
+            let caller = Rc::clone(&caller);
+            async move { stream::iter(caller.respond(requests).await) }
+        });
+        Ok(Box::pin(until_error(batches.buffered(BATCHES_IN_FLIGHT_MAX).flatten())))
     }
 
     /// Renews or queries leases on the leader. The caller must have authorized the requests.
@@ -182,46 +181,47 @@ impl RpcHandlers {
 
     /// Sends lease requests to the leader, retrying until it responds or the request times out.
     /// With `retry_when_full`, also retries after "too many requests".
+    ///
+    /// A message to or from the leader may be lost silently, which looks the same as a busy Store.
+    /// Earlier attempts therefore stay open, and the first response to any of them counts.
     async fn request_from_leader(
         &self,
         lease_requests: Vec<LeaseRequest>,
         retry_when_full: bool,
     ) -> Result<Vec<LeaseState>, RpcError> {
-        let started = Instant::now();
-        let settings = &self.api.settings;
-        let deadline = started + settings.request_timeout;
+        let (api, started) = (&self.api, Instant::now());
+        let deadline = started + api.settings.request_timeout;
+        let mut attempts = Attempts::new();
+        // The term in which this member was the leader at the last attempt.
+        let mut own_term = None;
         let mut now = started;
         while now < deadline {
-            // A request or its response may be lost silently, so each attempt has a deadline.
-            // Keep-alives are frequent, so a single timer covers both the attempt and the overall
-            // request.
-            let attempt_deadline = deadline.min(now + settings.election_timeout);
-            match self.request_from_leader_once(lease_requests.clone(), attempt_deadline).await {
-                Err(RpcError::NoLeader) => {}
-                Err(RpcError::TooManyRequests) if retry_when_full => {}
-                result => return result,
+            // The leader loses none of its own requests.
+            let term = api.published.leader_term();
+            if attempts.is_empty() || term.is_none() || term != own_term {
+                attempts.push(api.leases.send_exempt(LeaderLeaseRequest(lease_requests.clone()))?);
+                own_term = term;
             }
-            tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
+            // Keep-alives are frequent, so a single timer covers the attempt and the whole request.
+            let mut next = deadline.min(now + api.settings.election_timeout);
+            while let Ok(reply) = timeout_at(next, first_reply(&mut attempts)).await {
+                match reply.map_err(|_| RpcError::Stopped)? {
+                    Ok(states) => return Ok(states),
+                    Err(LeaseRequestError::TooMany) if !retry_when_full && attempts.is_empty() => {
+                        return Err(RpcError::TooManyRequests);
+                    }
+                    Err(LeaseRequestError::TooMany | LeaseRequestError::NoLeader) => {
+                        own_term = None;
+                        next = next.min(Instant::now() + RETRY_DELAY);
+                    }
+                }
+            }
             now = Instant::now();
         }
-        if self.api.published.raft.leader().is_none() {
+        if api.published.raft.leader().is_none() {
             return Err(RpcError::NoLeader);
         }
-        Err(self.api.timed_out(started).into())
-    }
-
-    async fn request_from_leader_once(
-        &self,
-        lease_requests: Vec<LeaseRequest>,
-        deadline: Instant,
-    ) -> Result<Vec<LeaseState>, RpcError> {
-        let reply = self.api.leases.send_exempt(LeaderLeaseRequest(lease_requests))?;
-        match tokio::time::timeout_at(deadline, reply).await {
-            Ok(Ok(Ok(responses))) => Ok(responses),
-            Ok(Ok(Err(LeaseRequestError::TooMany))) => Err(RpcError::TooManyRequests),
-            Ok(Ok(Err(LeaseRequestError::NoLeader))) | Err(_) => Err(RpcError::NoLeader),
-            Ok(Err(_)) => Err(RpcError::Stopped),
-        }
+        Err(api.timed_out(started).into())
     }
 
     /// Returns the minimum TTL in seconds, which is long enough to outlast an election.
@@ -229,6 +229,24 @@ impl RpcHandlers {
         let election = self.api.settings.election_timeout;
         (election * 3 / 2).as_millis().div_ceil(1000) as i64
     }
+}
+
+type LeaderReply = Result<Vec<LeaseState>, LeaseRequestError>;
+/// The unanswered attempts of one request to the leader.
+type Attempts = SmallVec<[ReplyReceiver<LeaderReply>; 1]>;
+
+/// Waits for the reply to any attempt, and removes that attempt. Never completes if there is none.
+async fn first_reply(attempts: &mut Attempts) -> Result<LeaderReply, MailboxError> {
+    poll_fn(|context| {
+        for at in 0..attempts.len() {
+            if let Poll::Ready(reply) = attempts[at].poll_unpin(context) {
+                attempts.remove(at);
+                return Poll::Ready(reply);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 /// Generates an ID for a lease that has none. As in etcd, IDs increase, so leases that expire at
@@ -240,51 +258,56 @@ fn next_id() -> i64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// The state of a keep-alive stream.
+/// Ends a stream with its first error.
+fn until_error<T>(
+    items: impl Stream<Item = Result<T, RpcError>> + Unpin,
+) -> impl Stream<Item = Result<T, RpcError>> + Unpin {
+    let mut items = Some(items);
+    stream::poll_fn(move |context| {
+        let Some(open) = &mut items else { return Poll::Ready(None) };
+        let item = ready!(open.poll_next_unpin(context));
+        if !matches!(item, Some(Ok(_))) {
+            items = None;
+        }
+        Poll::Ready(item)
+    })
+}
+
+/// The caller of a keep-alive stream.
 struct KeepAlive {
     rpcs: RpcHandlers,
     /// The user; `None` without authentication.
     user: Option<VerifiedUser>,
     /// As in etcd, every renewal counts as a use of the token.
     token: Option<Arc<Credential>>,
-    /// `None` after the last request or an error. The remaining responses are still sent.
-    requests: Option<RequestStream<LeaseKeepAliveRequest>>,
-    responses: VecDeque<Result<LeaseKeepAliveResponse, RpcError>>,
 }
 
 impl KeepAlive {
-    async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, RpcError>> {
-        if let Some(response) = self.responses.pop_front() {
-            return Some(response);
-        }
-        let mut ids: Vec<i64> = Vec::new();
-        let mut stream_error = None;
-        let requests = self.requests.as_mut()?;
-        let mut request = Some(requests.next().await);
-        // Batch any requests that have already arrived with the first one.
-        while let Some(received) = request {
-            match received {
-                Some(Ok(LeaseKeepAliveRequest { id })) => ids.push(id),
-                Some(Err(error)) => {
-                    stream_error = Some(error);
-                    self.requests = None;
-                }
-                None => self.requests = None,
-            }
-            request = match &mut self.requests {
-                Some(requests) if ids.len() < BATCH_MAX => requests.next().now_or_never(),
-                _ => None,
+    /// Responds to requests that have arrived together. The last one may be an error of the stream.
+    async fn respond(
+        &self,
+        requests: Vec<Result<LeaseKeepAliveRequest, RpcError>>,
+    ) -> Vec<Result<LeaseKeepAliveResponse, RpcError>> {
+        let ids: Vec<i64> = requests.iter().flatten().map(|request| request.id).collect();
+        let stream_error = requests.into_iter().find_map(Result::err);
+        let header = self.rpcs.header_now();
+        let renewed = if ids.is_empty() { Ok(Vec::new()) } else { self.renew(&ids).await };
+        let states = match renewed {
+            Ok(states) => states,
+            Err(error) => return vec![Err(error)],
+        };
+        let responses = ids.into_iter().zip(states).map(|(id, state)| {
+            let ttl = match state {
+                LeaseState::NotFound => 0,
+                LeaseState::Active { granted, .. } => granted as i64,
             };
-        }
-        if !ids.is_empty() {
-            self.keep_alive(ids).await;
-        }
-        self.responses.extend(stream_error.map(Err));
-        self.responses.pop_front()
+            Ok(LeaseKeepAliveResponse { header, id, ttl })
+        });
+        responses.chain(stream_error.map(Err)).collect()
     }
 
     /// Renews the leases on the leader, if the user is authorized.
-    async fn renew(&mut self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
+    async fn renew(&self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
         let api = &self.rpcs.api;
         let authorize = || api.reauthorize_keep_alive(self.user.as_ref(), leases);
         api.confirm_denial(Confirm::Always, authorize).await?;
@@ -292,28 +315,7 @@ impl KeepAlive {
             api.authenticator.touch(&api.published, token);
         }
         let lease_requests = leases.iter().map(|&id| LeaseRequest::Renew(LeaseId(id))).collect();
-        // The stream already holds a permit and sends one batch at a time; an election must not
-        // terminate it.
+        // The stream already holds a permit and bounds its batches; an election must not terminate it.
         self.rpcs.request_from_leader(lease_requests, true).await
-    }
-
-    async fn keep_alive(&mut self, ids: Vec<i64>) {
-        let header = self.rpcs.header_now();
-        match self.renew(&ids).await {
-            Ok(states) => {
-                let responses = ids.iter().zip(states).map(|(&id, state)| {
-                    let ttl = match state {
-                        LeaseState::NotFound => 0,
-                        LeaseState::Active { granted, .. } => granted as i64,
-                    };
-                    Ok(LeaseKeepAliveResponse { header, id, ttl })
-                });
-                self.responses.extend(responses);
-            }
-            Err(error) => {
-                self.requests = None;
-                self.responses.push_back(Err(error));
-            }
-        }
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod bucket;
 pub mod bursts;
+pub mod busy_store;
 pub mod certs;
 pub mod clock;
 pub mod cluster;

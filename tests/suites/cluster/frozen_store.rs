@@ -2,9 +2,6 @@
 #![allow(clippy::disallowed_methods, reason = "the Stores stay frozen for a given time")]
 
 use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
@@ -12,31 +9,16 @@ use std::{
 
 use serde_json::Value;
 use test_support::{
+    busy_store::{Stop, freeze_store},
     clock::poll,
     cluster::{Cluster, SETTLE},
     http::{Client, Request},
-    process::Process,
-    programs::require,
     server::Server,
 };
 
 use crate::fixed_leader::{self, wait_for_metric};
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Stops the Store's thread, and no other, until the result is dropped.
-fn freeze_store(member: &Server) -> Process {
-    let read = |thread: &Path, file| fs::read_to_string(thread.join(file)).unwrap_or_default();
-    let threads = fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
-    let mut threads = threads.flatten().map(|thread| thread.path());
-    let thread = threads.find(|it| read(it, "comm").trim() == "store").expect("its thread");
-    let mut command = Command::new(require("strace"));
-    command.args(["-e", "trace=/epoll_p?wait", "-e", "inject=/epoll_p?wait:delay_enter=600s"]);
-    command.arg("-p").args(thread.file_name()).stderr(Stdio::null());
-    let mut tracer = Process::spawn(&mut command);
-    tracer.wait_until("attached", SETTLE, || read(&thread, "status").contains("tracing stop"));
-    tracer
-}
 
 fn post(client: &mut Client, path: &str, body: &str) -> Option<Value> {
     serde_json::from_str(&client.send(&Request::new("POST", path).body(body)).ok()?.text()).ok()
@@ -47,15 +29,6 @@ fn backlog(member: &Server) -> u64 {
     let depth =
         |line: &str| line.strip_prefix("callboard_mailbox_depth{mailbox=\"apply\"} ")?.parse().ok();
     metrics.lines().find_map(depth).expect("the depth of the mailbox")
-}
-
-/// Sets a flag when it is dropped, so that a failure ends the clients.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 #[test]

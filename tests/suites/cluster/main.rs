@@ -2,6 +2,7 @@
 
 mod bad_disk;
 mod bootstrap;
+mod busy_store;
 mod catch_up;
 mod cluster_failover;
 mod cluster_state;

@@ -3,6 +3,7 @@
 mod backup;
 mod cluster_version;
 mod generated;
+mod renewals;
 mod replicas;
 mod requests;
 mod tracking;

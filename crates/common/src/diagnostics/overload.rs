@@ -76,6 +76,10 @@ pub fn remedy(option: &str, disk: DiskLoad) -> String {
             .to_owned()
     } else if option == CONNECTION_MEMORY {
         "there is no memory for more connections; add memory or reduce the load".to_owned()
+    } else if option == "mailbox-apply" {
+        format!(
+            "the store is the bottleneck, so raising {option} will not help; reduce slow requests"
+        )
     } else if option == "mailbox-wal-writer" && disk.limits(option) {
         format!("the disk is the bottleneck, so raising {option} only saves each write one sync")
     } else if disk.limits(option) {

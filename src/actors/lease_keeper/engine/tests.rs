@@ -215,7 +215,7 @@ fn waiting_requests_and_batches_are_bounded() {
         rejected += member.handle(request).len();
     }
     assert_eq!(rejected, 40 - WAITING_MAX / LEASE_REQUESTS_MAX - 1);
-    assert_eq!(member.flush().len(), LOCAL_BATCHES_MAX, "the rest waits");
+    assert_eq!(member.flush().len(), IN_PROCESS_MAX / LEASE_REQUESTS_MAX, "the rest waits");
     let failed = LeaseKeeperInput::ReadIndexDone { batch: 1, succeeded: false };
     let effects = member.engine.handle(failed, member.now);
     assert_eq!(effects, [no_leader(0), LeaseKeeperEffect::ScheduleFlush]);
@@ -230,4 +230,27 @@ fn waiting_requests_and_batches_are_bounded() {
         abandoned += member.flush().iter().filter(is_error).count();
     }
     assert_eq!(abandoned, 5);
+}
+
+#[test]
+fn requests_do_not_wait_for_a_slow_store_to_finish_earlier_batches() {
+    let mut leader = fixture(Some(OWN));
+    for id in 0..5000 {
+        leader.request(id, &[1]);
+        leader.flush();
+        assert!(leader.engine.waiting_requests <= id as usize / 16, "after {id} requests");
+    }
+    assert!(leader.engine.local.len() < 128, "{} batches", leader.engine.local.len());
+}
+
+#[test]
+fn a_follower_accepts_a_response_after_thousands_of_later_renewals() {
+    let mut follower = fixture(Some(OTHER));
+    for id in 0..5000 {
+        follower.request(id, &[1]);
+        follower.flush();
+    }
+    let batch = LeaseResponseBatch { number: 1, states: vec![LIVES] };
+    let response = LeaseKeeperInput::PeerResponses { from: OTHER, batch };
+    assert_eq!(follower.handle(response), [respond_to(0, &[LIVES])]);
 }

@@ -2,13 +2,15 @@
 //! that has stopped.
 //!
 //! While the backlog is full, proposals and appends wait here, which Raft cannot tell from a slow
-//! network. Ticks, heartbeats, votes and read indexes continue.
+//! network. Ticks, heartbeats, votes and read indexes continue, and so do v2 refreshes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Notice, RaftEffect, RaftEngine, RaftInput};
+use super::{
+    super::proposals::is_refresh, Notice, ProposeError, RaftEffect, RaftEngine, RaftInput,
+};
 use crate::{
     types::{Index, MemberId},
     wire::heartbeat::applied_index,
@@ -16,6 +18,8 @@ use crate::{
 
 /// The most messages that wait for room. Their senders repeat those that are dropped.
 const HELD_MAX: usize = 1024;
+/// The number of entries by which v2 refreshes may exceed the limit on the backlog.
+const REFRESHES_MAX: usize = 1 << 16;
 /// The election timeouts for which another voter must be ahead of a leader's stopped Store.
 const AHEAD_TIMEOUTS: u64 = 10;
 
@@ -108,6 +112,22 @@ impl RaftEngine {
         entries_max.is_some_and(|max| entries >= max) || bytes >= self.backlog_bytes_max()
     }
 
+    /// Returns whether the leader may append v2 refreshes although its backlog is full.
+    pub(super) fn has_room_for_refreshes(&self) -> bool {
+        let Backlog { entries, entries_max, bytes, .. } = self.backlog;
+        entries_max.is_none_or(|max| entries < max.saturating_add(REFRESHES_MAX))
+            && bytes < 2 * self.backlog_bytes_max()
+    }
+
+    /// Returns the error for a proposal that finds no room among the pending ones.
+    pub(super) fn overload_error(&self) -> ProposeError {
+        if self.is_backlog_full() {
+            ProposeError::StoreBehind
+        } else {
+            ProposeError::TooManyRequests
+        }
+    }
+
     /// Returns the limit on the backlog, and on the messages that wait for it. Together they take as
     /// much memory as the uncommitted entries may.
     fn backlog_bytes_max(&self) -> u64 {
@@ -115,9 +135,20 @@ impl RaftEngine {
     }
 
     /// Keeps or drops an input that would add to a full backlog, and returns any other.
-    pub(super) fn unless_held(&mut self, input: RaftInput) -> Option<RaftInput> {
+    pub(super) fn unless_held(&mut self, mut input: RaftInput) -> Option<RaftInput> {
         if self.backlog.held.is_empty() && !self.is_backlog_full() {
             return Some(input);
+        }
+        if let RaftInput::Forwarded(checked) = &mut input
+            && self.has_room_for_refreshes()
+        {
+            let refreshes = checked.split_off(|proposal| is_refresh(&proposal.data));
+            if !refreshes.forward().proposals.is_empty() {
+                self.forwarded(refreshes);
+            }
+            if checked.forward().proposals.is_empty() {
+                return None;
+            }
         }
         let bytes = match &input {
             RaftInput::Step(message) if message.get_msg_type() == MessageType::MsgAppend => {

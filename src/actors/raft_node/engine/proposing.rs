@@ -20,9 +20,22 @@ const FORWARD_BYTES: usize = 1 << 20;
 
 impl RaftEngine {
     pub(super) fn propose_waiting(&mut self) {
-        if !self.requests.proposals.any_waiting() || self.is_backlog_full() {
-            return;
+        if self.requests.proposals.any_waiting() && !self.is_backlog_full() {
+            self.send_waiting();
         }
+    }
+
+    /// Lets v2 refreshes pass a full backlog. They would otherwise time out, and their keys expire.
+    /// Called on every tick.
+    pub(super) fn propose_refreshes(&mut self) {
+        if self.is_backlog_full() && (!self.is_leader() || self.has_room_for_refreshes()) {
+            let others = self.requests.proposals.take_all_but_refreshes();
+            self.send_waiting();
+            self.requests.proposals.put_back(others);
+        }
+    }
+
+    fn send_waiting(&mut self) {
         let Some(leader) = self.leader() else { return };
         if leader != self.config.id {
             while let Some(forward) =

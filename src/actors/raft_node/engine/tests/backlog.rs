@@ -1,6 +1,7 @@
 //! Tests of members whose Store is slow.
 
 use super::{cluster::Cluster, *};
+use crate::command::{V2Command, V2Op, V2Write};
 
 /// Returns a cluster in which these members, counted from the leader, have frozen Stores.
 fn with_frozen(members: &[usize]) -> (Cluster, usize) {
@@ -30,6 +31,23 @@ fn a_full_backlog_holds_back_entries_but_not_heartbeats() {
         assert_eq!(cluster.committed().0, before.0 + 20, "{frozen:?}");
         assert_eq!((cluster.leaders(), cluster.engine(leader).term()), (vec![leader], term));
         cluster.check_whole(before, "after the stall");
+    }
+}
+
+#[test]
+fn only_a_refresh_passes_the_full_backlog_of_the_leader() {
+    let (mut cluster, leader) = with_frozen(&[0]);
+    cluster.put(10);
+    let before = cluster.committed();
+    for (id, refresh) in [(ProposalId(11), false), (ProposalId(12), true)] {
+        let op = V2Op::Update(V2Write { ttl: Some(5), refresh, ..V2Write::default() });
+        let command = Command::V2(V2Command { path: b"/k".to_vec(), op, caller: None });
+        let member = cluster.engine(leader).config.id;
+        let data = rmp_serde::to_vec(&Proposal { id, member, time: UnixNanos(0), command });
+        let data = data.unwrap().into();
+        cluster.engine(leader).handle(RaftInput::Propose { id, data, members: false });
+        cluster.run(2);
+        assert_eq!(cluster.committed().0, before.0 + u64::from(refresh));
     }
 }
 
