@@ -13,6 +13,9 @@ const NAME_BYTES_MAX: usize = 128;
 pub const REASON_BYTES_MAX: usize = 512;
 /// How long a member holds a `Confirm` call.
 pub const CONFIRM_TIME: Duration = Duration::from_secs(10);
+/// How long a running watcher may be without a request, between two polls or while it moves to
+/// another member.
+pub const ABSENCE_MAX: Duration = Duration::from_secs(10);
 
 /// A watcher's name is empty, too long or not printable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,12 +39,13 @@ pub fn shortened_reason(reason: &str) -> String {
 }
 
 /// What a named watcher has done with the state of its keys. The worst comes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// It has seen the state, and keeps an earlier one.
     Rejected,
-    /// It has neither confirmed nor rejected the state.
+    /// It has neither confirmed nor rejected the state, or has disappeared after confirming it.
+    #[default]
     Pending,
     Applied,
 }
@@ -59,8 +63,16 @@ impl Verdict {
     }
 }
 
+/// A watcher's part in a rolling restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LockState {
+    Waiting,
+    Holding,
+}
+
 /// A watcher with a name.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NamedWatcher {
     pub name: String,
     /// The user to whom the name belongs. Empty if there is none.
@@ -72,6 +84,23 @@ pub struct NamedWatcher {
     pub reason: Option<String>,
     /// The time for which no request has been open.
     pub absent_seconds: Option<f64>,
+    /// Why it is pending, if it has said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_reason: Option<String>,
+    /// Whether it holds its rolling lock or waits for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock: Option<LockState>,
+    /// Whether it has confirmed the state, and is pending only because it has disappeared since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_applied: bool,
+}
+
+/// A member that is too old to know everything about its named watchers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutdatedMember {
+    pub member: String,
+    /// The first release that has what the member lacks.
+    pub before: String,
 }
 
 /// The named watchers of all members. Each name counts once.
@@ -82,6 +111,13 @@ pub struct NamedWatchers {
     pub rejected: usize,
     /// Up to `limit` of them, by state and name.
     pub watchers: Vec<NamedWatcher>,
+    /// Up to `limit` of those that have been stopped. They are not counted.
+    #[serde(default)]
+    pub stopped: Vec<NamedWatcher>,
+    /// `None` from members before 0.9.0.
+    pub outdated: Option<Vec<OutdatedMember>>,
+    /// The time since a member has last restarted, if that was within three minutes.
+    pub restarted_seconds: Option<f64>,
 }
 
 impl NamedWatchers {

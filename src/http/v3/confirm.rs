@@ -63,7 +63,7 @@ impl RpcHandlers {
 type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
 
 fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
-    let ConfirmRequest { watcher, ranges, revision, rejected } = request;
+    let ConfirmRequest { watcher, ranges, revision, rejected, .. } = request;
     let invalid = |text: String| RpcError::with_text(Code::InvalidArgument, text);
     let sizes = ranges.iter().map(|it| size_of::<KeyRange>() + it.key.len() + it.range_end.len());
     if ranges.is_empty() || sizes.sum::<usize>() > RANGES_BYTES_MAX {

@@ -50,6 +50,7 @@ impl NamedRequest {
                 state,
                 reason: confirmation.rejection.clone(),
                 absent_seconds: ended.map(|ended| (now - ended).as_secs_f64()),
+                ..NamedWatcher::default()
             },
             quoted: Vec::new(),
         })
@@ -92,7 +93,7 @@ pub fn combine(requests: impl IntoIterator<Item = NamedRequest>, limit: usize) -
     let [rejected, pending, applied] =
         Verdict::ALL.map(|state| watchers.iter().filter(|it| it.state == state).count());
     watchers.truncate(limit);
-    NamedWatchers { applied, pending, rejected, watchers }
+    NamedWatchers { applied, pending, rejected, watchers, ..NamedWatchers::default() }
 }
 
 /// Counts the named watchers of this member for the metrics. This needs no history, because a change
@@ -123,6 +124,7 @@ mod tests {
                 state,
                 reason: None,
                 absent_seconds: (!is_open).then_some(0.0),
+                ..NamedWatcher::default()
             };
             NamedRequest { fingerprint, age_seconds, watcher, quoted: Vec::new() }
         });

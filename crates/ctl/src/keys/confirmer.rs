@@ -13,9 +13,9 @@ use callboard_client::{
         client::Client,
     },
 };
-use callboard_common::named_watchers::{CONFIRM_TIME, shortened_reason};
+use callboard_common::named_watchers::{CONFIRM_TIME, LockState, shortened_reason};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 /// How long a call may exceed the time for which a member holds it.
@@ -23,12 +23,15 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(3);
 /// The delay after a failure. It doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long a command that is about to exit keeps reporting.
+const FLUSH_TIME: Duration = Duration::from_secs(1);
 
-/// Repeats a command's latest verdict, so that it reaches another member if one fails.
+/// Repeats what a command has last reported, which shows that the command is running, and reaches
+/// another member if one fails.
 pub struct Confirmer<'a> {
     context: &'a Context,
     request: ConfirmRequest,
-    /// The current call, after any delay. `None` while there is no verdict on the latest keys.
+    /// The current call, after any delay. `None` without keys, and after the final report.
     call: Option<LocalBoxFuture<'a, Result<(), CallError>>>,
     /// The number of calls in a row that have failed.
     failures: u32,
@@ -40,29 +43,120 @@ struct CallError(Option<CommandError>);
 
 impl<'a> Confirmer<'a> {
     pub fn new(context: &'a Context, name: &str) -> Confirmer<'a> {
-        let request = ConfirmRequest { watcher: name.to_owned(), ..ConfirmRequest::default() };
+        let request = ConfirmRequest {
+            watcher: name.to_owned(),
+            process: Client::process_id(),
+            ..ConfirmRequest::default()
+        };
         Confirmer { context, request, call: None, failures: 0, has_warned: false }
     }
 
-    /// Begins to report that the command has applied the state of `ranges` at `revision`, or why it
-    /// rejects that state.
-    pub fn report(&mut self, ranges: &[RangeRequest], revision: i64, rejection: Option<&str>) {
-        let range = |it: &RangeRequest| WatchedRange {
-            key: it.key.clone(),
-            range_end: it.range_end.clone(),
-        };
-        self.request.ranges = ranges.iter().map(range).collect();
-        self.request.revision = revision;
-        self.request.rejected = rejection.map(shortened_reason).unwrap_or_default();
-        self.call = None;
-        if !ranges.is_empty() {
+    /// Reports that the command follows `ranges`. It is pending unless it has a verdict on them.
+    pub fn follow(&mut self, ranges: &[RangeRequest]) {
+        self.update(|request| {
+            let ranges = watched(ranges);
+            if request.ranges != ranges {
+                request.ranges = ranges;
+                request.revision = 0;
+            }
+        });
+    }
+
+    /// Reports that the command has applied the state of `ranges` at `revision`, or why it rejects
+    /// that state. With `is_busy`, the keys may have changed since.
+    pub fn report(
+        &mut self,
+        ranges: &[RangeRequest],
+        revision: i64,
+        rejection: Option<&str>,
+        is_busy: bool,
+    ) {
+        self.update(|request| {
+            let (ranges, rejected) = (watched(ranges), rejection.map(shortened_reason));
+            let rejected = rejected.unwrap_or_default();
+            // `repeat` may have advanced the same verdict.
+            let is_same = !request.busy && request.ranges == ranges && request.rejected == rejected;
+            request.revision = if is_same { request.revision.max(revision) } else { revision };
+            request.ranges = ranges;
+            request.rejected = rejected;
+            request.busy = is_busy;
+            request.pending.clear();
+        });
+    }
+
+    /// Reports that the keys may have changed. If the cluster may have been restored, the revision
+    /// of the last verdict no longer identifies a state.
+    pub fn report_busy(&mut self, may_be_restored: bool) {
+        self.update(|request| {
+            request.busy = true;
+            request.pending.clear();
+            if may_be_restored {
+                request.revision = 0;
+            }
+        });
+    }
+
+    /// Withdraws the last verdict. The reason may be empty.
+    pub fn report_pending(&mut self, reason: &str) {
+        self.update(|request| {
+            request.revision = 0;
+            request.rejected.clear();
+            request.pending = if reason.is_empty() { String::new() } else { shortened_reason(reason) };
+        });
+    }
+
+    pub fn set_lock(&mut self, lock: Option<LockState>) {
+        self.update(|request| {
+            request.awaits_lock = lock == Some(LockState::Waiting);
+            request.holds_lock = lock == Some(LockState::Holding);
+        });
+    }
+
+    /// Makes the final report of a command that exits on request.
+    pub fn report_stop(&mut self) {
+        self.update(|request| {
+            request.stopped = true;
+            // A member of 0.8.0 would go on counting the confirmation.
+            if request.rejected.is_empty() {
+                request.revision = 0;
+            }
+        });
+    }
+
+    /// Makes the final report of a command whose program has failed. A rejection is kept.
+    pub fn report_crash(&mut self, reason: &str) {
+        self.update(|request| {
+            if request.rejected.is_empty() {
+                request.crashed = true;
+                request.rejected = shortened_reason(reason);
+            }
+        });
+    }
+
+    /// Changes the report, and replaces the call if that has made a difference.
+    fn update(&mut self, change: impl FnOnce(&mut ConfirmRequest)) {
+        if self.is_final() {
+            return;
+        }
+        let before = self.request.clone();
+        change(&mut self.request);
+        if self.request != before {
             self.start(Duration::ZERO);
         }
     }
 
-    /// Stops reporting, because the keys may have changed.
-    pub fn pause(&mut self) {
-        self.call = None;
+    fn is_final(&self) -> bool {
+        self.request.stopped || self.request.crashed
+    }
+
+    /// Gives the last report time to reach a member, which remembers it after the command has exited.
+    pub async fn flush(&mut self) {
+        let repeat = async {
+            while self.call.is_some() {
+                self.repeat(0).await;
+            }
+        };
+        _ = timeout(FLUSH_TIME, repeat).await;
     }
 
     /// Waits until the current call has ended, and prepares the next. The keys are known not to have
@@ -76,15 +170,21 @@ impl<'a> Confirmer<'a> {
             }
             self.failures += 1;
             (RETRY_DELAY * 2u32.pow(self.failures.min(10) - 1)).min(RETRY_DELAY_MAX)
+        } else if self.is_final() {
+            self.call = None;
+            return;
         } else {
             (self.failures, self.has_warned) = (0, false);
             Duration::ZERO
         };
-        self.request.revision = self.request.revision.max(unchanged_until);
+        if !self.request.busy && self.request.revision > 0 {
+            self.request.revision = self.request.revision.max(unchanged_until);
+        }
         self.start(delay);
     }
 
     fn start(&mut self, delay: Duration) {
+        self.request.sequence += 1;
         let (context, request) = (self.context, self.request.clone());
         let call = async move {
             if !delay.is_zero() {
@@ -92,8 +192,16 @@ impl<'a> Confirmer<'a> {
             }
             confirm(context.client().await.map_err(|_| CallError(None))?, request).await
         };
-        self.call = Some(call.boxed_local());
+        self.call = (!self.request.ranges.is_empty()).then(|| call.boxed_local());
     }
+}
+
+fn watched(ranges: &[RangeRequest]) -> Vec<WatchedRange> {
+    let copy = |range: &RangeRequest| WatchedRange {
+        key: range.key.clone(),
+        range_end: range.range_end.clone(),
+    };
+    ranges.iter().map(copy).collect()
 }
 
 async fn confirm(client: &Client, request: ConfirmRequest) -> Result<(), CallError> {

@@ -7,6 +7,7 @@ use callboard_client::{
     error::CommandError,
     rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
 };
+use callboard_common::named_watchers::LockState;
 use futures_util::future::select_all;
 use tokio::time::timeout;
 
@@ -19,11 +20,13 @@ use crate::keys::{
 const QUIET_TIME: Duration = Duration::from_millis(100);
 /// The maximum debounce delay when changes keep arriving.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a command that is about to exit keeps reporting its verdict.
-const FLUSH_TIME: Duration = Duration::from_millis(500);
 
 /// Ranges of keys that are watched. The watches stay open while a command acts on a change, so that
 /// `--wait-for-watchers` does not overlook the command.
+///
+/// A command with a name is pending from its first watch, and after each change, until it reports a
+/// verdict. The reports are only sent within [`during`](Self::during), [`changed`](Self::changed) and
+/// [`flush`](Self::flush). Without a name, they do nothing.
 pub struct WatchedRanges<'a> {
     watchers: Vec<Watcher<'a>>,
     /// The watched ranges, or `None` if the watches have to be created again.
@@ -32,8 +35,8 @@ pub struct WatchedRanges<'a> {
     unreported: Option<Result<(), CommandError>>,
     /// `None` unless the command has a name.
     confirmer: Option<Confirmer<'a>>,
-    /// Whether the watches have received nothing that the reported verdict may lack.
-    is_verdict_current: bool,
+    /// The revision of the last event that the current watches have received.
+    last_event: i64,
 }
 
 impl<'a> WatchedRanges<'a> {
@@ -44,23 +47,52 @@ impl<'a> WatchedRanges<'a> {
             requests: None,
             unreported: None,
             confirmer: name.map(|name| Confirmer::new(context, name)),
-            is_verdict_current: false,
+            last_event: 0,
         }
     }
 
     /// Reports, until the next change, that the command has applied the state of `requests` at
-    /// `revision`, or why it rejects that state. Does nothing without a name.
+    /// `revision`, or why it rejects that state.
     pub fn report(&mut self, requests: &[RangeRequest], revision: i64, rejection: Option<&str>) {
-        self.is_verdict_current = self.unreported.is_none();
         if let Some(confirmer) = &mut self.confirmer {
-            confirmer.report(requests, revision, rejection);
+            let is_busy = self.unreported.is_some() || revision < self.last_event;
+            confirmer.report(requests, revision, rejection, is_busy);
+        }
+    }
+
+    /// Reports, until the next verdict or change, that the command is pending. The reason may be empty.
+    pub fn report_pending(&mut self, reason: &str) {
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.report_pending(reason);
+        }
+    }
+
+    /// Adds to all further reports that the command holds its rolling lock, or waits for it.
+    pub fn set_lock(&mut self, lock: Option<LockState>) {
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.set_lock(lock);
+        }
+    }
+
+    /// Reports that the command is exiting on request, so that no deployment counts it or waits for
+    /// it. Later reports are ignored.
+    pub fn report_stop(&mut self) {
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.report_stop();
+        }
+    }
+
+    /// Reports that the command is exiting because its program has failed after a confirmation.
+    pub fn report_crash(&mut self, reason: &str) {
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.report_crash(reason);
         }
     }
 
     /// Gives the last report time to reach a member, which remembers it after the command has exited.
     pub async fn flush(&mut self) {
         if let Some(confirmer) = &mut self.confirmer {
-            _ = timeout(FLUSH_TIME, confirmer.repeat(0)).await;
+            confirmer.flush().await;
         }
     }
 
@@ -86,6 +118,10 @@ impl<'a> WatchedRanges<'a> {
             watcher
         });
         self.watchers = watchers.collect();
+        self.last_event = 0;
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.follow(&requests);
+        }
         self.requests = Some(requests);
         Ok(())
     }
@@ -124,7 +160,7 @@ impl<'a> WatchedRanges<'a> {
     async fn next(&mut self) -> Result<(), CommandError> {
         let update = loop {
             let received = self.watchers.iter().map(Watcher::next_revision).min();
-            let unchanged_until = received.filter(|_| self.is_verdict_current).unwrap_or(0) - 1;
+            let unchanged_until = received.unwrap_or(0) - 1;
             let WatchedRanges { watchers, confirmer, .. } = self;
             let update = async {
                 if watchers.is_empty() {
@@ -138,9 +174,15 @@ impl<'a> WatchedRanges<'a> {
                 () = confirmer.repeat(unchanged_until) => {}
             }
         };
-        self.confirmer.iter_mut().for_each(Confirmer::pause);
+        if let Some(confirmer) = &mut self.confirmer {
+            confirmer.report_busy(!matches!(update, Ok(WatchUpdate::Response(_))));
+        }
         let result = match update {
-            Ok(WatchUpdate::Response(response)) if !response.canceled => return Ok(()),
+            Ok(WatchUpdate::Response(response)) if !response.canceled => {
+                let last = response.events.last().and_then(|event| event.kv.as_ref());
+                self.last_event = self.last_event.max(last.map_or(0, |key| key.mod_revision));
+                return Ok(());
+            }
             Ok(WatchUpdate::Response(response)) if response.compact_revision == 0 => {
                 Err(CommandError::watch_ended(response.cancel_reason))
             }

@@ -28,6 +28,11 @@ use crate::rpc::{
 static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(process::id()));
 
 impl Client {
+    /// Returns the random number by which the members recognize this process.
+    pub fn process_id() -> u64 {
+        *PROCESS_ID
+    }
+
     /// Opens a response stream on the current endpoint or the next reachable one.
     pub async fn stream<R: StreamRpc>(
         &self,
