@@ -1,19 +1,27 @@
 //! Combines the members' parts into the responses of `/clients` and `/watchers`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use callboard_common::activity::{
-    ClientLoad, ClientName, ClientsReport, Unavailable, WatchersReport,
+use callboard_common::{
+    activity::{ClientLoad, ClientName, ClientsReport, Unavailable, WatchersReport},
+    named_watchers::{NamedWatchers, OutdatedMember},
 };
 
 use super::{
     members::Parts,
     query::{ClientsQuery, encode_position},
 };
-use crate::service::activity::{
-    lag::{Absence, MemberWatchers},
-    named,
-    shared_identity::Polls,
+use crate::{
+    service::activity::{
+        lag::{Absence, MemberWatchers},
+        named,
+        shared_identity::Polls,
+        watchers::RETENTION,
+    },
+    storage::mvcc::Member,
 };
 
 const INCOMPLETE: &str = "it has had too many different long polls to remember them all";
@@ -43,14 +51,17 @@ pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsRe
 }
 
 /// Merges the members' pages into one of at most `limit` watchers. With `needs_certainty`, a member
-/// counts as unavailable if a watcher of it may be missing.
+/// counts as unavailable if a watcher of it may be missing. `wait` is the time for which the client
+/// has been waiting for a change.
 pub fn watchers(
     parts: Parts<MemberWatchers>,
     limit: usize,
     needs_certainty: bool,
+    wait: Duration,
 ) -> WatchersReport {
-    let Parts { responses, unavailable } = parts;
-    let mut report = WatchersReport { unavailable, ..WatchersReport::default() };
+    let Parts { mut responses, unavailable } = parts;
+    let named = Some(named_watchers(&mut responses, limit, wait));
+    let mut report = WatchersReport { named, unavailable, ..WatchersReport::default() };
     let mut replaced = BTreeSet::new();
     // For each fingerprint, its polls and the names of the members that have any.
     let mut polls = BTreeMap::<u64, (Polls, Vec<&str>)>::new();
@@ -100,22 +111,46 @@ pub fn watchers(
         let (member, error) = (members[0].to_owned(), SHARED_IDENTITY.to_owned());
         report.unavailable.push(Unavailable { member, error });
     }
-    let (mut all, mut requests) = (BTreeMap::new(), Vec::new());
+    let mut all = BTreeMap::new();
     for (member, part) in responses {
-        for mut request in part.named {
-            request.watcher.member.clone_from(&member.name);
-            requests.push(request);
-        }
         for mut watcher in part.page {
             watcher.member.clone_from(&member.name);
             all.insert((!watcher.behind, member.id.0, watcher.id), watcher);
         }
     }
-    report.named = Some(named::combine(requests, limit));
     let last = all.keys().nth(limit - 1).filter(|_| report.total > limit || all.len() > limit);
     report.next = last.copied().map(encode_position);
     let page = all.into_iter().take(limit);
     let page = page.filter(|((_, member, id), _)| !replaced.contains(&(*member, *id)));
     report.watchers = page.map(|(_, watcher)| watcher).collect();
     report
+}
+
+/// Takes the requests of named watchers out of the members' parts, and combines them.
+fn named_watchers(
+    responses: &mut [(Member, MemberWatchers)],
+    limit: usize,
+    wait: Duration,
+) -> NamedWatchers {
+    let (mut requests, mut outdated) = (Vec::new(), Vec::new());
+    for (member, part) in &mut *responses {
+        if !part.has_named_processes {
+            let before = if part.named.is_some() { "0.9.0" } else { "0.8.0" }.to_owned();
+            outdated.push(OutdatedMember { member: member.name.clone(), before });
+        }
+        for mut request in part.named.take().unwrap_or_default() {
+            request.watcher.member.clone_from(&member.name);
+            if !part.has_named_processes {
+                request.discount_if_absent();
+            }
+            requests.push(request);
+        }
+    }
+    let seconds_left = responses.iter().map(|(_, part)| part.restart_seconds_left).max();
+    let uptime = |left: u64| RETENTION.as_secs().saturating_sub(left) as f64;
+    NamedWatchers {
+        outdated: Some(outdated),
+        restarted_seconds: seconds_left.filter(|left| *left > 0).map(uptime),
+        ..named::combine(requests, limit, wait)
+    }
 }

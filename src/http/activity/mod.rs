@@ -179,11 +179,13 @@ async fn watchers(
         tokio::time::sleep(SEND_TIME).await;
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
+    let wait = query.disconnected_within;
     let mut parts = members::collect(api, &target, members::own_watchers(api, query)).await;
-    for request in parts.responses.iter_mut().flat_map(|(_, part)| &mut part.named) {
+    for request in parts.responses.iter_mut().filter_map(|(_, part)| part.named.as_mut()).flatten()
+    {
         request.protect_reason(|keys| api.authorize_read(caller, keys).is_ok());
     }
-    let combine = move || combine::watchers(parts, limit, requested.is_some());
+    let combine = move || combine::watchers(parts, limit, requested.is_some(), wait);
     let report = JOBS.report_scans.run(api.connection(), combine).await;
     let mut report = report.map_err(RpcError::from)?;
     report.revision = wanted.min(current).0;

@@ -1,6 +1,6 @@
 //! The `Confirm` RPC, with which a client of the v3 API is a named watcher.
 
-use callboard_common::named_watchers::CONFIRM_TIME;
+use callboard_common::named_watchers::{CONFIRM_TIME, LockState, shortened_reason};
 use smallvec::SmallVec;
 use tokio::time::sleep;
 
@@ -14,7 +14,7 @@ use crate::{
     freshness::RequestKind,
     service::{
         activity::{
-            confirmation::Confirmation,
+            confirmation::{Confirmation, ProcessExit, ProcessStatus},
             watchers::{CONFIRM_API, Interest, Selection},
         },
         caller::RequestContext,
@@ -49,13 +49,17 @@ impl RpcHandlers {
         let interest =
             Interest { api: CONFIRM_API, is_long_poll: true, ranges, selection: Selection::ALL };
         let watchers = &api.monitoring.activity.watchers;
+        let is_last = confirmation.as_ref().is_some_and(|it| it.exit().is_some());
         let mut listing = watchers.register_named(interest, None, revision, confirmation);
         listing.advance(revision);
-        tokio::select! {
-            () = sleep(CONFIRM_TIME) => listing.complete(),
-            error = api.watches_interrupted() => return Err(error.into()),
-            () = api.gives_up(RequestKind::FailFast) => return Err(RpcError::NoLeader),
+        if !is_last {
+            tokio::select! {
+                () = sleep(CONFIRM_TIME) => {}
+                error = api.watches_interrupted() => return Err(error.into()),
+                () = api.gives_up(RequestKind::FailFast) => return Err(RpcError::NoLeader),
+            }
         }
+        listing.complete();
         Ok(ConfirmResponse { header: self.header(api.published.state.load().revision) })
     }
 }
@@ -63,6 +67,7 @@ impl RpcHandlers {
 type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
 
 fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
+    let process = (request.process != 0).then(|| process_status(&request));
     let ConfirmRequest { watcher, ranges, revision, rejected, .. } = request;
     let invalid = |text: String| RpcError::with_text(Code::InvalidArgument, text);
     let sizes = ranges.iter().map(|it| size_of::<KeyRange>() + it.key.len() + it.range_end.len());
@@ -70,12 +75,28 @@ fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
         return Err(invalid("a watcher must have keys, and at most 256 KiB of them".to_owned()));
     }
     let rejected = Some(&*rejected).filter(|reason| !reason.is_empty());
-    let confirmation = Confirmation::parse(Some(&watcher), rejected, true)
+    let mut confirmation = Confirmation::parse(Some(&watcher), rejected, true)
         .map_err(|error| invalid(error.to_string()))?;
+    if let Some(confirmation) = &mut confirmation {
+        confirmation.process = process;
+    }
     // Copies, because slices would keep the whole request in memory.
     let ranges = ranges.iter().map(|it| KeyRange {
         key: it.key.to_vec().into(),
         range_end: it.range_end.to_vec().into(),
     });
     Ok((confirmation, ranges.collect(), Revision(u64::try_from(revision).unwrap_or(0))))
+}
+
+fn process_status(request: &ConfirmRequest) -> ProcessStatus {
+    let holding = request.holds_lock.then_some(LockState::Holding);
+    let crashed = request.crashed.then_some(ProcessExit::Crashed);
+    ProcessStatus {
+        id: request.process,
+        sequence: request.sequence,
+        is_busy: request.busy,
+        pending_reason: (!request.pending.is_empty()).then(|| shortened_reason(&request.pending)),
+        lock: holding.or(request.awaits_lock.then_some(LockState::Waiting)),
+        exit: crashed.or(request.stopped.then_some(ProcessExit::Stopped)),
+    }
 }

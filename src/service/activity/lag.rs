@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::{
-    activity::{ClientName, WatcherState, WatcherStatus},
-    named_watchers::Verdict,
-};
+use callboard_common::activity::{ClientName, WatcherState, WatcherStatus};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -90,9 +87,11 @@ pub struct MemberWatchers {
     /// The process of each open watch that names one.
     #[serde(default)]
     pub processes: Vec<u64>,
-    /// The requests of named watchers.
+    /// The requests of named watchers. `None` from a member before 0.8.0.
+    pub named: Option<Vec<NamedRequest>>,
+    /// Whether it knows the processes of named watchers, and their exits. It does since 0.9.0.
     #[serde(default)]
-    pub named: Vec<NamedRequest>,
+    pub has_named_processes: bool,
 }
 
 /// A watcher that may continue an [`Absence`].
@@ -173,7 +172,8 @@ pub fn report(
     let mut report = MemberWatchers {
         is_incomplete: table.is_incomplete(now),
         restart_seconds_left: table.restart_remainder(now).as_secs_f64().ceil() as u64,
-        named: named_requests(&named, &mut changes, now)?,
+        named: Some(named_requests(&named, &mut changes, now)?),
+        has_named_processes: true,
         ..MemberWatchers::default()
     };
     let mut listed = Vec::new();
@@ -251,27 +251,29 @@ fn named_requests<'a>(
             Some(confirmed) => !changes.is_behind(interest, *confirmed, *is_idle)?,
             None => false,
         };
-        let Some(mut request) = NamedRequest::new(entry, has_seen, now) else { continue };
-        let watcher = &mut request.watcher;
-        let is_about_change = match (watcher.state, query.changed_after) {
-            // A watcher that has been gone since before the wait may no longer be running.
-            (Verdict::Applied, _) => {
-                let within = query.disconnected_within;
-                within.is_zero() || entry.ended.is_none_or(|ended| now - ended < within)
+        let is_affected = match query.changed_after {
+            Some(after) => {
+                Some(after < changes.state.compacted || changes.latest(interest)? > after)
             }
-            // If its keys have not changed, it rejects an earlier change.
-            (Verdict::Rejected, Some(after)) => {
-                after < changes.state.compacted || changes.latest(interest)? > after
-            }
-            _ => true,
+            None => None,
         };
-        if !is_about_change {
-            watcher.state = Verdict::Pending;
+        let Some(mut request) = NamedRequest::new(entry, has_seen, is_affected, now) else {
+            continue;
+        };
+        // A watcher that has been gone since before the wait may no longer be running.
+        let within = query.disconnected_within;
+        if !within.is_zero() && entry.ended.is_some_and(|ended| now - ended >= within) {
+            request.discount_if_absent();
         }
-        reasons += usize::from(watcher.reason.is_some());
-        watcher.reason.take_if(|_| reasons > REASONS_MAX);
-        if watcher.reason.is_some() {
-            request.quoted = interest.ranges.to_vec();
+        let watcher = &mut request.watcher;
+        if watcher.reason.is_some() || watcher.pending_reason.is_some() {
+            reasons += 1;
+            if reasons > REASONS_MAX {
+                watcher.reason = None;
+                watcher.pending_reason = None;
+            } else {
+                request.quoted = interest.ranges.to_vec();
+            }
         }
         requests.push(request);
     }

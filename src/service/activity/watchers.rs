@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::activity::{REGISTER_AGENT, TOP_AGENT};
+use callboard_common::{
+    activity::{REGISTER_AGENT, TOP_AGENT},
+    named_watchers::ABSENCE_MAX,
+};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -80,6 +83,8 @@ pub struct Watcher {
     pub id: u64,
     /// A hash of the client or its name, and of the interest. It is the same on all members.
     pub fingerprint: u64,
+    /// Like `fingerprint`, but the same for all processes that share a name.
+    pub name_fingerprint: u64,
     pub client: Arc<ClientKey>,
     /// See [`trace::Figures::process`].
     pub process: Option<u64>,
@@ -95,6 +100,8 @@ pub struct Watcher {
     pub created: Instant,
     /// Since when the client has had a request open without interruption.
     pub present_since: Instant,
+    /// The beginning and the end of the previous such period.
+    pub earlier_presence: Option<(Instant, Instant)>,
     /// The time for which its earlier polls were open.
     pub earlier_polls: OpenTime,
     /// When this request began.
@@ -106,6 +113,8 @@ pub struct Watcher {
     shared: Mutex<Option<Arc<Progress>>>,
     /// Whether it has read the history and waits for new changes.
     is_live: AtomicBool,
+    /// Whether the poll has a response, or the client has canceled the watch.
+    is_complete: AtomicBool,
     /// Whether its transport is waiting to send.
     is_blocked: Arc<AtomicBool>,
     half_closed: Arc<OnceLock<Instant>>,
@@ -123,6 +132,10 @@ impl Watcher {
         self.confirmation.as_ref().filter(|it| it.has_state)?;
         let shared = lock(&self.shared).as_deref().map(Progress::sent);
         Some(self.known.sent().max(shared.unwrap_or_default())).filter(|it| it.0 > 0)
+    }
+
+    fn rejection(&self) -> Option<&str> {
+        self.confirmation.as_ref()?.rejection.as_deref()
     }
 
     /// Whether no change is known to be waiting for the client.
@@ -173,11 +186,23 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether a named watcher has a change that it has not reported on.
+    /// Whether a named watcher has a change that it has not reported on. A rejection in a `Confirm`
+    /// call stands until the next verdict.
     pub fn is_busy(&self) -> bool {
-        let Entry { watcher, ended } = self;
+        let watcher = &self.watcher;
+        let is_acting = |confirmation: &Confirmation| {
+            confirmation.rejection.is_none()
+                && confirmation.process.as_ref().is_some_and(|process| process.is_busy)
+        };
         watcher.confirmed().is_none_or(|confirmed| watcher.progress.queued() > confirmed)
-            || (ended.is_some() && watcher.interest.api == CONFIRM_API)
+            || watcher.confirmation.as_deref().is_some_and(is_acting)
+    }
+
+    /// Whether the client has a request open, or has just had a response and is about to repeat it.
+    pub fn is_present(&self, now: Instant) -> bool {
+        let Entry { watcher, ended } = self;
+        let gap_max = if watcher.interest.api == CONFIRM_API { POLL_GAP_MAX } else { ABSENCE_MAX };
+        ended.is_none_or(|ended| watcher.is_complete.load(Relaxed) && now - ended < gap_max)
     }
 }
 
@@ -302,6 +327,10 @@ impl WatcherTable {
         if interest.api != CONFIRM_API {
             interest.hash(&mut hasher);
         }
+        let name_fingerprint = hasher.finish();
+        if let Some(process) = confirmation.as_ref().and_then(|it| it.process.as_ref()) {
+            process.id.hash(&mut hasher);
+        }
         let (fingerprint, now, is_long_poll) =
             (hasher.finish(), Instant::now(), interest.is_long_poll);
         let mut entries = lock(&self.entries);
@@ -310,6 +339,7 @@ impl WatcherTable {
         let mut watcher = Watcher {
             id: entries.last_id,
             fingerprint,
+            name_fingerprint,
             client: Arc::clone(&client.key),
             process: trace::with(|it| it.process).flatten(),
             remote: connection.remote,
@@ -318,12 +348,14 @@ impl WatcherTable {
             known: Progress::default(),
             created: now,
             present_since: now,
+            earlier_presence: None,
             earlier_polls: OpenTime::none(now),
             started: now,
             start: after.unwrap_or(start),
             progress: Arc::default(),
             shared: Mutex::default(),
             is_live: AtomicBool::new(false),
+            is_complete: AtomicBool::new(false),
             is_blocked,
             half_closed: Arc::clone(&connection.half_closed),
         };
@@ -333,12 +365,15 @@ impl WatcherTable {
                 entries.take_previous(fingerprint, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
-                is_repeated = previous.confirmation == watcher.confirmation;
+                is_repeated = previous.rejection() == watcher.rejection();
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
                     watcher.present_since = previous.present_since;
+                    watcher.earlier_presence = previous.earlier_presence;
+                } else {
+                    watcher.earlier_presence = Some((previous.present_since, ended.unwrap_or(now)));
                 }
                 let has_advanced = previous.sent() > previous.start || previous.start <= start;
                 position = position.or(has_advanced.then(|| previous.sent()));
@@ -357,7 +392,6 @@ impl WatcherTable {
             table: Arc::clone(self),
             counters: Arc::clone(&client.counters),
             watcher,
-            is_complete: false,
         })))
     }
 
@@ -425,7 +459,6 @@ struct Registration {
     table: Arc<WatcherTable>,
     counters: Arc<ClientCounters>,
     watcher: Arc<Watcher>,
-    is_complete: bool,
 }
 
 impl WatcherGuard {
@@ -465,15 +498,14 @@ impl WatcherGuard {
 
     /// Records that the poll has a response, or that the client has canceled the watch.
     pub fn complete(&mut self) {
-        if let Some(registration) = &mut self.0 {
-            registration.is_complete = true;
-        }
+        self.watcher().inspect(|watcher| watcher.is_complete.store(true, Relaxed));
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Registration { table, counters, watcher, is_complete } = self;
+        let Registration { table, counters, watcher } = self;
+        let is_complete = watcher.is_complete.load(Relaxed);
         let started = watcher.started;
         counters.watches.fetch_sub(1, Relaxed);
         let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
@@ -481,10 +513,10 @@ impl Drop for Registration {
         let mut entries = lock(&table.entries);
         let is_remembered = if watcher.interest.is_long_poll {
             entries.polling.remove(&(fingerprint, started, watcher.id));
-            *is_complete || !entries.has_successor(watcher, now)
+            is_complete || !entries.has_successor(watcher, now)
         } else {
             // A stream can end with many watches, which must not displace the long polls.
-            !*is_complete
+            !is_complete
                 && !was_idle
                 && entries.absent_bytes + watcher.bytes() < entries.absent_bytes_max / 2
         };
@@ -497,72 +529,4 @@ impl Drop for Registration {
 }
 
 #[cfg(test)]
-mod tests {
-    use smallvec::smallvec;
-
-    use super::*;
-    use crate::service::activity::{connection::TrackedConnection, trace::RequestTrace};
-
-    fn poll(table: &Arc<WatcherTable>, key: &str, after: u64) -> WatcherGuard {
-        let ranges = smallvec![KeyRange::one(key.to_owned())];
-        let interest =
-            Interest { api: "kv", is_long_poll: true, ranges, selection: Selection::ALL };
-        let connection = TrackedConnection::open(&Arc::default(), None);
-        let register = || table.register(interest, Some(Revision(after)), Revision(0));
-        RequestTrace::new(&connection, b"curl", b"").enter(register)
-    }
-
-    fn listed(table: &WatcherTable) -> Vec<(u64, u64, bool)> {
-        let mut all = Vec::new();
-        table.for_each(|it| all.push((it.watcher.id, it.watcher.sent().0, it.ended.is_some())));
-        all
-    }
-
-    #[test]
-    fn a_poll_takes_over_only_its_own_entry() {
-        let table = Arc::new(WatcherTable::new(32 << 20));
-        for mut guard in [poll(&table, "/a", 5), poll(&table, "/a", 9)] {
-            guard.complete();
-        }
-        assert_eq!(listed(&table), [(1, 5, true), (2, 9, true)]);
-        let _next = poll(&table, "/a", 10);
-        assert_eq!(listed(&table), [(1, 5, true), (2, 10, false)]);
-        table.expire(Instant::now() + RETENTION);
-        assert_eq!(listed(&table), [(2, 10, false)]);
-    }
-
-    #[test]
-    fn an_abandoned_poll_is_remembered_unless_it_has_a_successor() {
-        let table = Arc::new(WatcherTable::new(32 << 20));
-        let first = poll(&table, "/a", 5);
-        let second = poll(&table, "/a", 5);
-        drop(first);
-        assert_eq!(listed(&table), [(2, 5, false)]);
-        drop(second);
-        assert_eq!(listed(&table), [(2, 5, true)]);
-    }
-
-    #[test]
-    fn a_poll_ends_when_its_client_closes_the_connection() {
-        let table = Arc::new(WatcherTable::new(32 << 20));
-        let first = poll(&table, "/a", 5);
-        let closed = *first.watcher().unwrap().half_closed.get_or_init(Instant::now);
-        assert_eq!(listed(&table), [(1, 5, true)]);
-        let second = poll(&table, "/a", 5);
-        assert_eq!(listed(&table), [(2, 5, false)]);
-        second.watcher().unwrap().half_closed.set(closed).unwrap();
-        let started = second.watcher().unwrap().started;
-        drop((first, second));
-        table.for_each(|entry| assert_eq!(entry.ended, Some(started)));
-    }
-
-    #[test]
-    fn memory_is_bounded_and_the_loss_is_reported() {
-        let table = Arc::new(WatcherTable::new(32 << 20));
-        assert!(!table.is_incomplete(Instant::now()));
-        (0..40).for_each(|n| drop(poll(&table, &format!("{n:>50000}").repeat(20), 1)));
-        assert_eq!(listed(&table).len(), 33);
-        assert!(table.is_incomplete(Instant::now()));
-        assert!(!table.is_incomplete(Instant::now() + RETENTION));
-    }
-}
+mod tests;
