@@ -369,6 +369,16 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="CallboardChangeRejected",severity="warning"}', value: 1}]
 
+  - name: a watcher rejects a change and exits every five minutes, and another does that once
+    interval: 1m
+    input_series:
+      - {series: 'callboard_named_watchers{job="callboard",instance="n1",state="rejected"}', values: "1 1 1 0 0 1 1 1 0 0 1 1 1 0 0 1 1 1 0 0"}
+      - {series: 'callboard_named_watchers{job="callboard-b",instance="n1",state="rejected"}', values: "0x11 1 1 1 0x4"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="CallboardChangeRejected",severity="warning"}', value: 1}]
+
   # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's and n4's
   # after 15 days. Warnings have begun for n4, but not for n3.
   - name: certificates expire or are rejected, and audit lines are lost

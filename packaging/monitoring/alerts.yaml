@@ -254,8 +254,13 @@ groups:
           description: "More than 80% of the available file descriptors are in use. Each connection needs one."
           command: "callboard doctor"
       - alert: CallboardChangeRejected
-        # Longer than a member remembers a watcher that has moved to another member.
-        expr: max by (job) (callboard_named_watchers{state="rejected"}) > 0
+        # A member remembers a rejection for three minutes. `for` outlasts that of a watcher that has
+        # moved to another member. The second part bridges the pauses of a restart loop, which reach
+        # five minutes in Kubernetes.
+        expr: |
+          max by (job) (callboard_named_watchers{state="rejected"}) > 0
+          or max by (job) (max_over_time(callboard_named_watchers{state="rejected"}[3m])) > 0
+          and max by (job) (max_over_time(callboard_named_watchers{state="rejected"}[3m] offset 7m)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -41,6 +41,11 @@ fn watchers_and_clients_are_shown_as_text() {
     Client::new(dashboard.server.client_addr()).send(&Request::new("GET", &target)).unwrap();
     page.wait_text(&format!("1 rejected ({AGENT}: {AGENT}!)"));
     assert!(!page.shows("main img"));
+    assert!(!page.text_of(".watchers").contains("all current"));
+    let folder = browser.open(&dashboard.url("#/keys/app/"));
+    folder.wait_text(&format!("1 rejected ({AGENT}: {AGENT}!)"));
+    assert!(!folder.shows("main img"));
+    drop(folder);
 
     page.click(link("Cluster"));
     page.wait(link("/app/mode"));

@@ -161,14 +161,19 @@ function watchersPanel({ watchers, total, behind, unavailable }) {
 /** Returns nothing if no watcher has a name, or if the member is older than 0.8.0. */
 function namedPanel(named) {
   if (!named?.watchers.length) return null;
-  const rows = named.watchers.map(({ name, user, member, state, reason, absent_seconds }) => [
-    [displayText(name), user && h("div", { class: "note" }, displayText(user))],
-    displayText(member),
+  const rows = named.watchers.map((watcher) => [
     [
-      state === "rejected" ? h("span", { class: "bad" }, state) : state,
-      absent_seconds >= 1 && `, last seen ${formatDuration(absent_seconds)} ago`,
+      displayText(watcher.name),
+      watcher.user && h("div", { class: "note" }, displayText(watcher.user)),
     ],
-    displayText(reason ?? ""),
+    displayText(watcher.member),
+    [
+      watcher.state === "rejected" ? h("span", { class: "bad" }, "rejected") : watcher.state,
+      watcher.lock === "holding" && ", holds the rolling lock",
+      watcher.lock === "waiting" && ", waits for the rolling lock",
+      watcher.absent_seconds >= 1 && `, last seen ${formatDuration(watcher.absent_seconds)} ago`,
+    ],
+    displayText(watcher.pending_reason ?? watcher.reason ?? ""),
   ]);
   const states = ["applied", "pending", "rejected"];
   const counts = states.map((state) => `${formatNumber(named[state])} ${state}`).join(", ");

@@ -13,6 +13,7 @@ import { uploadFiles } from "./files.js";
 import { FolderTable } from "./folder-table.js";
 import { TITLE_ID, header, tabs } from "./header.js";
 import { KeyHistory } from "./history.js";
+import { watchersLine } from "./watchers.js";
 
 /** Deleting more keys than this requires typing their count as confirmation. */
 const TYPED_CONFIRMATION_THRESHOLD = 20;
@@ -29,11 +30,13 @@ export class FolderPane {
     this.table = isHistory ? null : new FolderTable(key, TITLE_ID);
     this.history = isHistory ? new KeyHistory(key, true) : null;
     this.access = null;
+    this.stop = new AbortController();
     const actions = [this.uploadButton, copyMenu(key, true), this.deleteButton];
     fill(
       element,
       header(key, true, actions),
       this.count,
+      watchersLine(key, true, this.stop.signal),
       this.note,
       tabs(
         "Folder details",
@@ -119,6 +122,7 @@ export class FolderPane {
   }
 
   close() {
+    this.stop.abort();
     this.table?.close();
   }
 }

@@ -61,7 +61,7 @@ export class KeyPane {
       element,
       header(key, false, actions),
       this.facts,
-      watchersLine(key, this.stop.signal),
+      watchersLine(key, false, this.stop.signal),
       tabs(
         "Key details",
         ["Value", keyRoute(key), !isHistory],

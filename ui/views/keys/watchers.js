@@ -1,4 +1,4 @@
-// The line that says how many clients watch a key, and what has become of its last change.
+// The line that says how many clients watch a key or a folder, and what they have applied.
 
 import { peek } from "../../api/client.js";
 import { writeAccess } from "../../api/permissions.js";
@@ -15,19 +15,21 @@ const MEANING =
   "A watcher is current once the change is written to its connection. " +
   "Its program may not have applied it yet.";
 
-/** Creates the line for a key, and keeps it up to date until `signal` is aborted. */
-export function watchersLine(key, signal) {
+/** Creates the line for a key or a folder, and keeps it up to date until `signal` is aborted. */
+export function watchersLine(key, isFolder, signal) {
   const element = h("p", { class: "watchers muted", title: MEANING });
-  poll(element, key, signal);
+  poll(element, key, isFolder, signal);
   return element;
 }
 
-async function poll(element, key, signal) {
-  if (!isReadingLocally() && !(await writeAccess()).allowsKey(key)) return;
+async function poll(element, key, isFolder, signal) {
+  const access = await writeAccess();
+  if (!isReadingLocally() && !(isFolder ? access.allowsAllIn(key) : access.allowsKey(key))) return;
+  const target = `/watchers?${isFolder ? "prefix" : "key"}=${key}&limit=${NAMED_MAX}`;
   while (!signal.aborted) {
     await waitUntilVisible(signal);
     try {
-      const response = await peek(`/watchers?key=${key}&limit=${NAMED_MAX}`, { signal });
+      const response = await peek(target, { signal });
       update(element, describe(await response.json()));
     } catch (error) {
       update(element);
@@ -41,12 +43,17 @@ function describe({ total, behind, watchers, named, unavailable }) {
   const names = watchers.filter((watcher) => watcher.behind).map(({ address }) => address);
   const more = behind > names.length ? ", …" : "";
   const missing = unavailable.map(({ member }) => displayText(member)).join(", ");
-  const state =
-    behind > 0
-      ? h("span", { class: "bad" }, `${formatNumber(behind)} behind (${names.join(", ")}${more})`)
-      : "all current";
+  const lag = `${formatNumber(behind)} behind (${names.join(", ")}${more})`;
+  // A watcher that rejects a change has been sent it, but keeps older values.
+  const isCurrent = behind === 0 && !named?.rejected;
+  const watched = [
+    `Watched by ${formatNumber(total)}`,
+    behind > 0 && [", ", h("span", { class: "bad" }, lag)],
+    isCurrent && ", all current",
+  ];
+  const unwatched = missing ? "No known watchers" : "Not watched";
   return [
-    total === 0 ? (missing ? "No known watchers" : "Not watched") : [`Watched by ${formatNumber(total)}, `, state],
+    total === 0 ? unwatched : watched,
     named?.watchers.length > 0 && describeNamed(named),
     missing && h("span", { class: "warning" }, ` (no report from ${missing})`),
   ];

@@ -85,6 +85,7 @@ const METRICS: &[Row<&str>] = &[
         ADVICE,
         "callboard_services_largest_service_instances 30\ncallboard_dns_address_limit 0",
     ),
+    ("change-rejected", ADVICE, r#"callboard_named_watchers{state="rejected"} 1"#),
     ("invalid-instances", ADVICE, "callboard_services_skipped_keys 1"),
     (
         "certificate",

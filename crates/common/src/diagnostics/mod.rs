@@ -36,10 +36,12 @@ mod storage;
 mod tests;
 mod tracking;
 mod v2_polls;
+mod watchers;
 
 use serde::Serialize;
 
 use self::options::Activation;
+pub use self::watchers::REJECTION_CHECK;
 use crate::cluster::{ClusterState, MemberState};
 
 /// A current or impending problem.
@@ -133,6 +135,7 @@ const CHECKS: &[Check] = &[
     load::leader_changes,
     load::open_files,
     load::audit_log,
+    watchers::rejections,
     v2_polls::rereads,
     services::dns_user,
     services::dns_address_limit,

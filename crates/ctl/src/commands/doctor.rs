@@ -16,7 +16,7 @@ use callboard_client::{
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
     cluster::{ExposedKey, MemberState},
-    diagnostics::{self, Problem, RepairStep, Severity},
+    diagnostics::{self, Problem, REJECTION_CHECK, RepairStep, Severity},
     sizes::format_size,
 };
 use serde::Serialize;
@@ -33,6 +33,8 @@ use crate::cluster::{
 
 /// The line width for problem explanations.
 const EXPLANATION_WIDTH: usize = 90;
+/// The maximum number of watchers whose rejections are quoted.
+const REJECTIONS_SHOWN_MAX: usize = 3;
 
 const EXAMPLES: &str = "\
 Exits with status 1 if there are errors or warnings, and 0 otherwise.
@@ -87,7 +89,9 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         state.exposed_keys = exposed_keys(context).await;
     }
     let mut problems = diagnostics::find(&state);
-    name_contributors(&ActivityClient::new(context).await?, &mut problems).await;
+    let activity = ActivityClient::new(context).await?;
+    name_contributors(&activity, &mut problems).await;
+    name_rejections(&activity, &mut problems).await;
     let is_unprivileged = context.global.has_member_certificate
         && context.global.user.is_none()
         && state.is_auth_enabled != Some(false);
@@ -160,6 +164,27 @@ async fn name_contributors(client: &ActivityClient, problems: &mut [Problem]) {
             let separator = if problem.explanation.is_empty() { "" } else { ". " };
             _ = write!(problem.explanation, "{separator}{sentence}");
         }
+    }
+}
+
+/// Adds the names and reasons to the problem of a rejected change, if the user may see them. Removes
+/// the problem if the members only remember a rejection that has been resolved.
+async fn name_rejections(client: &ActivityClient, problems: &mut Vec<Problem>) {
+    let Some(index) = problems.iter().position(|it| it.check == REJECTION_CHECK) else { return };
+    let target = format!("/watchers?prefix=&limit={REJECTIONS_SHOWN_MAX}");
+    let Ok(report) = client.watchers(&target).await else { return };
+    let Some(named) = report.named else { return };
+    if named.rejected == 0 && report.unavailable.is_empty() {
+        problems.remove(index);
+        return;
+    }
+    let explanation = &mut problems[index].explanation;
+    for watcher in named.watchers.iter().take(named.rejected) {
+        let reason = watcher.reason.as_deref().unwrap_or("rejected");
+        _ = write!(explanation, ". {}: {}", one_line(&watcher.name), one_line(reason));
+    }
+    if named.rejected > REJECTIONS_SHOWN_MAX {
+        _ = write!(explanation, ". In all, {} watchers reject their keys", named.rejected);
     }
 }
 

@@ -1,0 +1,23 @@
+//! Checks whether named watchers reject the state of their keys.
+
+use super::{Problem, Severity};
+use crate::{cluster::ClusterState, named_watchers::Verdict};
+
+/// The name of the check that reports a rejected change.
+pub const REJECTION_CHECK: &str = "change-rejected";
+
+/// A member has been told of a rejection. This is only advice, because the cluster works, and so do
+/// the watchers, with their earlier values.
+pub fn rejections(state: &ClusterState) -> Vec<Problem> {
+    let members = state.members.iter();
+    let mut counts =
+        members.flat_map(|it| it.metrics.by_label("callboard_named_watchers", "state"));
+    if !counts.any(|(verdict, count)| verdict == Verdict::Rejected.name() && count > 0.0) {
+        return Vec::new();
+    }
+    let message = "a named watcher has rejected a change to its keys";
+    let problem = Problem::new(Severity::Advice, REJECTION_CHECK, message).because(
+        "It keeps older values, and may be unable to start again. Correct the keys, or revert the change",
+    );
+    vec![problem.client("watchers ''")]
+}
