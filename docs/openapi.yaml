@@ -458,7 +458,7 @@ paths:
                       watchers:
                         type: array
                         description: Up to `limit` of them, on every page. Those that reject come first, and then the pending ones.
-                        items:
+                        items: &named_watcher
                           type: object
                           properties:
                             name: { type: string }
@@ -467,6 +467,22 @@ paths:
                             state: { type: string, enum: [applied, pending, rejected] }
                             reason: { type: string, nullable: true, description: "If the watcher is pending, it has rejected an earlier state." }
                             absent_seconds: { type: number, nullable: true }
+                            pending_reason: { type: string, description: "Why the watcher is pending, if it has said so." }
+                            lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }
+                            had_applied: { type: boolean, description: "The watcher has confirmed the state, and is pending only because it has disappeared since." }
+                      stopped:
+                        type: array
+                        description: Up to `limit` watchers that have been stopped. They are not counted.
+                        items: *named_watcher
+                      outdated:
+                        type: array
+                        description: The members whose release knows less about named watchers.
+                        items:
+                          type: object
+                          properties:
+                            member: { type: string }
+                            before: { type: string, description: The first release that has what the member lacks. }
+                      restarted_seconds: { type: number, nullable: true, description: "The time since a member has last restarted, if that was within three minutes." }
                   next: { type: string, nullable: true }
                   unavailable: *unavailable
         "400": { $ref: "#/components/responses/rejected" }

@@ -10,6 +10,7 @@ pub mod backup;
 mod cluster;
 pub mod commands;
 mod context_check;
+mod deployment;
 mod documents;
 mod flag_errors;
 pub mod keys;

@@ -145,6 +145,41 @@ fn a_name_is_one_watcher_on_all_members_and_waits_for_all_its_loops() {
 }
 
 #[test]
+fn a_confirmation_ends_with_its_connection() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    put(addr, "/kv/app/a", "1");
+    let held = hold(addr, "/kv/app/a?wait&etag=2&watcher=w");
+    expect(addr, "prefix=/app/", "w=applied");
+    let open = || json_of(&get(addr, "/watchers"))["watchers"][0]["state"] == "open";
+    drop(held);
+    assert!(poll(SETTLE, || (!open()).then_some(())).is_some());
+    assert_eq!(states_in(&get(addr, "/watchers")), "w=pending");
+}
+
+#[test]
+fn a_quick_poller_does_not_confirm_for_another_with_its_name() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    put(addr, "/kv/app/a", "1");
+    let _earlier = [(); 2].map(|()| hold(addr, "/kv/app/a?wait&etag=2&watcher=w"));
+    let have_overlapped = || {
+        let report = json_of(&get(addr, "/watchers"));
+        (0..2).all(|index| report["watchers"][index]["age_seconds"].as_f64() > Some(1.5))
+    };
+    assert!(poll(SETTLE, || have_overlapped().then_some(())).is_some());
+    put(addr, "/kv/app/a", "2");
+    let behind = || json_of(&get(addr, "/watchers"))["behind"] != 0;
+    assert!(poll(SETTLE, || (!behind()).then_some(())).is_some());
+    let _quick = hold(addr, "/kv/app/a?wait&etag=3&watcher=w");
+    let has_returned = || get(addr, "/watchers").text().contains(r#""state":"open""#);
+    assert!(poll(SETTLE, || has_returned().then_some(())).is_some());
+    assert_eq!(states_in(&get(addr, "/watchers")), "w=pending");
+    let _slow = hold(addr, "/kv/app/a?wait&etag=3&watcher=w");
+    expect(addr, "", "w=applied");
+}
+
+#[test]
 fn names_belong_to_users_and_writers_see_only_their_own_keys() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     let addr = server.client_addr();

@@ -86,6 +86,7 @@ fn is_pure(path: &str) -> bool {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
             is_engine || BESIDE_ENGINES.contains(&path)
         }
+        _ if path.starts_with("crates/ctl/src/deployment/procedure/") => true,
         _ => path.starts_with("crates/migrate/src/engine/") && !path.contains("/tests/"),
     }
 }

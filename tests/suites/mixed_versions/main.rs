@@ -2,6 +2,7 @@
 
 mod backup;
 mod cluster_version;
+mod deployments;
 mod generated;
 mod renewals;
 mod replicas;

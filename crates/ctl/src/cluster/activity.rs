@@ -8,17 +8,20 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     output::without_control_characters,
 };
-use callboard_common::activity::Unavailable;
+use callboard_common::activity::{Unavailable, WatchersReport};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::metrics_client::MetricsClient;
 
 /// How long an endpoint may take before the next one is tried as well.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// How long a report with defects is held back for a better one. It includes the time that a member
+/// waits for the others.
+const COMPARISON_TIME: Duration = Duration::from_secs(4);
 /// The default timeout. It includes the time that a member waits for the others.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ActivityClient {
     http: MetricsClient,
     endpoints: Vec<String>,
-    /// The index of the endpoint that responded last.
+    /// The index of the endpoint to try first.
     preferred: Cell<usize>,
     timeout: Duration,
 }
@@ -46,23 +49,63 @@ impl ActivityClient {
     /// Returns the first report that an endpoint serves. The error has the status
     /// [`ExitStatus::BadConnection`] if trying again may help.
     pub async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, CommandError> {
-        let count = self.endpoints.len();
-        let order = (0..count).map(|offset| (self.preferred.get() + offset) % count);
-        let attempts = order.zip(0..).map(|(index, attempt)| async move {
-            sleep(HEDGE_DELAY * attempt).await;
+        self.get_best(target, |_| ()).await
+    }
+
+    /// Requests `/watchers` from an endpoint that reaches as many members as any.
+    pub async fn watchers(&self, target: &str) -> Result<WatchersReport, CommandError> {
+        let missing = |report: &WatchersReport| {
+            report.unavailable.iter().filter(|member| !member.has_restarted()).count()
+        };
+        self.get_best(target, missing).await
+    }
+
+    /// Like [`get`](Self::get), but after a report with other than the default `defects`, compares
+    /// those of most endpoints and returns the one with the least. Its member may be cut off.
+    pub async fn get_best<T: DeserializeOwned, D: Default + Ord>(
+        &self,
+        target: &str,
+        defects: impl Fn(&T) -> D,
+    ) -> Result<T, CommandError> {
+        let (count, first) = (self.endpoints.len(), self.preferred.get());
+        let mut untried = (0..count).map(|offset| (first + offset) % count);
+        let fetch = |index: usize| async move {
             (index, self.get_from(&self.endpoints[index], target).await)
-        });
-        let (mut attempts, mut causes) = (attempts.collect::<FuturesUnordered<_>>(), Vec::new());
-        while let Some((index, result)) = attempts.next().await {
-            match result {
-                Err(error) if error.status == ExitStatus::BadConnection => {
+        };
+        let (mut attempts, mut causes) = (FuturesUnordered::new(), Vec::new());
+        let mut reports = Vec::<(D, usize, T)>::new();
+        loop {
+            attempts.extend(untried.next().map(fetch));
+            let finished = match (untried.len(), reports.len()) {
+                (0, 0) => attempts.next().await,
+                (0, _) => timeout(COMPARISON_TIME, attempts.next()).await.unwrap_or(None),
+                _ => match timeout(HEDGE_DELAY, attempts.next()).await {
+                    Ok(finished) => finished,
+                    Err(_) => continue,
+                },
+            };
+            match finished {
+                None => break,
+                Some((index, Ok(report))) => {
+                    let found = defects(&report);
+                    let is_flawless = found == D::default();
+                    reports.push((found, index, report));
+                    if is_flawless || reports.len() > count / 2 {
+                        break;
+                    }
+                }
+                Some((index, Err(error))) => {
+                    if error.status != ExitStatus::BadConnection && reports.is_empty() {
+                        self.preferred.set((index + 1) % count);
+                        return Err(error);
+                    }
                     causes.push(format!("{}: {error}", self.endpoints[index]));
                 }
-                result => {
-                    self.preferred.set(index);
-                    return result;
-                }
             }
+        }
+        if let Some((_, index, report)) = reports.into_iter().min_by(|a, b| a.0.cmp(&b.0)) {
+            self.preferred.set(index);
+            return Ok(report);
         }
         let message = format!("no endpoint serves the report\n{}", causes.join("\n"));
         Err(CommandError::new(ExitStatus::BadConnection, message))

@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout_at};
 use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
 
 /// The interval between two checks.
-pub(super) const INTERVAL: Duration = Duration::from_millis(200);
+pub const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the last check may take beyond the timeout. It covers a member's wait for the others.
-pub(super) const LAST_CHECK: Duration = Duration::from_secs(5);
+const LAST_CHECK: Duration = Duration::from_secs(5);
 /// The maximum number of watchers that an error names.
-pub(super) const NAMED_MAX: usize = 20;
+pub const NAMED_MAX: usize = 20;
 
 /// How long to wait, and for how many watchers. The command's option to wait, or the group of
 /// them, has the ID `wait`.
@@ -98,7 +98,8 @@ impl DeliveryWait {
             let target = format!(
                 "/watchers?{parameters}&revision={revision}&disconnected_within={millis}ms"
             );
-            let response = timeout_at((deadline + LAST_CHECK).into(), client.get(&target)).await;
+            let response =
+                timeout_at((deadline + LAST_CHECK).into(), client.watchers(&target)).await;
             let (report, problems) = match response {
                 Ok(Ok(report)) => {
                     let problems = problems(&report, revision, self.options.at_least);

@@ -10,7 +10,6 @@ pub mod metrics_client;
 mod probe;
 mod reports;
 mod separate_stores;
-pub mod verdict;
 
 pub use metrics_client::MetricsClient;
 pub use probe::{Scope, measure_changes, probe_cluster, read_metrics};

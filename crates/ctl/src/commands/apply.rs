@@ -4,26 +4,26 @@ use std::{
     collections::BTreeSet,
     ffi::OsString,
     io::{self, IsTerminal as _},
+    ops::RangeInclusive,
     path::Path,
 };
 
 use bytes::Bytes;
 use callboard_client::{
     context::Context, error::CommandError, input::arguments::to_bytes, output::shown,
-    rpc::api::etcdserverpb::RangeRequest,
 };
 
-use super::deployment::{Deployment, DeploymentArgs};
+use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
+    deployment::{Change, DeployedKeys, PlanKind, current_revision, deploy},
     documents::source::{self, SourceOptions},
     keys::{
         changes::{self, PendingWrite, PlannedChange},
         folders::folder_prefix,
         kept,
-        transactions::WriteLease,
-        undo::{self, ReplacedKey},
-        writer::OnConflict,
+        transactions::{OPERATIONS_MAX, read_keys},
+        writer::{OnConflict, warn_of_split},
     },
 };
 
@@ -37,7 +37,7 @@ use crate::{
 #[command(after_help = "Examples:
   callboard apply app.yaml /app/
   callboard apply app.yaml /app/ --prune --dry-run
-  callboard apply app.yaml /app/ --yes --applied-by 3 --revert-on-failure
+  callboard apply app.yaml /app/ --yes --applied-by all --revert-on-failure
   callboard apply all.yaml --yes    # with full keys in the file, like /app/version: 2")]
 pub struct ApplyArgs {
     /// A file, a directory with one file per key, or - for standard input
@@ -60,18 +60,18 @@ pub struct ApplyArgs {
     options: SourceOptions,
 }
 
-/// A file, and how the store differs from it.
-struct Plan {
+/// The state that a file describes.
+struct Wanted<'a> {
+    context: &'a Context,
+    args: &'a ApplyArgs,
     /// The argument `FOLDER`.
     folder: Option<Bytes>,
-    /// The keys of the file, in order.
-    keys: Vec<Bytes>,
-    /// The keys and values of the file that the store has already.
-    unchanged: Vec<(Bytes, Bytes)>,
+    /// The keys and values of the file, in order.
+    entries: Vec<(Bytes, Bytes)>,
     /// The folders in which other keys are deleted.
     pruned: Vec<Bytes>,
-    /// The changes that make the store match the file.
-    changes: Vec<PlannedChange>,
+    /// The parts of the file that were not read.
+    skipped: Vec<Vec<u8>>,
 }
 
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError> {
@@ -85,59 +85,48 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError>
 }
 
 async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> {
-    let plan = find_changes(context, args).await?;
-    let DeploymentArgs { wait_for_watchers, applied_by, revert_on_failure, options } =
-        args.deployment;
-    let changes = &plan.changes;
+    let wanted = load(context, args)?;
+    let DeploymentArgs { wait_for_watchers, options, .. } = args.deployment;
+    if let Some(policy) = args.deployment.policy() {
+        let selection = prefix_parameter(&wanted.watched_folder()?);
+        return Box::pin(deploy(context, policy, selection, wanted)).await;
+    }
+    let changes = wanted.find_changes().await?;
     if changes.is_empty() {
         context.note("no differences");
-        return if wait_for_watchers || applied_by.is_some() {
-            Box::pin(wait_unchanged(context, args, &plan)).await
-        } else {
-            Ok(())
-        };
+        return if wait_for_watchers { Box::pin(wanted.wait_unchanged()).await } else { Ok(()) };
     }
-    for change in changes {
-        let mut text = context.output.text();
-        change.difference().print(&context.output, &mut text);
-        context.output.write(&text.into_bytes())?;
-    }
-    let summary = changes::summary(changes);
+    show(context, &changes)?;
+    let summary = changes::summary(&changes);
     if args.dry_run {
         context.note(format_args!("dry run: would write these changes ({summary})"));
         let mut differences = CommandError::failure("");
         differences.program_status = Some(2);
         return Err(differences);
     }
-    let pending = PendingWrite::prepare(context, changes, OnConflict::KeepAtomic).await?;
-    let replaced: Vec<_> = changes.iter().map(replaced_key).collect();
-    if revert_on_failure && (pending.is_split() || !undo::fits(context, &replaced).await?) {
-        let message = "--revert-on-failure requires that the change and its reversal each fit in \
-                       one transaction";
-        return Err(CommandError::failure(message).with_hint("nothing was written"));
-    }
-    note_if_untracked(context, &plan).await;
-    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
-        return Err(CommandError::failure("aborted; nothing was written"));
-    }
+    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
+    wanted.confirm(&changes).await?;
     let keys = covering_parameter(changes.iter().map(|change| &change.key));
     let wait = if wait_for_watchers {
         Some(DeliveryWait::before_write(context, options, &keys).await?)
     } else {
         None
     };
-    let deployment = prepare_deployment(context, args, &plan).await?;
     let report = pending.write().await?;
     report.check()?;
     context.note(format_args!("written: {summary}"));
-    let Some(revisions) = report.revisions else { return Ok(()) };
-    if let Some(deployment) = deployment {
-        return Box::pin(deployment.after_write(&replaced, &plan.unchanged, revisions)).await;
-    }
-    let Some(wait) = wait else { return Ok(()) };
+    let (Some(wait), Some(revisions)) = (wait, report.revisions) else { return Ok(()) };
     let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
     wait.after_write(context, &parameters, *revisions.end()).await
+}
+
+fn show(context: &Context, changes: &[PlannedChange]) -> Result<(), CommandError> {
+    for change in changes {
+        let mut text = context.output.text();
+        change.difference().print(&context.output, &mut text);
+        context.output.write(&text.into_bytes())?;
+    }
+    Ok(())
 }
 
 /// Returns the longest folder that contains all keys from `first` to `last`.
@@ -146,63 +135,149 @@ fn common_folder(first: &Bytes, last: &Bytes) -> Bytes {
     first.slice(..first[..common].iter().rposition(|&it| it == b'/').map_or(0, |at| at + 1))
 }
 
-/// Suggests `track` on a terminal, if the server offers it.
-async fn note_if_untracked(context: &Context, Plan { folder, changes, .. }: &Plan) {
-    let of_changes = || common_folder(&changes[0].key, &changes[changes.len() - 1].key);
-    let folder = folder.clone().unwrap_or_else(of_changes);
-    if io::stderr().is_terminal() && kept::is_tracked(context, &folder).await == Some(false) {
-        let folder = if folder.is_empty() { "''".to_owned() } else { shown(&folder) };
-        context.note(format_args!(
-            "{folder} is not tracked; `callboard track {folder}` keeps changes revertible after compaction"
-        ));
-    }
+fn no_keys() -> CommandError {
+    CommandError::failure("the file has no keys to wait for")
 }
 
-/// Prepares to wait for the named watchers of the whole folder, so that their number does not depend
-/// on the changes.
-async fn prepare_deployment<'a>(
-    context: &'a Context,
-    args: &ApplyArgs,
-    Plan { folder, keys, .. }: &Plan,
-) -> Result<Option<Deployment<'a>>, CommandError> {
-    let of_keys = || Some(common_folder(keys.first()?, keys.last()?)).filter(|it| it.len() > 1);
-    match folder.clone().or_else(of_keys) {
-        Some(folder) => {
-            Deployment::before_write(context, args.deployment, prefix_parameter(&folder)).await
+impl Wanted<'_> {
+    /// Returns the changes that make the store match the file.
+    async fn find_changes(&self) -> Result<Vec<PlannedChange>, CommandError> {
+        let mut changes = changes::to_write(self.context, self.entries.clone()).await?;
+        let keys: Vec<Bytes> = self.entries.iter().map(|(key, _)| key.clone()).collect();
+        for folder in &self.pruned {
+            changes.append(&mut changes::to_delete(self.context, folder, &keys).await?);
         }
+        // What was not read may still define these keys.
+        let is_skipped = |key: &[u8]| {
+            let mut rests = self.skipped.iter().filter_map(|name| key.strip_prefix(&name[..]));
+            rests.any(|rest| rest.is_empty() || rest.starts_with(b"/"))
+        };
+        changes.retain(|change| change.after.is_some() || !is_skipped(&change.key));
+        changes.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(changes)
+    }
+
+    /// On a terminal, suggests `track` and prompts. Returns whether it has prompted.
+    async fn confirm(&self, changes: &[PlannedChange]) -> Result<bool, CommandError> {
+        let context = self.context;
+        if !io::stderr().is_terminal() {
+            return Ok(false);
+        }
+        let of_changes = || common_folder(&changes[0].key, &changes[changes.len() - 1].key);
+        let folder = self.folder.clone().unwrap_or_else(of_changes);
+        if kept::is_tracked(context, &folder).await == Some(false) {
+            let folder = if folder.is_empty() { "''".to_owned() } else { shown(&folder) };
+            context.note(format_args!(
+                "{folder} is not tracked; `callboard track {folder}` keeps changes revertible after compaction"
+            ));
+        }
+        let prompts = io::stdin().is_terminal() && !self.args.yes;
+        let summary = changes::summary(changes);
+        if prompts && !context.ask(&format!("{summary}. Apply these changes?"))? {
+            return Err(CommandError::failure("aborted; nothing was written"));
+        }
+        Ok(prompts)
+    }
+
+    /// Returns the folder whose named watchers count, so that they do not depend on the changes.
+    fn watched_folder(&self) -> Result<Bytes, CommandError> {
+        let ((first, _), (last, _)) =
+            self.entries.first().zip(self.entries.last()).ok_or_else(no_keys)?;
+        let of_keys = Some(common_folder(first, last)).filter(|folder| folder.len() > 1);
         // The watchers of unrelated keys would count.
-        None if args.deployment.applied_by.is_some() => {
-            Err(CommandError::arguments("--applied-by requires keys that are in one folder"))
+        let scattered =
+            || CommandError::arguments("--applied-by requires keys that are in one folder");
+        self.folder.clone().or(of_keys).ok_or_else(scattered)
+    }
+
+    /// Waits until keys that already match the file have been sent. The command may be repeating one
+    /// whose wait has failed.
+    async fn wait_unchanged(&self) -> Result<(), CommandError> {
+        let wait = DeliveryWait::new(self.args.deployment.options);
+        let (key, _) = self.entries.first().ok_or_else(no_keys)?;
+        let revision = current_revision(self.context, key.clone()).await?;
+        let keys = self.entries.iter().map(|(key, _)| key).chain(&self.pruned);
+        wait.after_write(self.context, &covering_parameter(keys), revision).await
+    }
+
+    /// Returns changes that write each key of the file, whatever its value.
+    async fn rewrite(&self) -> Result<Vec<PlannedChange>, CommandError> {
+        let mut changes = Vec::new();
+        for entries in self.entries.chunks(OPERATIONS_MAX) {
+            let keys = entries.iter().map(|(key, _)| key.clone());
+            for ((key, value), before) in
+                entries.iter().zip(read_keys(self.context, keys, 0).await?)
+            {
+                changes.push(PlannedChange {
+                    key: key.clone(),
+                    before,
+                    after: Some(value.clone()),
+                });
+            }
         }
-        None => Ok(None),
+        Ok(changes)
     }
 }
 
-/// Waits for the watchers of keys that already match the file. The command may be repeating one
-/// whose wait has failed.
-async fn wait_unchanged(
-    context: &Context,
-    args: &ApplyArgs,
-    plan: &Plan,
-) -> Result<(), CommandError> {
-    let wait = DeliveryWait::new(args.deployment.options);
-    let key = plan.keys.first().cloned();
-    let key = key.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
-    let read = context.call(RangeRequest { key, count_only: true, ..RangeRequest::default() });
-    let revision = read.await?.header.map_or(0, |header| header.revision);
-    let Some(deployment) = prepare_deployment(context, args, plan).await? else {
-        let parameter = covering_parameter(plan.keys.iter().chain(&plan.pruned));
-        return wait.after_write(context, &parameter, revision).await;
-    };
-    deployment.after_write(&[], &plan.unchanged, revision + 1..=revision).await
-}
+impl Change for Wanted<'_> {
+    async fn plan(&mut self, rewrites: bool) -> Result<(PlanKind, DeployedKeys), CommandError> {
+        let mut changes = self.find_changes().await?;
+        if changes.is_empty() && rewrites {
+            changes = self.rewrite().await?;
+        }
+        let differs = |change: &PlannedChange| {
+            change.before.as_ref().map(|before| &before.value) != change.after.as_ref()
+        };
+        let kind = if changes.is_empty() {
+            PlanKind::Nothing
+        } else if !changes.iter().any(differs) {
+            PlanKind::Rewrite
+        } else if PendingWrite::new(self.context, &changes, OnConflict::KeepAtomic)
+            .await?
+            .is_split()
+        {
+            PlanKind::Split
+        } else {
+            PlanKind::Atomic
+        };
+        let changed: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
+        let unchanged = self.entries.iter().filter(|(key, _)| !changed.contains(key));
+        let unchanged = unchanged.cloned().collect();
+        Ok((kind, DeployedKeys { changes, unchanged, replaces_leases: false }))
+    }
 
-fn replaced_key(PlannedChange { key, before, after }: &PlannedChange) -> ReplacedKey {
-    ReplacedKey {
-        key: key.clone(),
-        before: before.as_ref().map(|before| before.value.clone()),
-        lease: WriteLease::of(before.as_ref()),
-        is_kept: after.is_some(),
+    async fn review(&self, kind: PlanKind, keys: &DeployedKeys) -> Result<bool, CommandError> {
+        let context = self.context;
+        if matches!(kind, PlanKind::Nothing | PlanKind::Rewrite) {
+            context.note("no differences");
+            return Ok(false);
+        }
+        show(context, &keys.changes)?;
+        if kind == PlanKind::Split {
+            warn_of_split(context, keys.changes.len() as u64);
+        }
+        if self.args.deployment.revert_on_failure
+            && (kind == PlanKind::Split || !keys.can_be_undone(context).await?)
+        {
+            let message = "--revert-on-failure requires that the change and its reversal each fit in \
+                           one transaction";
+            return Err(CommandError::failure(message).with_hint("nothing was written"));
+        }
+        self.confirm(&keys.changes).await
+    }
+
+    async fn write(&mut self, keys: &DeployedKeys) -> Result<RangeInclusive<i64>, CommandError> {
+        let pending =
+            PendingWrite::new(self.context, &keys.changes, OnConflict::KeepAtomic).await?;
+        let report = pending.write().await?;
+        report.check()?;
+        Ok(report.revisions.expect("a change without conflicts has a transaction"))
+    }
+
+    fn announce(&self, kind: PlanKind, keys: &DeployedKeys, _: i64) {
+        if kind != PlanKind::Rewrite {
+            self.context.note(format_args!("written: {}", changes::summary(&keys.changes)));
+        }
     }
 }
 
@@ -216,8 +291,8 @@ fn covering_parameter<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> Stri
     prefix_parameter(&first[..first.iter().zip(&last).take_while(|(a, b)| a == b).count()])
 }
 
-/// Compares the file with the store.
-async fn find_changes(context: &Context, args: &ApplyArgs) -> Result<Plan, CommandError> {
+/// Reads the file.
+fn load<'a>(context: &'a Context, args: &'a ApplyArgs) -> Result<Wanted<'a>, CommandError> {
     let (path, folder) = match &args.folder {
         Some(folder) => {
             let (path, folder) = source::order_arguments(&args.file, folder);
@@ -252,26 +327,10 @@ async fn find_changes(context: &Context, args: &ApplyArgs) -> Result<Plan, Comma
     let skipped: Vec<_> =
         document.skipped.iter().map(|name| [&folder[..], name].concat()).collect();
     let entries = document.in_folder(&folder)?;
-    let keys: Vec<Bytes> = entries.iter().map(|(key, _)| key.clone()).collect();
-    let mut unchanged = entries.clone();
-    let mut changes = changes::to_write(context, entries).await?;
-    let changed: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
-    unchanged.retain(|(key, _)| !changed.contains(key));
-    if args.prune {
-        folders.sort();
-        // Drop folders nested inside others.
-        folders.dedup_by(|folder, parent| folder.starts_with(parent));
-        for folder in &folders {
-            changes.append(&mut changes::to_delete(context, folder, &keys).await?);
-        }
-        // What was not read may still define these keys.
-        let is_skipped = |key: &[u8]| {
-            let mut rests = skipped.iter().filter_map(|name| key.strip_prefix(&name[..]));
-            rests.any(|rest| rest.is_empty() || rest.starts_with(b"/"))
-        };
-        changes.retain(|change| change.after.is_some() || !is_skipped(&change.key));
-        changes.sort_by(|a, b| a.key.cmp(&b.key));
-    }
+    folders.sort();
+    // Drop folders nested inside others.
+    folders.dedup_by(|folder, parent| folder.starts_with(parent));
     let pruned = if args.prune { folders } else { Vec::new() };
-    Ok(Plan { folder: args.folder.is_some().then_some(folder), keys, unchanged, pruned, changes })
+    let folder = args.folder.is_some().then_some(folder);
+    Ok(Wanted { context, args, folder, entries, pruned, skipped })
 }

@@ -3,6 +3,8 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal as _, Read as _},
+    ops::RangeInclusive,
+    slice,
 };
 
 use bytes::Bytes;
@@ -10,15 +12,24 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     input::arguments::{parse_lease_id, parse_seconds, to_bytes},
-    rpc::api::etcdserverpb::{PutRequest, RangeRequest},
+    rpc::{
+        api::etcdserverpb::{
+            Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+            ResponseHeader, TxnRequest,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+        },
+        server_error::ServerErrorKind,
+    },
 };
 
-use super::deployment::{Deployment, DeploymentArgs};
+use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter},
+    deployment::{Change, DeployedKeys, PlanKind, deploy},
     keys::{
-        expiring::put_with_ttl, lease_ids::resolve_lease_id, transactions::WriteLease,
-        undo::ReplacedKey,
+        changes::PlannedChange, expiring::put_with_ttl, lease_ids::resolve_lease_id,
+        writer::conflict,
     },
 };
 
@@ -33,7 +44,7 @@ Examples:
   callboard put /services/web/1 10.0.0.5:8080 --ttl 10s
   callboard put /app/config < config.yaml
   callboard put /app/mode fast --wait-for-watchers --at-least 3
-  callboard put /app/port 8080 --applied-by 3 --revert-on-failure
+  callboard put /app/port 8080 --applied-by all --revert-on-failure
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
 pub struct PutArgs {
@@ -103,49 +114,154 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     }
     let is_callboard = !context.global.is_etcdctl;
     let mut request = args.request(is_callboard, || read_value(context.is_interactive()))?;
-    request.prev_kv |= args.deployment.revert_on_failure;
-    let (key, keys) = (request.key.clone(), key_parameter(&request.key));
-    let wait = if args.deployment.wait_for_watchers {
-        Some(DeliveryWait::before_write(context, args.deployment.options, &keys).await?)
-    } else {
-        None
-    };
-    let deployment = Deployment::before_write(context, args.deployment, keys.clone()).await?;
-    let mut response = match args.ttl {
+    match args.ttl {
         Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
         Some(_) if request.lease != 0 || request.ignore_lease => {
             let message = "--ttl cannot be combined with --lease or --ignore-lease";
             return Err(CommandError::arguments(message));
         }
-        Some(ttl) => Box::pin(put_with_ttl(context, request, ttl)).await?,
-        None => {
-            let lease = resolve_lease_id(context, &args.lease).await?;
-            let is_detaching =
-                lease == 0 && !request.ignore_lease && has_lease(context, &key).await;
-            let response = context.call(PutRequest { lease, ..request }).await?;
-            if is_detaching {
-                context.note("the key no longer expires; --ignore-lease keeps a lease or TTL");
-            }
-            response
-        }
+        Some(_) => {}
+        None => request.lease = resolve_lease_id(context, &args.lease).await?,
+    }
+    let keys = key_parameter(&request.key);
+    let is_detaching = args.ttl.is_none()
+        && request.lease == 0
+        && !request.ignore_lease
+        && has_lease(context, &request.key).await;
+    let put = Put { context, request, ttl: args.ttl, is_detaching };
+    if let Some(policy) = args.deployment.policy() {
+        let change = DeployedPut { put, reverts: policy.reverts, current: None, response: None };
+        return Box::pin(deploy(context, policy, keys, change)).await;
+    }
+    let wait = if args.deployment.wait_for_watchers {
+        Some(DeliveryWait::before_write(context, args.deployment.options, &keys).await?)
+    } else {
+        None
     };
-    let before = response.prev_kv.clone();
-    response.prev_kv.take_if(|_| !args.prev_kv);
-    context.print(&response)?;
+    let response = put.send().await?;
+    put.print(&response)?;
+    let Some(wait) = wait else { return Ok(()) };
     let revision = response.header.map_or(0, |header| header.revision);
     // `--ttl` may only renew the lease, which changes nothing.
-    if let Some(deployment) = deployment {
-        let lease = match &before {
-            Some(before) if !args.ignore_lease => WriteLease::Attach(before.lease),
-            before => WriteLease::of(before.as_ref()),
-        };
-        let key = ReplacedKey { key, before: before.map(|it| it.value), lease, is_kept: true };
-        let first = revision + i64::from(args.ttl.is_some());
-        return Box::pin(deployment.after_write(&[key], &[], first..=revision)).await;
-    }
-    let Some(wait) = wait else { return Ok(()) };
     let changed = args.ttl.is_none().then(|| format!("&changed_after={}", revision - 1));
     wait.after_write(context, &(keys + &changed.unwrap_or_default()), revision).await
+}
+
+/// A write of one key.
+struct Put<'a> {
+    context: &'a Context,
+    request: PutRequest,
+    ttl: Option<i64>,
+    /// Whether the user must be told that the key loses its lease.
+    is_detaching: bool,
+}
+
+impl Put<'_> {
+    async fn send(&self) -> Result<PutResponse, CommandError> {
+        match self.ttl {
+            Some(ttl) => Box::pin(put_with_ttl(self.context, self.request.clone(), ttl)).await,
+            None => self.context.call(self.request.clone()).await,
+        }
+    }
+
+    /// Writes the key if it still has this mod revision, and returns the response's header.
+    async fn send_if(&self, mod_revision: i64) -> Result<Option<ResponseHeader>, CommandError> {
+        let compare = Compare {
+            key: self.request.key.clone(),
+            target: CompareTarget::Mod.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::ModRevision(mod_revision)),
+            ..Compare::default()
+        };
+        let put = RequestOp { request: Some(Request::RequestPut(self.request.clone())) };
+        let request =
+            TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() };
+        let response = self.context.call(request).await?;
+        if !response.succeeded {
+            return Err(
+                conflict(slice::from_ref(&self.request.key)).with_hint("nothing was written")
+            );
+        }
+        Ok(response.header)
+    }
+
+    fn print(&self, response: &PutResponse) -> Result<(), CommandError> {
+        if self.is_detaching {
+            self.context.note("the key no longer expires; --ignore-lease keeps a lease or TTL");
+        }
+        self.context.print(response)
+    }
+}
+
+/// A write with `--applied-by`.
+struct DeployedPut<'a> {
+    put: Put<'a>,
+    reverts: bool,
+    /// The key before the write. `None` if the user may not read it.
+    current: Option<RangeResponse>,
+    /// `None` if the response was lost.
+    response: Option<PutResponse>,
+}
+
+impl DeployedPut<'_> {
+    /// Returns the response to a write of the key that has been read.
+    fn response_with(&self, header: Option<ResponseHeader>) -> PutResponse {
+        let before = self.current.as_ref().and_then(|current| current.kvs.first());
+        PutResponse { header, prev_kv: before.filter(|_| self.put.request.prev_kv).cloned() }
+    }
+}
+
+impl Change for DeployedPut<'_> {
+    async fn plan(&mut self, _: bool) -> Result<(PlanKind, DeployedKeys), CommandError> {
+        let Put { context, request, .. } = &self.put;
+        let read = RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
+        self.current = match context.call(read).await {
+            Ok(current) => Some(current),
+            Err(error)
+                if error.server_error == Some(ServerErrorKind::PermissionDenied)
+                    && !self.reverts =>
+            {
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        let before = self.current.as_ref().and_then(|current| current.kvs.first());
+        let kept = before.filter(|_| request.ignore_value).map(|before| &before.value);
+        let after = Some(kept.unwrap_or(&request.value).clone());
+        let changes =
+            vec![PlannedChange { key: request.key.clone(), before: before.cloned(), after }];
+        let replaces_leases = !request.ignore_lease;
+        Ok((PlanKind::Atomic, DeployedKeys { changes, unchanged: Vec::new(), replaces_leases }))
+    }
+
+    async fn review(&self, _: PlanKind, _: &DeployedKeys) -> Result<bool, CommandError> {
+        Ok(false)
+    }
+
+    async fn write(&mut self, _: &DeployedKeys) -> Result<RangeInclusive<i64>, CommandError> {
+        let response = match (&self.current, self.put.ttl) {
+            (Some(current), None) => {
+                let mod_revision = current.kvs.first().map_or(0, |key| key.mod_revision);
+                self.response_with(self.put.send_if(mod_revision).await?)
+            }
+            _ => self.put.send().await?,
+        };
+        let revision = response.header.map_or(0, |header| header.revision);
+        self.response = Some(response);
+        // `--ttl` may only renew the lease, which changes nothing.
+        Ok(revision + i64::from(self.put.ttl.is_some())..=revision)
+    }
+
+    fn announce(&self, _: PlanKind, _: &DeployedKeys, revision: i64) {
+        let response = self.response.clone().unwrap_or_else(|| {
+            let header = self.current.as_ref().and_then(|current| current.header);
+            self.response_with(Some(ResponseHeader { revision, ..header.unwrap_or_default() }))
+        });
+        // The verdict matters more than a reader that has gone.
+        if let Err(error) = self.put.print(&response) {
+            self.put.context.note_error(&error);
+        }
+    }
 }
 
 /// Whether a key has a lease. Only checked on a terminal: scripts make one request, as with etcdctl.

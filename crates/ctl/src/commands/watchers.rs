@@ -17,7 +17,7 @@ use callboard_client::{
 use callboard_common::{
     activity::{WatcherStatus, WatchersReport},
     go_values::format_duration,
-    named_watchers::{NamedWatcher, NamedWatchers},
+    named_watchers::{LockState, NamedWatcher, NamedWatchers},
 };
 
 use crate::cluster::{
@@ -29,9 +29,9 @@ use crate::cluster::{
 ///
 /// Combines the watches and long polls of all members and APIs. A watcher is behind if a change to
 /// these keys has not been sent to it. "Sent" means written to its connection, not applied by its
-/// program. A second table shows whether each named watcher has applied or rejects the keys. Exits
-/// with status 1 if a member does not respond. With authentication enabled, this needs the
-/// permission to write the whole prefix.
+/// program. A second table shows whether each named watcher has applied or rejects the keys, and
+/// whether it holds its rolling lock or waits for it. Exits with status 1 if a member does not
+/// respond. With authentication enabled, this needs the permission to write the whole prefix.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard watchers /app/
@@ -55,7 +55,7 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
     let keys = delivery::prefix_parameter(&to_bytes(&args.prefix));
     let Some(revision) = args.wait_for else {
         let target = format!("/watchers?{keys}&{}", args.page.query());
-        let report: WatchersReport = ActivityClient::new(context).await?.get(&target).await?;
+        let report = ActivityClient::new(context).await?.watchers(&target).await?;
         context.print(&WatcherList(&report))?;
         return require_complete(&report.unavailable);
     };
@@ -111,15 +111,22 @@ fn named_table(named: &NamedWatchers) -> Table {
     let row = |watcher: &NamedWatcher| {
         let absence = watcher.absent_seconds.filter(|seconds| *seconds >= 1.0);
         let absence = absence.map(|seconds| format!(", last seen {seconds:.0}s ago"));
+        let lock = match watcher.lock {
+            Some(LockState::Holding) => "holding",
+            Some(LockState::Waiting) => "waiting",
+            None => "",
+        };
+        let reason = watcher.pending_reason.as_ref().or(watcher.reason.as_ref());
         vec![
             one_line(&watcher.name),
             one_line(&watcher.user),
             one_line(&watcher.member),
             format!("{}{}", watcher.state.name(), absence.unwrap_or_default()),
-            one_line(watcher.reason.as_deref().unwrap_or_default()),
+            lock.to_owned(),
+            one_line(reason.map_or("", String::as_str)),
         ]
     };
-    let headings = ["Name", "User", "Member", "State", "Reason"].map(str::to_owned).into();
+    let headings = ["Name", "User", "Member", "State", "Lock", "Reason"].map(str::to_owned).into();
     Table { headings, rows: named.watchers.iter().map(row).collect() }.without_empty_columns()
 }
 

@@ -167,12 +167,22 @@ impl<'a> PendingWrite<'a> {
         changes: &'a [PlannedChange],
         on_conflict: OnConflict,
     ) -> Result<PendingWrite<'a>, CommandError> {
+        let pending = PendingWrite::new(context, changes, on_conflict).await?;
+        if pending.is_split {
+            warn_of_split(context, changes.len() as u64);
+        }
+        Ok(pending)
+    }
+
+    /// Like [`prepare`](Self::prepare), without the warning.
+    pub async fn new(
+        context: &'a Context,
+        changes: &'a [PlannedChange],
+        on_conflict: OnConflict,
+    ) -> Result<PendingWrite<'a>, CommandError> {
         let plan = FixedPlan { context, on_conflict, overwritten: RefCell::default() };
         let limits = WriteLimits::of_server(context, changes.len()).await?;
         let is_split = fill(&plan, changes, limits).1 < changes.len();
-        if is_split {
-            warn_of_split(context, changes.len() as u64);
-        }
         Ok(PendingWrite { context, changes, plan, limits, is_split })
     }
 

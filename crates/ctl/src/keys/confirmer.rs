@@ -14,7 +14,10 @@ use callboard_client::{
     },
 };
 use callboard_common::named_watchers::{CONFIRM_TIME, LockState, shortened_reason};
-use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use futures_util::{
+    FutureExt as _,
+    future::{LocalBoxFuture, join_all},
+};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -101,7 +104,8 @@ impl<'a> Confirmer<'a> {
         self.update(|request| {
             request.revision = 0;
             request.rejected.clear();
-            request.pending = if reason.is_empty() { String::new() } else { shortened_reason(reason) };
+            request.pending =
+                if reason.is_empty() { String::new() } else { shortened_reason(reason) };
         });
     }
 
@@ -185,12 +189,13 @@ impl<'a> Confirmer<'a> {
 
     fn start(&mut self, delay: Duration) {
         self.request.sequence += 1;
-        let (context, request) = (self.context, self.request.clone());
+        let (context, request, is_final) = (self.context, self.request.clone(), self.is_final());
         let call = async move {
             if !delay.is_zero() {
                 sleep(delay).await;
             }
-            confirm(context.client().await.map_err(|_| CallError(None))?, request).await
+            let client = context.client().await.map_err(|_| CallError(None))?;
+            if is_final { tell_all(client, request).await } else { confirm(client, request).await }
         };
         self.call = (!self.request.ranges.is_empty()).then(|| call.boxed_local());
     }
@@ -202,6 +207,13 @@ fn watched(ranges: &[RangeRequest]) -> Vec<WatchedRange> {
         range_end: range.range_end.clone(),
     };
     ranges.iter().map(copy).collect()
+}
+
+/// Sends a final report to every endpoint, because there is no time to find out which of them work.
+async fn tell_all(client: &Client, request: ConfirmRequest) -> Result<(), CallError> {
+    let tell = |endpoint| client.call_endpoint(endpoint, request.clone(), FLUSH_TIME);
+    let responses = join_all(client.endpoints().iter().map(String::as_str).map(tell)).await;
+    if responses.iter().any(Result::is_ok) { Ok(()) } else { Err(CallError(None)) }
 }
 
 async fn confirm(client: &Client, request: ConfirmRequest) -> Result<(), CallError> {

@@ -24,7 +24,6 @@ pub mod revision_times;
 pub(crate) mod source;
 pub mod stale;
 pub(crate) mod transactions;
-pub(crate) mod undo;
 pub(crate) mod watched_ranges;
 pub(crate) mod watcher;
 pub(crate) mod write_limits;

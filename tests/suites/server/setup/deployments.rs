@@ -35,7 +35,7 @@ while True:
 "#;
 
 const DEPLOY: &str =
-    "callboard apply app.yaml /app/ --applied-by 3 --revert-on-failure --timeout 2m";
+    "callboard apply app.yaml /app/ --applied-by all --revert-on-failure --timeout 2m";
 
 struct Site {
     station: Workstation,

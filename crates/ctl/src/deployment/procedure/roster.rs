@@ -1,0 +1,207 @@
+//! Remembers the watchers across reports, and judges whether enough of them have applied a change.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use callboard_common::named_watchers::{ABSENCE_MAX, LockState, NamedWatcher, Verdict};
+
+use super::contract::{AppliedBy, Report};
+
+/// How long the watchers of a member take to return after its restart.
+const RETURN_TIME: Duration = Duration::from_secs(4);
+
+/// What the reports say about a change that nobody rejects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    Confirmed,
+    /// It will be confirmed within seconds, unless a watcher turns up that may or may not exist.
+    Probable,
+    Unconfirmed,
+}
+
+/// A watcher that `--applied-by all` waits for.
+#[derive(Debug)]
+struct Awaited {
+    /// What the last report with this watcher has said.
+    last: NamedWatcher,
+    /// When its last request ended at the latest, in seconds on the procedure's clock.
+    absent_since: Option<f64>,
+    is_listed: bool,
+}
+
+impl Awaited {
+    fn new(now: Duration, watcher: &NamedWatcher) -> Awaited {
+        let absent_since = watcher.absent_seconds.map(|seconds| now.as_secs_f64() - seconds);
+        Awaited { last: watcher.clone(), absent_since, is_listed: true }
+    }
+
+    fn has_applied(&self) -> bool {
+        self.last.state == Verdict::Applied || self.last.had_applied
+    }
+}
+
+/// The watchers of a change.
+#[derive(Debug, Default)]
+pub struct Roster {
+    /// By name and user.
+    awaited: BTreeMap<(String, String), Awaited>,
+    /// Whether the watchers that appear after the write are awaited too. They may have been hidden,
+    /// or replace one that has left without a verdict.
+    awaits_newcomers: bool,
+    /// Until when watchers that were there at the write may be missing from the reports.
+    hidden_until: Option<Duration>,
+    has_survey: bool,
+    has_verdicts: bool,
+}
+
+/// Whether a watcher is running, for all that is known.
+pub fn is_there(watcher: &NamedWatcher) -> bool {
+    watcher.absent_seconds.is_none_or(|seconds| seconds < ABSENCE_MAX.as_secs_f64())
+}
+
+/// Whether a watcher has yet to decide on the state of its keys.
+pub fn is_undecided(watcher: &NamedWatcher) -> bool {
+    watcher.state == Verdict::Pending && !watcher.had_applied && is_there(watcher)
+}
+
+fn identity(watcher: &NamedWatcher) -> (String, String) {
+    (watcher.name.clone(), watcher.user.clone())
+}
+
+impl Roster {
+    /// Records who is there before the write.
+    pub fn survey(&mut self, now: Duration, report: &Report) {
+        let present = report.named.watchers.iter().filter(|watcher| is_there(watcher));
+        let awaited = present.map(|watcher| {
+            let NamedWatcher { name, user, absent_seconds, .. } = watcher.clone();
+            let pending = NamedWatcher { name, user, absent_seconds, ..NamedWatcher::default() };
+            (identity(watcher), Awaited::new(now, &pending))
+        });
+        self.awaited = awaited.collect();
+        // The watchers of a failed member move to the others. To wait for that member instead would
+        // revert every change while it is down.
+        let moved = self.hidden_until.unwrap_or(now + ABSENCE_MAX);
+        self.hidden_until =
+            if report.missing_members().is_empty() { returned(now, report) } else { Some(moved) };
+        self.awaits_newcomers = self.awaited.is_empty() || self.hidden_until.is_some();
+        self.has_survey = true;
+    }
+
+    /// Whether a watcher may be running that the reports lack.
+    pub fn may_lack_watchers(&self, now: Duration) -> bool {
+        self.hidden_until.is_some_and(|until| now < until)
+    }
+
+    /// Records a report about the change.
+    pub fn observe(&mut self, now: Duration, report: &Report) {
+        if !self.has_survey {
+            self.survey(now, report);
+        }
+        let named = &report.named;
+        if self.hidden_until.is_some() && report.missing_members().is_empty() {
+            self.hidden_until = returned(now, report);
+        }
+        for watcher in &named.stopped {
+            self.awaits_newcomers |= self.awaited.remove(&identity(watcher)).is_some();
+        }
+        // The report lists those last that have applied the change.
+        let is_cut_in_applied = named.watchers.len() < named.total()
+            && named.watchers.len() >= named.pending + named.rejected;
+        for awaited in self.awaited.values_mut() {
+            awaited.is_listed = false;
+            awaited.last.had_applied |= is_cut_in_applied;
+            self.awaits_newcomers |= !is_there(&awaited.last);
+        }
+        let is_open = self.awaits_newcomers || !self.has_verdicts;
+        for watcher in &named.watchers {
+            if self.awaited.contains_key(&identity(watcher)) || (is_open && is_there(watcher)) {
+                self.awaited.insert(identity(watcher), Awaited::new(now, watcher));
+            }
+        }
+        self.has_verdicts = true;
+    }
+
+    /// Judges the last report that was observed, for a write that began at `written`.
+    pub fn standing(
+        &self,
+        now: Duration,
+        written: Duration,
+        applied_by: AppliedBy,
+        applied: usize,
+    ) -> Standing {
+        if let AppliedBy::Count(count) = applied_by {
+            return if applied >= count { Standing::Confirmed } else { Standing::Unconfirmed };
+        }
+        let mut is_certain = !self.may_lack_watchers(now);
+        for awaited in self.awaited.values().filter(|awaited| !awaited.has_applied()) {
+            // One that has disappeared after the write may have crashed on the change.
+            match awaited.absent_since.filter(|since| *since < written.as_secs_f64()) {
+                Some(since) => is_certain &= now.as_secs_f64() - since >= ABSENCE_MAX.as_secs_f64(),
+                None => return Standing::Unconfirmed,
+            }
+        }
+        match (applied, is_certain) {
+            (0, _) => Standing::Unconfirmed,
+            (_, true) => Standing::Confirmed,
+            (_, false) => Standing::Probable,
+        }
+    }
+
+    /// Returns the awaited watchers without a confirmation that the last report lacks.
+    pub fn unlisted(&self) -> impl Iterator<Item = &NamedWatcher> {
+        let unlisted = self.awaited.values().filter(|it| !it.is_listed && !it.has_applied());
+        unlisted.map(|awaited| &awaited.last)
+    }
+}
+
+/// Returns when the watchers of a member that has just restarted will be back.
+fn returned(now: Duration, report: &Report) -> Option<Duration> {
+    let uptime = Duration::try_from_secs_f64(report.named.restarted_seconds?).ok()?;
+    RETURN_TIME.checked_sub(uptime).map(|rest| now + rest)
+}
+
+/// Notices whether a change is still spreading, as it does in a rolling restart.
+#[derive(Debug, Default)]
+pub struct Pace {
+    /// The highest number of confirmations so far, and the last holders of locks. `None` before the
+    /// first report.
+    seen: Option<(usize, Vec<String>)>,
+    /// When either last changed, or else the time of the first report.
+    last_advance: Duration,
+    /// The longest time between two advances. `None` if there was none.
+    interval_max: Option<Duration>,
+}
+
+impl Pace {
+    /// Records a report. Returns whether other watchers hold the locks than before.
+    pub fn observe(&mut self, now: Duration, report: &Report) -> bool {
+        let holders = report.named.watchers.iter().filter(|it| it.lock == Some(LockState::Holding));
+        let mut holders: Vec<String> = holders.map(|watcher| watcher.name.clone()).collect();
+        holders.sort();
+        let Some((applied, known)) = &mut self.seen else {
+            let has_holders = !holders.is_empty();
+            self.seen = Some((report.named.applied, holders));
+            self.last_advance = now;
+            return has_holders;
+        };
+        let has_new_holder = holders.iter().any(|name| !known.contains(name));
+        if has_new_holder || report.named.applied > *applied {
+            let interval = now.saturating_sub(self.last_advance);
+            self.interval_max = self.interval_max.max(Some(interval));
+            self.last_advance = now;
+            *applied = report.named.applied.max(*applied);
+        }
+        if has_new_holder {
+            *known = holders;
+        }
+        has_new_holder
+    }
+
+    pub fn last_advance(&self) -> Duration {
+        self.last_advance
+    }
+
+    /// Whether the next advance is not yet overdue.
+    pub fn is_advancing(&self, now: Duration) -> bool {
+        self.interval_max.is_some_and(|interval| now <= self.last_advance + 2 * interval)
+    }
+}
