@@ -19,8 +19,9 @@ fn each_version_reads_the_tracked_history_of_the_other() {
     let patch =
         Request::new("PATCH", "/kv/app/many/?prefix").body(format!("{{{}}}", keys.join(",")));
     assert_eq!(cluster.client(0).send(&patch).unwrap().status(), 200);
-    // The previous release undoes a large change of this build in one revision.
-    expect(&cluster[1], "revert /app/many/", "to undo all of them, use --to 4");
+    // Each version undoes a large change of the other in one revision.
+    expect(&cluster[1], "revert /app/many/", "to revision 3 (300 keys deleted)");
+    expect(&cluster[0], "revert /app/many/", "to revision 4 (300 keys");
     wait_for(&cluster[0], "track --discard-from-largest", "the prefix that uses the most");
     cluster.agree();
 
