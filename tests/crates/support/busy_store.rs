@@ -27,7 +27,7 @@ use crate::{
 pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Delays each wake-up of the Store's thread, and of no other, until the result is dropped.
-pub fn slow_store(member: &Server, delay: Duration) -> Process {
+fn slow_store(member: &Server, delay: Duration) -> Process {
     let read = |thread: &Path, file| fs::read_to_string(thread.join(file)).unwrap_or_default();
     let threads = fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
     let mut threads = threads.flatten().map(|thread| thread.path());
@@ -174,11 +174,23 @@ fn post(route: &str, body: String) -> Request {
     Request::new("POST", &format!("/v3/{route}")).body(body)
 }
 
-/// Renews each key once, and checks that all renewals are confirmed.
-pub fn assert_renewals_succeed(keys: &[ExpiringKey]) {
+/// Renews each key once while the Store of `leader` takes longer than the default election timeout
+/// for each batch of a stream of writes. Checks that all renewals are confirmed.
+pub fn assert_renewals_succeed(keys: &[ExpiringKey], leader: &Server) {
+    let _tracer = slow_store(leader, Duration::from_millis(1100));
+    let is_stopped = AtomicBool::new(false);
     thread::scope(|scope| {
-        for key in keys {
-            scope.spawn(|| key.assert_renewed());
+        let _stop = Stop(&is_stopped);
+        scope.spawn(|| {
+            while !is_stopped.load(Ordering::Relaxed) {
+                let mut client = leader.client().timeout(Duration::from_millis(50));
+                _ = client.put("/load", &[("value", "x")]); // it is applied after the timeout
+            }
+        });
+        let renewals: Vec<_> =
+            keys.iter().map(|key| scope.spawn(|| key.assert_renewed())).collect();
+        for renewal in renewals {
+            renewal.join().unwrap();
         }
     });
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use test_support::{
     busy_store::{
         ExpiringKey, KEEP_ALIVE, KeepAliveRequest, KeepAliveResponse, assert_renewals_count,
-        assert_renewals_succeed, freeze_store, slow_store,
+        assert_renewals_succeed, freeze_store,
     },
     clock::poll,
     cluster::{Cluster, SETTLE},
@@ -36,8 +36,7 @@ fn grant(server: &Server, id: i64) {
 fn a_response_that_takes_longer_than_an_election_timeout_is_accepted() {
     let (cluster, [leader, follower, _, replica]) = cluster_with_replica(&[]);
     let keys = ExpiringKey::create_all([leader, follower, replica].map(|n| &cluster[n]), 600);
-    let _tracer = slow_store(&cluster[leader], Duration::from_millis(1100));
-    assert_renewals_succeed(&keys);
+    assert_renewals_succeed(&keys, &cluster[leader]);
 }
 
 #[test]

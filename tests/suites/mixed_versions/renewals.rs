@@ -1,9 +1,7 @@
 //! Renewals pass between members of both versions while a Store is busy.
 
-use std::time::Duration;
-
 use test_support::{
-    busy_store::{ExpiringKey, assert_renewals_count, assert_renewals_succeed, slow_store},
+    busy_store::{ExpiringKey, assert_renewals_count, assert_renewals_succeed},
     cluster::Cluster,
 };
 
@@ -21,8 +19,7 @@ fn led_by(leader: usize) -> Cluster {
 fn late_responses_of_the_previous_release_are_accepted() {
     let cluster = led_by(0);
     let keys = ExpiringKey::create_all([&cluster[1], &cluster[3]], 600);
-    let _tracer = slow_store(&cluster[0], Duration::from_millis(1100));
-    assert_renewals_succeed(&keys);
+    assert_renewals_succeed(&keys, &cluster[0]);
 }
 
 #[test]
