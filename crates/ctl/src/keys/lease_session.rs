@@ -1,8 +1,4 @@
-//! Leases that a command keeps alive, and the wait queues behind locks and leader elections.
-//!
-//! Each client in a queue owns a key under the lock or election name. The oldest key holds the
-//! lock. It is deleted when its client releases the lock or the client's lease expires. etcd
-//! clients use the same key layout.
+//! Leases that a command keeps alive, and the wait for a lock or a leader election.
 
 use std::{cell::Cell, future::Future, time::Duration};
 
@@ -16,14 +12,9 @@ use callboard_client::{
         api::{
             Rpc,
             etcdserverpb::{
-                Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-                LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-                WatchCreateRequest,
-                compare::{CompareResult, CompareTarget, TargetUnion},
-                range_request::{SortOrder, SortTarget},
-                request_op, response_op,
+                LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+                LeaseRevokeRequest, RangeRequest, RangeResponse,
             },
-            mvccpb::event::EventType,
         },
         client::Client,
     },
@@ -36,10 +27,7 @@ use futures_util::{
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Streaming;
 
-use crate::keys::{
-    range::prefix_end,
-    watcher::{WatchUpdate, Watcher},
-};
+use crate::keys::lock_queue::LockQueue;
 
 /// The default session TTL.
 pub const DEFAULT_TTL_SECONDS: i64 = 60;
@@ -237,21 +225,13 @@ impl<'a> LeaseSession<'a> {
         name: &[u8],
         value: Bytes,
     ) -> Result<Option<QueueHead>, RpcError> {
-        let queue = [name, b"/"].concat();
-        let key = Bytes::from([&queue[..], format!("{:x}", self.lease).as_bytes()].concat());
-        let (created, revision) = self.join(&key, value).await?;
-        let earlier = RangeRequest {
-            range_end: prefix_end(&queue),
-            key: queue.into(),
-            max_create_revision: created - 1,
-            sort_target: SortTarget::Create.into(),
-            sort_order: SortOrder::Descend.into(),
-            limit: 1,
-            ..RangeRequest::default()
-        };
+        let limit = self.ttl.max(self.context.global.command_timeout());
+        let queue = LockQueue::new(self.context, self.client, name, limit);
+        let key = queue.key(self.lease);
+        let (created, revision) = queue.join(self.lease, value).await?;
         let mut has_waited = false;
         loop {
-            let response = self.call(earlier.clone()).await?;
+            let response = queue.last_until(created - 1, 1).await?;
             let Some(last) = response.kvs.first() else { break };
             if !has_waited && self.context.output.is_human_readable {
                 let last = without_control_characters(&last.key);
@@ -261,7 +241,7 @@ impl<'a> LeaseSession<'a> {
             }
             has_waited = true;
             let header = response.header.unwrap_or_default();
-            self.wait_deleted(last.key.clone(), header.revision + 1).await?;
+            queue.wait_deleted(last.key.clone(), header.revision + 1).await?;
         }
         if !has_waited {
             return Ok(Some(QueueHead { key, revision }));
@@ -278,49 +258,6 @@ impl<'a> LeaseSession<'a> {
             timeout(limit, self.call(RangeRequest { key, ..RangeRequest::default() })).await;
         response
             .unwrap_or_else(|_| Err(RpcError::no_response(self.client.current_endpoint(), limit)))
-    }
-
-    /// Creates a key. Returns its create revision and the store revision.
-    async fn join(&self, key: &Bytes, value: Bytes) -> Result<(i64, i64), RpcError> {
-        let put =
-            PutRequest { key: key.clone(), value, lease: self.lease, ..PutRequest::default() };
-        let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        // The key already exists if this is a retry after a lost response.
-        let is_new = Compare {
-            key: key.clone(),
-            target: CompareTarget::Create.into(),
-            result: CompareResult::Equal.into(),
-            target_union: Some(TargetUnion::CreateRevision(0)),
-            ..Compare::default()
-        };
-        let request = TxnRequest {
-            compare: vec![is_new],
-            success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
-            failure: vec![RequestOp { request: Some(request_op::Request::RequestRange(get)) }],
-        };
-        let response = self.call(request).await?;
-        let revision = response.header.unwrap_or_default().revision;
-        let existing = match response.responses.into_iter().next().and_then(|op| op.response) {
-            Some(response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        };
-        Ok((existing.map_or(revision, |key_value| key_value.create_revision), revision))
-    }
-
-    async fn wait_deleted(&self, key: Bytes, start_revision: i64) -> Result<(), RpcError> {
-        let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
-        let mut watcher = Watcher::new(self.context, self.client, request);
-        loop {
-            // The cluster may have been restored during an interruption.
-            let WatchUpdate::Response(response) = watcher.next_update().await? else {
-                return Ok(());
-            };
-            let mut events = response.events.iter();
-            // A canceled watch was overtaken by compaction; the caller rechecks the key.
-            if response.canceled || events.any(|event| event.r#type() == EventType::Delete) {
-                return Ok(());
-            }
-        }
     }
 
     /// Sends an idempotent request. The caller gives up when the lease is lost.

@@ -17,6 +17,7 @@ pub(crate) mod last_change;
 pub(crate) mod lease_ids;
 pub(crate) mod lease_session;
 pub mod lifetime;
+mod lock_queue;
 pub(crate) mod range;
 mod readable;
 pub(crate) mod reversal;
