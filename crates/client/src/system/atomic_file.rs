@@ -21,7 +21,7 @@ use rustix::{
     fs::{Access, XattrFlags, access, fsetxattr, getxattr},
     io::Errno,
 };
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
@@ -32,6 +32,16 @@ pub struct AtomicFile {
     target: PathBuf,
     file: NamedTempFile,
     /// The target is to be overwritten, and the temporary file stays private.
+    is_in_place: bool,
+    /// The target does not exist.
+    is_new: bool,
+}
+
+/// An [`AtomicFile`] that is complete. Linux executes a file only if it is not open for writing.
+#[derive(Debug)]
+pub struct ClosedFile {
+    target: PathBuf,
+    path: TempPath,
     is_in_place: bool,
 }
 
@@ -81,11 +91,14 @@ impl AtomicFile {
                 })?;
                 // Other users may be able to reach the temporary directory, but not the target's.
                 is_in_place = is_in_place || !copy_access(file.as_file(), &target, metadata)?;
+                if is_in_place && metadata.mode() & 0o111 != 0 {
+                    file.as_file().set_permissions(Permissions::from_mode(0o700))?;
+                }
                 file
             }
             None => builder.permissions(Permissions::from_mode(mode)).tempfile_in(folder)?,
         };
-        Ok(AtomicFile { target, file, is_in_place })
+        Ok(AtomicFile { target, file, is_in_place, is_new: replaced.is_none() })
     }
 
     /// Returns the temporary path.
@@ -93,21 +106,49 @@ impl AtomicFile {
         self.file.path()
     }
 
+    /// Gives the file exactly this mode, whatever the umask, unless it replaces another file.
+    pub fn set_mode_if_new(&self, mode: u32) -> io::Result<()> {
+        if !self.is_new {
+            return Ok(());
+        }
+        self.file.as_file().set_permissions(Permissions::from_mode(mode))
+    }
+
+    /// Ends the writing, and leaves the file under its temporary name.
+    pub fn close(self) -> io::Result<ClosedFile> {
+        let AtomicFile { target, file, is_in_place, .. } = self;
+        if !is_in_place {
+            file.as_file().sync_all()?;
+        }
+        Ok(ClosedFile { target, path: file.into_temp_path(), is_in_place })
+    }
+
     /// Moves the file into place.
     pub fn commit(self) -> io::Result<()> {
-        let mut file = self.file;
+        self.close()?.commit()
+    }
+}
+
+impl ClosedFile {
+    /// Returns the temporary path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Moves the file into place.
+    pub fn commit(self) -> io::Result<()> {
+        let mut path = self.path;
         if !self.is_in_place {
-            file.as_file().sync_all()?;
-            match file.persist(&self.target) {
-                Ok(_) => return Ok(()),
+            match path.persist(&self.target) {
+                Ok(()) => return Ok(()),
                 // The target is a mount point.
                 Err(failure) if failure.error.kind() == io::ErrorKind::ResourceBusy => {
-                    file = failure.file;
+                    path = failure.path;
                 }
                 Err(failure) => return Err(failure.error),
             }
         }
-        overwrite(&self.target, File::open(file.path())?)
+        overwrite(&self.target, File::open(&path)?)
     }
 }
 

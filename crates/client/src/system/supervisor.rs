@@ -51,6 +51,9 @@ static CHILDREN: Mutex<Children> = Mutex::new(Children {
 /// Notified whenever children have been reaped.
 static REAPED: Notify = Notify::const_new();
 
+/// Notified whenever processes have been sent SIGTERM.
+static TERMINATED: Notify = Notify::const_new();
+
 struct Children {
     /// Whether this process has started to adopt and reap orphans.
     is_reaper: bool,
@@ -123,6 +126,7 @@ impl Children {
             _ = kill_process(pid, signal);
             if signal == Signal::TERM {
                 self.terminated.insert(process);
+                TERMINATED.notify_waiters();
                 // A stopped process handles the signal only after it is continued.
                 _ = kill_process(pid, Signal::CONT);
             }
@@ -226,6 +230,8 @@ pub struct Program {
     pub stdin: Option<ChildStdin>,
     /// Whether [`Program::supervise`] has received a signal.
     is_signaled: Cell<bool>,
+    /// Whether one of those signals has asked the program to exit.
+    is_exit_requested: Cell<bool>,
 }
 
 impl Program {
@@ -241,17 +247,41 @@ impl Program {
         let mut child = super::huge_pages::with_original_setting(|| command.spawn())?;
         let pid = Pid::from_child(&child);
         children.programs.insert(pid.as_raw_pid(), None);
-        Ok(Program { pid, stdin: child.stdin.take(), is_signaled: Cell::new(false) })
+        Ok(Program {
+            pid,
+            stdin: child.stdin.take(),
+            is_signaled: Cell::new(false),
+            is_exit_requested: Cell::new(false),
+        })
     }
 
     /// Waits for the program itself to exit; its descendants may still run. Cancel safe.
     pub async fn wait(&self) -> ExitStatus {
         loop {
             let reaped = REAPED.notified();
-            if let Some(status) = children().programs[&self.pid.as_raw_pid()] {
+            if let Some(status) = self.status() {
                 return status;
             }
             reaped.await;
+        }
+    }
+
+    /// Returns the exit status if the program has exited.
+    pub fn status(&self) -> Option<ExitStatus> {
+        children().programs[&self.pid.as_raw_pid()]
+    }
+
+    /// Waits until the program [is exiting](Self::is_exiting). Cancel safe.
+    pub async fn exiting(&self) {
+        loop {
+            let (reaped, terminated) = (REAPED.notified(), TERMINATED.notified());
+            if self.is_exiting() {
+                return;
+            }
+            tokio::select! {
+                () = reaped => {}
+                () = terminated => {}
+            }
         }
     }
 
@@ -270,12 +300,14 @@ impl Program {
             tokio::select! {
                 status = self.wait() => break status,
                 signal = signals.next() => {
-                    self.is_signaled.set(true);
+                    self.record(signal);
                     forward(signal);
                 }
             }
         };
-        self.is_signaled.set(signals.clear() || self.is_signaled());
+        while let Some(signal) = signals.try_next() {
+            self.record(signal);
+        }
         if self.is_signaled() || status.signal().is_some() {
             stop_all(grace).await;
         }
@@ -285,6 +317,16 @@ impl Program {
     /// Whether this process has received a signal during [`Program::supervise`].
     pub fn is_signaled(&self) -> bool {
         self.is_signaled.get()
+    }
+
+    /// Whether one of those signals [asks a program to exit](StopSignal::is_exit_request).
+    pub fn is_exit_requested(&self) -> bool {
+        self.is_exit_requested.get()
+    }
+
+    fn record(&self, signal: StopSignal) {
+        self.is_signaled.set(true);
+        self.is_exit_requested.set(self.is_exit_requested() || signal.is_exit_request());
     }
 }
 

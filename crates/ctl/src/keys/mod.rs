@@ -22,6 +22,7 @@ pub(crate) mod range;
 mod readable;
 pub(crate) mod reversal;
 pub mod revision_times;
+pub(crate) mod rolling_lock;
 pub(crate) mod source;
 pub mod stale;
 pub(crate) mod transactions;

@@ -35,6 +35,23 @@ pub struct CacheArgs {
     pub cache: Option<PathBuf>,
 }
 
+/// Identifies the state of a set of keys. It changes when one of them is deleted or written, even
+/// with the same value, but not with other keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeysVersion {
+    count: usize,
+    mod_revision_max: i64,
+}
+
+impl KeysVersion {
+    pub fn of<'k>(keys: impl IntoIterator<Item = &'k KeyValue>) -> KeysVersion {
+        keys.into_iter().fold(KeysVersion::default(), |version, key| KeysVersion {
+            count: version.count + 1,
+            mod_revision_max: version.mod_revision_max.max(key.mod_revision),
+        })
+    }
+}
+
 /// Reads ranges at one revision, either all from the cluster or all from the cache.
 pub struct RangeReader<'a> {
     context: &'a Context,
@@ -46,6 +63,11 @@ impl RangeReader<'_> {
     /// Returns the revision of the keys, or 0 if none have been read.
     pub fn revision(&self) -> i64 {
         self.record.revision
+    }
+
+    /// Returns the version of the keys that have been read.
+    pub fn version(&self) -> KeysVersion {
+        KeysVersion::of(self.record.ranges.iter().flat_map(|range| &range.keys))
     }
 
     pub async fn read(&mut self, request: &RangeRequest) -> Result<Vec<KeyValue>, CommandError> {

@@ -4,12 +4,11 @@ mod filters;
 mod functions;
 mod reload;
 mod shell;
+mod target;
 mod template;
 
 use std::{
-    fs,
     future::pending,
-    io::{self, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,10 +16,10 @@ use std::{
 use callboard_client::{
     context::Context,
     error::CommandError,
+    rpc::api::etcdserverpb::RangeRequest,
     settings::parse_duration,
     system::{
-        atomic_file::{self, AtomicFile, is_stream},
-        subprocess::ProgramError,
+        atomic_file::{self, is_stream},
         supervisor,
     },
 };
@@ -28,16 +27,21 @@ use callboard_common::{named_watchers::parse_watcher_name, services::DEFAULT_PRE
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use self::{reload::Reload, shell::Shell, template::Template};
+use self::{
+    reload::Reload,
+    shell::Shell,
+    target::{NotReplaced, Target, TargetOptions, parse_mode},
+    template::{Rendered, Template},
+};
 use super::services::parse_prefix;
 use crate::keys::{
-    source::{CacheArgs, KeySource},
+    rolling_lock::{RollingArgs, RollingLock, Stage, Step},
+    source::{CacheArgs, KeySource, KeysVersion},
     stale::{StaleArgs, is_outdated},
     watched_ranges::WatchedRanges,
 };
 
-/// The retry delay after a failure to read the keys or to write the file, and after a check that timed
-/// out.
+/// The retry delay after a failure to read the keys.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether the user may now read the drains.
 const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -53,8 +57,10 @@ const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 ///   service("web")           the instances of a service, each with .address, .weight and more
 ///   services()               the names of all services
 ///   env("HOSTNAME")          an environment variable
+///   fail("message")          stops the rendering with an error
 ///
 /// Values are strings; convert them with the filters `bool`, `int`, `float` and `from_json`.
+/// Ansible's filters for base64, regular expressions, YAML and shell quoting are also available.
 /// The file is replaced atomically and keeps its permissions. A file that cannot be replaced,
 /// such as one mounted into a container, is overwritten in place.
 #[derive(clap::Args, Debug)]
@@ -69,7 +75,7 @@ pub struct RenderArgs {
     /// The file to write; - for standard output
     file: PathBuf,
     /// Write the file only if this command succeeds. The path of the new content replaces {}, or is
-    /// appended
+    /// appended. After startup, it is retried until it succeeds
     #[arg(long, value_name = "COMMAND")]
     check: Option<String>,
     /// Run this command after the file has changed. It is retried until it succeeds
@@ -78,6 +84,9 @@ pub struct RenderArgs {
     /// How long --check and --reload may run before they are stopped and retried. 0 means no limit
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     exec_timeout: Duration,
+    /// The permissions of a new file, in octal, such as 0600. An existing file keeps its own
+    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
+    mode: Option<u32>,
     /// Render the file once and exit
     #[arg(long)]
     once: bool,
@@ -85,6 +94,8 @@ pub struct RenderArgs {
     /// with their error, for --applied-by
     #[arg(long, value_name = "NAME", conflicts_with = "once", value_parser = parse_watcher_name)]
     watcher: Option<String>,
+    #[command(flatten)]
+    rolling: RollingArgs,
     #[command(flatten)]
     pub stale: StaleArgs,
     #[command(flatten)]
@@ -109,6 +120,15 @@ impl RenderArgs {
     fn exec_timeout(&self) -> Option<Duration> {
         Some(self.exec_timeout).filter(|timeout| !timeout.is_zero())
     }
+
+    fn target_options(&self) -> TargetOptions<'_> {
+        TargetOptions {
+            path: &self.file,
+            check: self.check.as_deref(),
+            mode: self.mode,
+            tracks_edits: self.watcher.is_some(),
+        }
+    }
 }
 
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
@@ -124,16 +144,39 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     if args.watcher.is_some() && args.is_stream() {
         return Err(CommandError::arguments("--watcher needs a file that is kept up to date"));
     }
+    if args.mode.is_some() && args.is_stream() {
+        return Err(CommandError::arguments("--mode needs a regular file"));
+    }
     let mut source = KeySource::new(context, &args.cache)?;
+    let mut ranges = WatchedRanges::new(context, args.watcher.as_deref());
+    let lock = RollingLock::new(context, &args.rolling, args.watcher.as_deref());
     let task = Box::pin(async {
         if args.is_stream() {
-            print(context, &mut source, &args.file, &template).await
-        } else {
-            keep_current(context, &mut source, &args, &template).await
+            return print(context, &mut source, &args.file, &template).await;
         }
+        let shell = Shell::new(args.exec_timeout(), args.watcher.is_some());
+        let keeper = FileKeeper {
+            context,
+            is_once: args.once,
+            template: &template,
+            source,
+            ranges: &mut ranges,
+            lock: &lock,
+            shell: &shell,
+            target: Target::new(context, args.target_options(), &shell),
+            reload: Reload::new(args.reload.as_deref(), &shell, &args.file),
+            is_first: true,
+            revision_min: 0,
+        };
+        keeper.run().await
     });
     let usual = [Signal::INT, Signal::TERM];
-    match supervisor::until_signal(&usual, task).await? {
+    let signal = lock.during(supervisor::until_signal(&usual, task)).await?;
+    if signal.is_some() {
+        ranges.report_stop();
+        ranges.flush().await;
+    }
+    match signal {
         // These signals are the regular way to end continuous rendering.
         Some(signal) if !args.is_continuous() || !usual.contains(&signal.kind) => {
             signal.terminate_process()
@@ -158,149 +201,181 @@ async fn print(
         .map_err(|error| CommandError::io(device.display(), &error))
 }
 
-async fn keep_current(
-    context: &Context,
-    source: &mut KeySource<'_>,
-    args: &RenderArgs,
-    template: &Template,
-) -> Result<(), CommandError> {
-    let shell = Shell::new(args.exec_timeout(), args.watcher.is_some());
-    let mut reload = Reload::new(args.reload.as_deref(), &shell, &args.file);
-    let (mut is_first, mut revision) = (true, 0);
-    let mut ranges = WatchedRanges::new(context, args.watcher.as_deref());
-    loop {
-        let rendering = source.read(async |reader| template.render(context, reader).await);
-        let rendered = match ranges.during(rendering).await {
-            Err(error) if !is_first => {
-                context.note_error(&error);
-                sleep(RETRY_DELAY).await;
-                continue;
+/// Keeps a file up to date, and reports what has become of each state of its keys.
+struct FileKeeper<'a, 'r> {
+    context: &'a Context,
+    is_once: bool,
+    template: &'r Template,
+    source: KeySource<'a>,
+    ranges: &'r mut WatchedRanges<'a>,
+    lock: &'r RollingLock<'a>,
+    shell: &'r Shell,
+    target: Target<'r>,
+    reload: Reload<'r>,
+    /// Whether this is the first rendering, which needs no lock, and whose failure ends the command.
+    is_first: bool,
+    /// Keys of an earlier revision are ignored if they come from a stale member.
+    revision_min: i64,
+}
+
+/// What has become of the file after a rendering.
+enum FileUpdate {
+    /// The file has had this text, now or earlier.
+    Done,
+    WaitsForLock,
+    /// The command has the lock, but its keys are from before that.
+    NeedsNewerKeys,
+    Failed(NotReplaced),
+}
+
+impl FileKeeper<'_, '_> {
+    async fn run(mut self) -> Result<(), CommandError> {
+        loop {
+            let (Rendered { text, requests, revision }, version) = self.render().await?;
+            // The revision of a cache may be from before a restore.
+            let requests = if self.source.is_cached() { Vec::new() } else { requests };
+            if !self.is_once && !self.source.is_cached() {
+                self.ranges.watch(self.context, requests.clone(), revision).await?;
             }
-            rendered => rendered?,
-        };
-        if is_outdated(context, rendered.revision, revision).await {
-            ranges.during(sleep(RETRY_DELAY)).await;
-            continue;
-        }
-        revision = rendered.revision;
-        // The revision of a cache may be from before a restore.
-        let requests = if source.is_cached() { Vec::new() } else { rendered.requests };
-        if !args.once && !source.is_cached() {
-            ranges.watch(context, requests.clone(), revision).await?;
-        }
-        let mut may_retry = false;
-        let result = match rendered.text {
-            Ok(text) => {
-                ranges
-                    .during(write(context, args, &shell, &text, &mut reload, &mut may_retry))
-                    .await
+            let text = self.lock.check_not_watched(&requests).and(text);
+            let mut delays = Vec::new();
+            // `None` while the stage depends on the reload.
+            let mut stage = match self.update_file(text, revision, version).await {
+                FileUpdate::Done => None,
+                FileUpdate::WaitsForLock => Some(Stage::Due { revision }),
+                FileUpdate::NeedsNewerKeys => continue,
+                FileUpdate::Failed(NotReplaced { error, retry_delay }) => {
+                    self.reject(&requests, revision, &error);
+                    if self.is_first {
+                        self.ranges.flush().await;
+                        return Err(error);
+                    }
+                    // The old file stays.
+                    self.note_failure(error, retry_delay);
+                    delays.extend(retry_delay);
+                    Some(Stage::Rejected)
+                }
+            };
+            self.is_first = false;
+            if let Err(failed) = self.ranges.during(self.reload.run_if_pending()).await {
+                if self.is_once {
+                    let hint = "the next run retries the reload, even if the file is unchanged";
+                    return Err(failed.error.with_hint(hint));
+                }
+                if stage.is_none() && failed.is_rejection {
+                    self.reject(&requests, revision, &failed.error);
+                    stage = Some(Stage::Rejected);
+                }
+                stage.get_or_insert(Stage::Unconfirmed);
+                self.note_failure(failed.error, Some(failed.retry_delay));
+                delays.push(failed.retry_delay);
             }
-            Err(error) => Err(error),
-        };
-        let rejection = result.as_ref().err().map(|error| shell.with_errors(&error.message));
-        if let Err(error) = result {
-            ranges.report(&requests, revision, rejection.as_deref());
-            if is_first {
-                ranges.flush().await;
-                return Err(error);
+            let is_settled = stage.is_none();
+            let stage = stage.unwrap_or_else(|| self.accept_unless_edited(&requests, revision));
+            if self.is_once {
+                return Ok(());
             }
-            // Keep the old file. The next change may fix the error.
-            context.note_error(&error);
+            // If the lock has arrived in the meantime, the wait ends immediately.
+            self.lock.advance(stage, self.ranges);
+            delays.extend(self.template.has_unreadable_drains().then_some(PERMISSION_RETRY_DELAY));
+            self.wait(delays.into_iter().min(), is_settled).await;
         }
-        is_first = false;
-        let reloaded = ranges.during(reload.run_if_pending()).await;
-        let failure = reloaded.as_ref().err().map(|error| shell.with_errors(&error.message));
-        if rejection.is_none() {
-            if failure.is_none() {
-                source.accept(revision);
-            }
-            ranges.report(&requests, revision, failure.as_deref());
-        }
-        if args.once {
-            return reloaded.map_err(|error| {
-                error.with_hint("the next run retries the reload, even if the file is unchanged")
+    }
+
+    /// Renders the template with the newest keys. After startup, it retries until it can read them.
+    async fn render(&mut self) -> Result<(Rendered, KeysVersion), CommandError> {
+        let (context, template) = (self.context, self.template);
+        loop {
+            let rendering = self.source.read(async |reader| {
+                Ok((template.render(context, reader).await?, reader.version()))
             });
+            match self.ranges.during(rendering).await {
+                Ok((rendered, version)) => {
+                    if self.is_first {
+                        self.check_lock(&rendered.requests).await?;
+                    }
+                    if !is_outdated(context, rendered.revision, self.revision_min).await {
+                        self.revision_min = rendered.revision;
+                        return Ok((rendered, version));
+                    }
+                }
+                Err(error) if self.is_first => return Err(error),
+                Err(error) => context.note_error(&error),
+            }
+            self.ranges.during(sleep(RETRY_DELAY)).await;
         }
-        let retry_delay = reloaded.err().map(|error| {
-            let delay = reload.retry_delay();
-            context.note_error(&error.with_hint(format!("retrying in {delay:?}")));
-            delay
+    }
+
+    async fn check_lock(&self, requests: &[RangeRequest]) -> Result<(), CommandError> {
+        self.lock.check_not_watched(requests)?;
+        if self.source.is_cached() { Ok(()) } else { self.lock.check_access().await }
+    }
+
+    async fn update_file(
+        &mut self,
+        text: Result<String, CommandError>,
+        revision: i64,
+        version: KeysVersion,
+    ) -> FileUpdate {
+        let text = match text {
+            Ok(text) if self.target.is_outdated(&text, version) => text,
+            Ok(_) => return FileUpdate::Done,
+            Err(error) => return FileUpdate::Failed(NotReplaced { error, retry_delay: None }),
+        };
+        if !self.is_first {
+            match self.lock.advance(Stage::Due { revision }, self.ranges) {
+                Step::Apply => {}
+                Step::ReadAgain { revision } => {
+                    self.revision_min = revision;
+                    return FileUpdate::NeedsNewerKeys;
+                }
+                _ => return FileUpdate::WaitsForLock,
+            }
+        }
+        match self.ranges.during(self.target.replace(&text, version, &mut self.reload)).await {
+            Ok(()) => FileUpdate::Done,
+            Err(failure) => FileUpdate::Failed(failure),
+        }
+    }
+
+    fn accept_unless_edited(&mut self, requests: &[RangeRequest], revision: i64) -> Stage {
+        if let Some(edit) = self.target.find_edit() {
+            self.ranges.report_pending(&edit);
+            return Stage::Unconfirmed;
+        }
+        self.source.accept(revision);
+        self.ranges.report(requests, revision, None);
+        Stage::Applied
+    }
+
+    fn reject(&mut self, requests: &[RangeRequest], revision: i64, error: &CommandError) {
+        self.ranges.report(requests, revision, Some(&self.shell.with_errors(&error.message)));
+    }
+
+    fn note_failure(&self, error: CommandError, retry_delay: Option<Duration>) {
+        self.shell.forget_errors();
+        self.context.note_error(&match retry_delay {
+            Some(delay) => error.with_hint(format!("retrying in {delay:?}")),
+            None => error,
         });
+    }
+
+    /// Waits for a reason to render again. An edit is one if the last rendering `is_settled`.
+    async fn wait(&mut self, retry_delay: Option<Duration>, is_settled: bool) {
         let retry = async {
-            let permission_delay =
-                template.has_unreadable_drains().then_some(PERMISSION_RETRY_DELAY);
-            match retry_delay.or(may_retry.then_some(RETRY_DELAY)).or(permission_delay) {
+            match retry_delay {
                 Some(delay) => sleep(delay).await,
                 None => pending().await,
             }
         };
         tokio::select! {
-            changed = source.changed(&mut ranges) => if let Err(error) = changed {
-                context.note_error(&error);
-                sleep(RETRY_DELAY).await;
+            changed = self.source.changed(self.ranges) => if let Err(error) = changed {
+                self.context.note_error(&error);
+                self.ranges.during(sleep(RETRY_DELAY)).await;
             },
+            () = self.lock.changed() => {}
+            () = self.target.touched(), if is_settled => {}
             () = retry => {}
-        }
-    }
-}
-
-/// Replaces the file if the new content differs and passes the check. Sets `may_retry` after an error
-/// that says nothing about the content.
-async fn write(
-    context: &Context,
-    args: &RenderArgs,
-    shell: &Shell,
-    text: &str,
-    reload: &mut Reload<'_>,
-    may_retry: &mut bool,
-) -> Result<(), CommandError> {
-    let name = args.file.display();
-    let failed = |error: io::Error| CommandError::io(&name, &error);
-    if fs::read(&args.file).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
-    }
-    *may_retry = true;
-    let written = if let Some(check) = &args.check {
-        let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
-        file.write_all(text.as_bytes()).map_err(failed)?;
-        let command = with_path(check, file.path());
-        shell.run(&command).await.map_err(|error| {
-            *may_retry = matches!(error, ProgramError::TimedOut(_));
-            let error =
-                CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
-            error.with_hint(format!("the command was: {command}"))
-        })?;
-        reload.after(|| file.commit())
-    } else {
-        reload.after(|| atomic_file::write(&args.file, 0o666, text.as_bytes()))
-    };
-    written.map_err(failed)?;
-    *may_retry = false;
-    context.note(format_args!("wrote {name}"));
-    Ok(())
-}
-
-/// Substitutes the path for `{}` in a command, or appends it if there is no placeholder.
-fn with_path(command: &str, path: &Path) -> String {
-    let path = path.to_string_lossy();
-    let is_simple = path.chars().all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c));
-    let path =
-        if is_simple { path.into_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) };
-    if command.contains("{}") { command.replace("{}", &path) } else { format!("{command} {path}") }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_path_is_quoted_and_substituted() {
-        for (command, path, expected) in [
-            ("nginx -t -c {}", "/etc/.a-1.conf", "nginx -t -c /etc/.a-1.conf"),
-            ("visudo -cf", "/etc/x", "visudo -cf /etc/x"),
-            ("check {}", "/it's here", r"check '/it'\''s here'"),
-        ] {
-            assert_eq!(with_path(command, Path::new(path)), expected);
         }
     }
 }

@@ -8,13 +8,21 @@ use std::{
     time::Duration,
 };
 
-use callboard_client::error::CommandError;
+use callboard_client::{error::CommandError, system::subprocess::ProgramError};
+use tokio::time::Instant;
 
-use super::shell::Shell;
+use super::shell::{Shell, retry_delay};
 
-/// The delay after the first failure. It doubles up to `RETRY_DELAY_MAX`.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// How long reloads may fail before that counts as a rejection. A program can need a second file,
+/// which another command is about to write, such as the key for a certificate.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// A reload that has failed, and remains pending.
+pub struct FailedReload {
+    pub error: CommandError,
+    pub retry_delay: Duration,
+    pub is_rejection: bool,
+}
 
 /// Tracks whether a reload is pending.
 pub struct Reload<'a> {
@@ -26,6 +34,8 @@ pub struct Reload<'a> {
     marker: PathBuf,
     is_pending: bool,
     failures: u32,
+    /// When an attempt must begin for its failure to be a rejection. `None` before the first attempt.
+    grace_end: Option<Instant>,
 }
 
 impl<'a> Reload<'a> {
@@ -35,7 +45,8 @@ impl<'a> Reload<'a> {
         name.push(file.file_name().unwrap_or_default());
         name.push(".reload-pending");
         let marker = file.with_file_name(name);
-        Reload { command, shell, file, is_pending: marker.exists(), marker, failures: 0 }
+        let is_pending = marker.exists();
+        Reload { command, shell, file, marker, is_pending, failures: 0, grace_end: None }
     }
 
     /// Calls `write`, and makes a reload pending if it succeeds.
@@ -43,28 +54,31 @@ impl<'a> Reload<'a> {
         let is_marked = self.command.is_some() && File::create_new(&self.marker).is_ok();
         let written = write();
         if written.is_ok() {
-            (self.is_pending, self.failures) = (true, 0);
+            self.is_pending = true;
+            self.failures = 0;
+            self.grace_end = None;
         } else if is_marked {
             _ = fs::remove_file(&self.marker);
         }
         written
     }
 
-    pub async fn run_if_pending(&mut self) -> Result<(), CommandError> {
+    pub async fn run_if_pending(&mut self) -> Result<(), FailedReload> {
         let (Some(command), true) = (self.command, self.is_pending) else { return Ok(()) };
+        let started = Instant::now();
+        let grace_end = *self.grace_end.get_or_insert(started + GRACE_PERIOD);
         if let Err(error) = self.shell.run(command).await {
             self.failures += 1;
             let name = self.file.display();
             let message = format!("{name} was written, but --reload failed: {error}");
-            return Err(CommandError::failure(message));
+            return Err(FailedReload {
+                error: CommandError::failure(message),
+                retry_delay: retry_delay(self.failures),
+                is_rejection: started >= grace_end || matches!(error, ProgramError::TimedOut(_)),
+            });
         }
         self.is_pending = false;
         _ = fs::remove_file(&self.marker);
         Ok(())
-    }
-
-    /// Returns how long to wait after the latest failure.
-    pub fn retry_delay(&self) -> Duration {
-        (RETRY_DELAY * 2u32.pow(self.failures.clamp(1, 10) - 1)).min(RETRY_DELAY_MAX)
     }
 }

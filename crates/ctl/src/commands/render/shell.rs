@@ -16,6 +16,14 @@ use tokio::{sync::oneshot, time::timeout};
 const ERRORS_BYTES_MAX: usize = 350;
 /// How long the error output may stay open after a failure, as it does if a daemon has inherited it.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// The delay after a command's first failure. It doubles up to `RETRY_DELAY_MAX`.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// Returns how long to wait after a command has failed this many times in a row.
+pub fn retry_delay(failures: u32) -> Duration {
+    (RETRY_DELAY * 2u32.pow(failures.clamp(1, 10) - 1)).min(RETRY_DELAY_MAX)
+}
 
 /// Runs shell commands within a time limit.
 pub struct Shell {
@@ -59,6 +67,11 @@ impl Shell {
             errors if errors.is_empty() => message.to_owned(),
             errors => format!("{message}: {errors}"),
         }
+    }
+
+    /// Keeps the error output of the last command out of later messages.
+    pub fn forget_errors(&self) {
+        self.errors.take();
     }
 }
 

@@ -25,6 +25,8 @@ pub struct Folder<'a> {
     pub ranges: WatchedRanges<'a>,
     /// The revision of the latest state that has been returned.
     revision: i64,
+    /// The next state must not come from a stale member that is behind this revision.
+    revision_min: i64,
     /// Whether a change has been reported, and the keys have not been read since.
     is_read_due: bool,
 }
@@ -41,7 +43,15 @@ impl<'a> Folder<'a> {
         if keys.is_empty() {
             return Err(missing(context, &prefix).await);
         }
-        let mut folder = Folder { context, prefix, source, ranges, revision, is_read_due: false };
+        let mut folder = Folder {
+            context,
+            prefix,
+            source,
+            ranges,
+            revision,
+            revision_min: revision,
+            is_read_due: false,
+        };
         match Variables::from_keys(&folder.prefix, &keys) {
             Ok(variables) => Ok((folder, variables)),
             Err(error) => {
@@ -56,9 +66,12 @@ impl<'a> Folder<'a> {
     pub async fn next(&mut self) -> Result<Variables, CommandError> {
         loop {
             match self.read_next().await {
-                Ok((_, revision)) if is_outdated(self.context, revision, self.revision).await => {}
+                Ok((_, revision))
+                    if is_outdated(self.context, revision, self.revision_min).await => {}
                 Ok((keys, revision)) => {
-                    (self.revision, self.is_read_due) = (revision, false);
+                    self.revision = revision;
+                    self.revision_min = revision;
+                    self.is_read_due = false;
                     return Variables::from_keys(&self.prefix, &keys);
                 }
                 Err(error) => self.context.note_error(&error),
@@ -66,6 +79,22 @@ impl<'a> Folder<'a> {
             self.is_read_due = true;
             self.ranges.during(sleep(RETRY_DELAY)).await;
         }
+    }
+
+    /// Returns the revision of the latest state.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Whether the latest state has come from the cache.
+    pub fn is_cached(&self) -> bool {
+        self.source.is_cached()
+    }
+
+    /// Makes [`next`](Self::next) return a state of at least `revision`, even without a change.
+    pub fn read_again(&mut self, revision: i64) {
+        self.revision_min = revision;
+        self.is_read_due = true;
     }
 
     async fn read_next(&mut self) -> Result<(Vec<KeyValue>, i64), CommandError> {

@@ -15,7 +15,8 @@ use rustix::process::getpid;
 
 use self::{folder::Folder, restarts::RestartPolicy};
 use crate::keys::{
-    folders::folder_prefix,
+    folders::{folder_prefix, range_of},
+    rolling_lock::{RollingArgs, RollingLock},
     source::{CacheArgs, KeySource},
     stale::StaleArgs,
     watched_ranges::WatchedRanges,
@@ -30,6 +31,7 @@ use crate::keys::{
   callboard run /app/ -- ./server --port 80
   callboard run /app/ --restart -- ./server
   callboard run /app/ --restart --watcher web-1 -- ./server
+  callboard run /app/ --restart --watcher web-1 --rolling-lock /locks/web -- ./server
   callboard run /app/ -- env")]
 pub struct RunArgs {
     /// The folder
@@ -49,6 +51,8 @@ pub struct RunArgs {
     #[arg(requires = "watcher")]
     min_uptime: Duration,
     #[command(flatten)]
+    rolling: RollingArgs,
+    #[command(flatten)]
     pub stale: StaleArgs,
     #[command(flatten)]
     cache: CacheArgs,
@@ -59,9 +63,14 @@ pub struct RunArgs {
 
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     let prefix = folder_prefix(&to_bytes(&args.folder));
+    let lock = RollingLock::new(context, &args.rolling, args.watcher.as_deref());
+    lock.check_not_watched(&[range_of(&prefix)])?;
     let source = KeySource::new(context, &args.cache)?;
     let ranges = WatchedRanges::new(context, args.watcher.as_deref());
     let (mut folder, variables) = Folder::open(context, prefix, source, ranges).await?;
+    if !folder.is_cached() {
+        lock.check_access().await?;
+    }
     variables.notes.iter().for_each(|note| context.note(note));
     // PID 1 must reap orphans and is immune to unhandled signals, which few programs expect.
     if !args.restart && !getpid().is_init() {
@@ -77,5 +86,5 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
         stop_timeout: args.stop_timeout,
         min_uptime: args.watcher.is_some().then_some(args.min_uptime),
     };
-    Box::pin(restarts::supervise(context, policy, folder, variables)).await
+    lock.during(Box::pin(restarts::supervise(context, policy, folder, &lock, variables))).await
 }

@@ -1,0 +1,247 @@
+//! Checks and replaces the file that `render` maintains, and notices when someone else changes it.
+
+use std::{
+    fs,
+    future::pending,
+    io::{self, Write as _},
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    time::Duration,
+};
+
+use callboard_client::{
+    context::Context,
+    error::CommandError,
+    system::atomic_file::{self, AtomicFile},
+};
+use tokio::time::sleep;
+
+use super::{
+    reload::Reload,
+    shell::{Shell, retry_delay},
+};
+use crate::keys::source::KeysVersion;
+
+/// The mode of a new file without `--mode`, before the umask applies.
+const DEFAULT_MODE: u32 = 0o666;
+/// The retry delay after a failure to write the file.
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often the file's metadata is compared with that of the last inspection.
+const EDIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How the file is written.
+#[derive(Clone, Copy)]
+pub struct TargetOptions<'a> {
+    pub path: &'a Path,
+    pub check: Option<&'a str>,
+    /// The mode of a new file.
+    pub mode: Option<u32>,
+    /// Whether an edit is noticed, and stays until the keys change.
+    pub tracks_edits: bool,
+}
+
+/// The generated file.
+pub struct Target<'a> {
+    context: &'a Context,
+    options: TargetOptions<'a>,
+    shell: &'a Shell,
+    /// `None` unless edits are tracked.
+    installed: Option<Installed>,
+    /// The file's metadata at the last call of [`find_edit`](Self::find_edit).
+    stamp: Option<Stamp>,
+    is_edit_noted: bool,
+    /// The keys for which the check has failed, and how many times.
+    failed_checks: (KeysVersion, u32),
+}
+
+/// The last rendering that the file has had.
+struct Installed {
+    text: String,
+    /// The text as the check has left it, which may be a formatter.
+    content: Vec<u8>,
+    version: KeysVersion,
+}
+
+/// The inode, the length, and the seconds and nanoseconds of the last change.
+type Stamp = (u64, u64, i64, i64);
+
+/// Why the file was not replaced, and when to try again.
+pub struct NotReplaced {
+    pub error: CommandError,
+    /// `None` if only other keys can help.
+    pub retry_delay: Option<Duration>,
+}
+
+impl<'a> Target<'a> {
+    pub fn new(context: &'a Context, options: TargetOptions<'a>, shell: &'a Shell) -> Target<'a> {
+        if let (Some(mode), Ok(metadata)) = (options.mode, fs::metadata(options.path))
+            && metadata.mode() & 0o777 & !mode != 0
+        {
+            let (name, actual) = (options.path.display(), metadata.mode() & 0o777);
+            context.note(format_args!(
+                "{name} keeps its mode {actual:04o}, because --mode applies only to a new file"
+            ));
+        }
+        Target {
+            context,
+            options,
+            shell,
+            installed: None,
+            stamp: None,
+            is_edit_noted: false,
+            failed_checks: Default::default(),
+        }
+    }
+
+    /// Returns whether the file must be replaced with `text`, which the keys of `version` produce.
+    pub fn is_outdated(&mut self, text: &str, version: KeysVersion) -> bool {
+        let actual = fs::read(self.options.path).ok();
+        let installed = self.installed.as_mut().filter(|installed| installed.text == text);
+        match (installed, actual) {
+            (_, Some(actual)) if actual == text.as_bytes() => self.record(text, actual, version),
+            (Some(installed), Some(actual)) if actual == installed.content => {
+                installed.version = version;
+            }
+            // A reconnection is no reason to overwrite an edit.
+            (Some(installed), _) if installed.version == version => {}
+            _ => return true,
+        }
+        false
+    }
+
+    /// Replaces the file if the text passes the check.
+    pub async fn replace(
+        &mut self,
+        text: &str,
+        version: KeysVersion,
+        reload: &mut Reload<'_>,
+    ) -> Result<(), NotReplaced> {
+        let TargetOptions { path, check, mode, .. } = self.options;
+        let name = path.display();
+        let failed = |error: io::Error| NotReplaced {
+            error: CommandError::io(&name, &error),
+            retry_delay: Some(WRITE_RETRY_DELAY),
+        };
+        let mut content = text.as_bytes().to_vec();
+        if check.is_none() && (mode.is_none() || path.exists()) {
+            // Unlike a check, this needs no writable directory.
+            let write = || atomic_file::write(path, mode.unwrap_or(DEFAULT_MODE), &content);
+            reload.after(write).map_err(failed)?;
+        } else {
+            let mut file =
+                AtomicFile::create(path, mode.unwrap_or(DEFAULT_MODE)).map_err(failed)?;
+            mode.map_or(Ok(()), |mode| file.set_mode_if_new(mode)).map_err(failed)?;
+            file.write_all(&content).map_err(failed)?;
+            let file = file.close().map_err(failed)?;
+            if let Some(check) = check {
+                self.check(&with_path(check, file.path()), version).await?;
+                content = fs::read(file.path()).unwrap_or(content);
+            }
+            reload.after(|| file.commit()).map_err(failed)?;
+        }
+        self.record(text, content, version);
+        self.context.note(format_args!("wrote {name}"));
+        Ok(())
+    }
+
+    async fn check(&mut self, command: &str, version: KeysVersion) -> Result<(), NotReplaced> {
+        let Err(error) = self.shell.run(command).await else { return Ok(()) };
+        let (failed_version, failures) = self.failed_checks;
+        let failures = if failed_version == version { failures.saturating_add(1) } else { 1 };
+        self.failed_checks = (version, failures);
+        let name = self.options.path.display();
+        let error = CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
+        Err(NotReplaced {
+            error: error.with_hint(format!("the command was: {command}")),
+            retry_delay: Some(retry_delay(failures)),
+        })
+    }
+
+    fn record(&mut self, text: &str, content: Vec<u8>, version: KeysVersion) {
+        if self.options.tracks_edits {
+            self.installed = Some(Installed { text: text.to_owned(), content, version });
+        }
+    }
+
+    /// Describes how the file differs from the last rendering, if it does.
+    pub fn find_edit(&mut self) -> Option<String> {
+        let installed = self.installed.as_ref()?;
+        self.stamp = self.read_stamp();
+        let event = match fs::read(self.options.path) {
+            Ok(actual) => (actual != installed.content).then_some("edited"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some("deleted"),
+            // The user may be allowed to write the file, but not to read it.
+            Err(_) => None,
+        };
+        let edit = event.map(|event| format!("{} has been {event}", self.options.path.display()));
+        if let Some(edit) = edit.as_ref().filter(|_| !self.is_edit_noted) {
+            self.context.note(format_args!("{edit}; leaving it until one of its keys is written"));
+        }
+        self.is_edit_noted = edit.is_some();
+        edit
+    }
+
+    /// Waits until [`find_edit`](Self::find_edit) may have another result.
+    pub async fn touched(&self) {
+        if self.installed.is_none() {
+            return pending().await;
+        }
+        loop {
+            sleep(EDIT_POLL_INTERVAL).await;
+            if self.read_stamp() != self.stamp {
+                return;
+            }
+        }
+    }
+
+    fn read_stamp(&self) -> Option<Stamp> {
+        let metadata = fs::metadata(self.options.path).ok()?;
+        Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
+    }
+}
+
+/// Parses the octal value of `--mode`.
+pub fn parse_mode(text: &str) -> Result<u32, &'static str> {
+    let digits = text.strip_prefix("0o").unwrap_or(text);
+    match u32::from_str_radix(digits, 8) {
+        Ok(_) if digits.starts_with('+') => Err("expected an octal mode such as 0600"),
+        Ok(mode @ 0o400..=0o777) => Ok(mode),
+        Ok(_) => Err("the mode must be from 0400 to 0777, so that the owner can read the file"),
+        Err(_) => Err("expected an octal mode such as 0600"),
+    }
+}
+
+/// Substitutes the path for `{}` in a command, or appends it if there is no placeholder.
+fn with_path(command: &str, path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let is_simple = path.chars().all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c));
+    let path =
+        if is_simple { path.into_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) };
+    if command.contains("{}") { command.replace("{}", &path) } else { format!("{command} {path}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_path_is_quoted_and_substituted() {
+        for (command, path, expected) in [
+            ("nginx -t -c {}", "/etc/.a-1.conf", "nginx -t -c /etc/.a-1.conf"),
+            ("visudo -cf", "/etc/x", "visudo -cf /etc/x"),
+            ("check {}", "/it's here", r"check '/it'\''s here'"),
+        ] {
+            assert_eq!(with_path(command, Path::new(path)), expected);
+        }
+    }
+
+    #[test]
+    fn a_mode_is_octal_and_lets_the_owner_read() {
+        for text in ["640", "0640", "0o640"] {
+            assert_eq!(parse_mode(text), Ok(0o640), "{text}");
+        }
+        for text in ["", "u=rw", "+640", "680", "60", "0200", "4755"] {
+            assert!(parse_mode(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! `--rolling-lock`, with which the instances of `run` and `render` take turns.
+
+use std::{fmt::Debug, fs};
+
+use rustix::process::Signal;
+use test_support::{process::Process, server::Server};
+
+use crate::{
+    harness::{eventually, run_line, succeed, write_script},
+    running,
+};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Records the attempt of the instance `$1`, and rejects a file that contains `bad`.
+const CHECK: &str = r#"#!/bin/sh
+echo "$1 $(cat "$2")" >> journal
+! grep -q bad "$2"
+"#;
+
+const RELOAD: &str = "#!/bin/sh\nwhile test -e hold; do sleep 0.1; done\n";
+
+const PROGRAM: &str = r#"#!/bin/sh
+echo "$1 $COLOR" >> journal
+test "$COLOR" != bad || exit 9
+exec sleep 600
+"#;
+
+/// A member and three instances that have confirmed the color `green`.
+struct Fleet {
+    instances: [Process; 3],
+    server: Server,
+}
+
+impl Fleet {
+    /// `line` is the command, in which `NAME` stands for the instance.
+    fn start(line: &str) -> Fleet {
+        let server = Server::start(&[]);
+        for (name, script) in [("check", CHECK), ("reload", RELOAD), ("program", PROGRAM)] {
+            write_script(&server, name, script);
+        }
+        fs::write(server.dir().join("color.j2"), "{{ key('/app/color') }}").unwrap();
+        succeed(&server, "put /app/color green");
+        // A first start does not wait for this holder.
+        succeed(&server, "put /locks/web/other other");
+        let instances = NAMES.map(|name| {
+            let line = line.replace("NAME", name);
+            running::start(&server, &line.split('|').collect::<Vec<_>>())
+        });
+        let fleet = Fleet { instances, server };
+        fleet.wait_for_list("Named: 3 applied");
+        succeed(&fleet.server, "del /locks/web/other");
+        fs::write(fleet.server.dir().join("journal"), "").unwrap();
+        fleet
+    }
+
+    fn of_renders(holders: usize) -> Fleet {
+        Fleet::start(&format!(
+            "render|color.j2|NAME.conf|--check=./check NAME|--reload=./reload|--exec-timeout=0|\
+             --watcher=NAME|--rolling-lock=/locks/web|--max-parallel={holders}"
+        ))
+    }
+
+    fn of_programs() -> Fleet {
+        Fleet::start(
+            "run|/app/|--restart|--watcher=NAME|--min-uptime=3s|--rolling-lock=/locks/web/|--|\
+             ./program|NAME",
+        )
+    }
+
+    fn put(&self, color: &str) {
+        succeed(&self.server, &format!("put /app/color {color}"));
+    }
+
+    fn instance(&mut self, name: &str) -> &mut Process {
+        &mut self.instances[NAMES.iter().position(|known| *known == name).unwrap()]
+    }
+
+    /// Waits until the queue has this many instances, and returns their names in order.
+    #[track_caller]
+    fn queue(&self, len: usize) -> Vec<String> {
+        let line = "get /locks/web/ --prefix --sort-by=CREATE --order=ASCEND --print-value-only";
+        let read = || succeed(&self.server, line).stdout.lines().map(str::to_owned).collect();
+        wait_for_len(len, read)
+    }
+
+    /// Waits until this many instances have tried a color, and returns their names in order.
+    #[track_caller]
+    fn tried(&self, color: &str, len: usize) -> Vec<String> {
+        wait_for_len(len, || {
+            let mut names = Vec::new();
+            for (name, _) in self.journal().into_iter().filter(|(_, tried)| tried == color) {
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
+            names
+        })
+    }
+
+    fn journal(&self) -> Vec<(String, String)> {
+        let text = fs::read_to_string(self.server.dir().join("journal")).unwrap();
+        let lines = text.lines().filter_map(|line| line.split_once(' '));
+        lines.map(|(name, color)| (name.to_owned(), color.to_owned())).collect()
+    }
+
+    #[track_caller]
+    fn wait_for_list(&self, text: &str) {
+        eventually(|| {
+            let list = run_line(&self.server, "watchers /app/").stdout;
+            if list.contains(text) { Ok(()) } else { Err(list) }
+        });
+    }
+
+    /// Writes a bad color, waits until its rollout has stopped, and returns the queue.
+    #[track_caller]
+    fn stop_at_bad_color(&self) -> Vec<String> {
+        self.put("bad");
+        self.wait_for_list("Named: 0 applied, 2 pending, 1 rejected");
+        let queue = self.queue(3);
+        assert_eq!(self.tried("bad", 1), queue[..1]);
+        queue
+    }
+}
+
+#[track_caller]
+fn wait_for_len<T: Debug>(len: usize, read: impl Fn() -> Vec<T>) -> Vec<T> {
+    eventually(|| {
+        let items = read();
+        if items.len() == len { Ok(items) } else { Err(items) }
+    })
+}
+
+#[test]
+fn only_the_holders_apply_a_change_and_the_others_then_use_the_newest_keys() {
+    for holders in [1, 2] {
+        let fleet = Fleet::of_renders(holders);
+        let hold = fleet.server.dir().join("hold");
+        fs::write(&hold, "").unwrap();
+        fleet.put("blue");
+        let queue = fleet.queue(3);
+        let first = fleet.tried("blue", holders);
+        assert!(first.iter().all(|name| queue[..holders].contains(name)), "{first:?} {queue:?}");
+        fleet.put("cyan");
+        fs::remove_file(hold).unwrap();
+        fleet.tried("cyan", 3);
+        fleet.wait_for_list("Named: 3 applied");
+        fleet.queue(0);
+        assert_eq!(fleet.tried("blue", holders), first);
+    }
+}
+
+#[test]
+fn a_rejecting_instance_keeps_the_lock_and_tries_each_later_state_first() {
+    for fleet in [Fleet::of_renders(1), Fleet::of_programs()] {
+        let queue = fleet.stop_at_bad_color();
+        fleet.put("green");
+        fleet.wait_for_list("Named: 3 applied");
+        fleet.queue(0);
+        assert!(fleet.journal().iter().all(|(name, _)| *name == queue[0]), "{:?}", fleet.journal());
+
+        fs::write(fleet.server.dir().join("journal"), "").unwrap();
+        let queue = fleet.stop_at_bad_color();
+        fleet.put("blue");
+        assert_eq!(fleet.tried("blue", 3), queue);
+        assert_eq!(fleet.tried("bad", 1), queue[..1]);
+    }
+}
+
+#[test]
+fn a_waiting_instance_leaves_the_queue_if_its_keys_return() {
+    for fleet in [Fleet::of_renders(1), Fleet::of_programs()] {
+        succeed(&fleet.server, "put /locks/web/other other");
+        fleet.put("blue");
+        fleet.queue(4);
+        fleet.put("green");
+        assert_eq!(fleet.queue(1), ["other"]);
+        fleet.wait_for_list("Named: 3 applied");
+        assert_eq!(fleet.journal(), []);
+    }
+}
+
+#[test]
+fn a_stopped_instance_releases_the_lock() {
+    for mut fleet in [Fleet::of_renders(1), Fleet::of_programs()] {
+        let queue = fleet.stop_at_bad_color();
+        for name in [&queue[2], &queue[0]] {
+            fleet.instance(name).terminate();
+            let values = succeed(&fleet.server, "get /locks/web/ --prefix --print-value-only");
+            assert!(!values.stdout.contains(name), "{values:?}");
+        }
+        assert_eq!(fleet.tried("bad", 2), queue[..2]);
+    }
+}
+
+#[test]
+fn the_lock_of_a_frozen_instance_expires_and_the_instance_queues_again() {
+    let mut fleet = Fleet::of_renders(1);
+    let queue = fleet.stop_at_bad_color();
+    fleet.instance(&queue[0]).signal(Signal::STOP);
+    assert_eq!(fleet.tried("bad", 2), queue[..2]);
+    let hold = fleet.server.dir().join("hold");
+    fs::write(&hold, "").unwrap();
+    fleet.put("blue");
+    assert_eq!(fleet.tried("blue", 1), queue[1..2]);
+    // The change and the loss of the lock reach it together.
+    fleet.instance(&queue[0]).signal(Signal::CONT);
+    fleet.instance(&queue[0]).wait_for_line("lost the lock /locks/web");
+    let rotated = [&*queue[1], &*queue[2], &*queue[0]];
+    assert_eq!(fleet.queue(3), rotated);
+    fs::remove_file(hold).unwrap();
+    assert_eq!(fleet.tried("blue", 3), rotated);
+}
+
+#[test]
+fn neither_an_outage_nor_the_loss_of_the_lock_stops_a_program() {
+    let mut fleet = Fleet::of_programs();
+    let queue = fleet.stop_at_bad_color();
+    fleet.tried("green", 1);
+    let before = fleet.journal();
+    fleet.server.kill();
+    // This takes longer than the TTL.
+    fleet.instance(&queue[0]).wait_for_line("retrying to take the lock");
+    fleet.server.restart();
+    fleet.wait_for_list("Named: 0 applied, 2 pending, 1 rejected");
+    succeed(&fleet.server, "put /timer 1 --ttl=11");
+    wait_for_len(0, || succeed(&fleet.server, "get /timer").stdout.into_bytes());
+    assert_eq!((fleet.queue(3), fleet.journal()), (queue.clone(), before.clone()));
+
+    let keys =
+        succeed(&fleet.server, "get /locks/ --prefix --sort-by=CREATE --order=ASCEND").stdout;
+    succeed(&fleet.server, &format!("del {}", keys.lines().next().unwrap()));
+    fleet.instance(&queue[0]).wait_for_line("lost the lock /locks/web");
+    assert_eq!(fleet.queue(3), [&*queue[1], &*queue[2], &*queue[0]]);
+    assert_eq!(fleet.tried("bad", 2), queue[..2]);
+    let starts = fleet.journal().into_iter().filter(|(name, _)| *name == queue[0]);
+    assert_eq!(starts.collect::<Vec<_>>(), before);
+    assert!(fleet.instances.iter_mut().all(|instance| instance.exited().is_none()));
+}
+
+#[test]
+fn an_unusable_lock_fails_at_startup() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    fs::write(server.dir().join("app.j2"), "{{ keys('/app/') }}").unwrap();
+    for line in [
+        "put /app/color green",
+        "user add root:root",
+        "user add ann:ann",
+        "role add web",
+        "role grant-permission web read /app/ --prefix",
+        "role grant-permission web read /locks/read/ --prefix",
+        "role grant-permission web write /locks/write/ --prefix",
+        "user grant-role ann web",
+        "auth enable",
+    ] {
+        succeed(&server, line);
+    }
+    for command in ["render app.j2 out OPTIONS", "run /app/ --restart OPTIONS -- touch out"] {
+        for (options, status, error) in [
+            ("--watcher=a --rolling-lock=/locks/read", 1, "read and write the prefix /locks/read/"),
+            ("--watcher=a --rolling-lock=/locks/write", 1, "write the prefix /locks/write/"),
+            ("--watcher=a --rolling-lock=/app/lock", 128, "overlaps the watched keys at /app/"),
+            ("--watcher=a --rolling-lock=/app", 128, "overlaps the watched keys at /app/"),
+            ("--watcher=a --rolling-lock=/", 2, "such as /locks/web"),
+            ("--watcher=a --rolling-lock=/l --max-parallel=0", 2, "--max-parallel"),
+            ("--watcher=a --max-parallel=2", 2, "--rolling-lock"),
+            ("--rolling-lock=/locks/web", 2, "--watcher"),
+        ] {
+            let line = format!("--user=ann:ann {}", command.replace("OPTIONS", options));
+            let output = run_line(&server, &line);
+            assert!(output.status == status && output.stderr.contains(error), "{line}: {output:?}");
+            assert!(!server.dir().join("out").exists(), "{line}");
+        }
+    }
+}
