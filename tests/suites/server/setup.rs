@@ -4,6 +4,8 @@
 mod applications;
 mod denials;
 mod deployments;
+mod rolling;
+mod site;
 mod watchers;
 
 use std::{

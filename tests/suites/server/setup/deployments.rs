@@ -1,14 +1,8 @@
 //! A user without `root` deploys to nginx, a program and a poller on a cluster from `setup`.
 
-use std::fs;
+use test_support::{clock::poll, process::WAIT, programs::require};
 
-use test_support::{
-    clock::poll,
-    process::{Process, WAIT},
-    programs::require,
-};
-
-use super::{Workstation, status_is};
+use super::site::Site;
 
 const NGINX_TEMPLATE: &str = r#"daemon off;
 pid nginx.pid;
@@ -37,55 +31,7 @@ while True:
 const DEPLOY: &str =
     "callboard apply app.yaml /app/ --applied-by all --revert-on-failure --timeout 2m";
 
-struct Site {
-    station: Workstation,
-    members: [Process; 3],
-    /// The members' URLs. The first leader comes first, so that all clients lose their member with it.
-    urls: String,
-}
-
 impl Site {
-    fn start() -> Site {
-        let station = Workstation::new();
-        station.ok("callboard setup cluster n1=$NET.51 n2=$NET.52 n3=$NET.53 --dir prod");
-        let members = ["n1", "n2", "n3"].map(|name| station.serve(name));
-        station.eventually("callboard put /billing/rate 1");
-        station.ok("callboard setup client web --read /app/");
-        station.ok("callboard setup client deploy --write /app/");
-        let mut site = Site { station, members, urls: String::new() };
-        let leader = site.leader();
-        site.urls =
-            [0, 1, 2].map(|it| format!("https://$NET.5{}:2379", (leader + it) % 3 + 1)).join(",");
-        site
-    }
-
-    fn leader(&self) -> usize {
-        let is_leader = |index: &usize| {
-            let url = format!("https://$NET.5{}:2379/v2/stats/self", index + 1);
-            let curl = format!("curl -sS -m 5 --cacert prod/client-ca/ca.crt {url}");
-            self.station.run(&curl).1.contains("StateLeader")
-        };
-        poll(WAIT, || (0..3).find(is_leader)).expect("a leader")
-    }
-
-    /// Returns a script that runs a command with only the credentials of `user`.
-    fn as_user(&self, user: &str, command: &str) -> String {
-        let (urls, files) = (&self.urls, format!("prod/users/{user}"));
-        format!(
-            "export HOME=$HOME/empty CALLBOARD_ENDPOINTS={urls} CALLBOARD_CACERT={files}/ca.crt \
-             CALLBOARD_CERT={files}/client.crt CALLBOARD_KEY={files}/client.key; exec {command}"
-        )
-    }
-
-    fn spawn(&self, log: &str, script: &str) -> Process {
-        let log = self.station.0.path().join(log);
-        Process::spawn_logged(&mut self.station.command(script), log).terminate_on_drop()
-    }
-
-    fn write(&self, file: &str, text: &str) {
-        fs::write(self.station.0.path().join(file), text).unwrap();
-    }
-
     /// Waits until all three watchers have confirmed the keys, and checks what they serve.
     #[track_caller]
     fn expect_color(&self, color: &str) {
@@ -106,13 +52,11 @@ impl Site {
         self.station.ok("touch hold; rm -f deploy.log");
         let mut deploy = self.spawn("deploy.log", &self.as_user("deploy", DEPLOY));
         self.station.eventually("grep written: deploy.log");
-        let leader = self.leader();
         assert!(deploy.exited().is_none(), "{}", deploy.log());
-        self.members[leader].kill();
+        let leader = self.kill_leader();
         self.station.ok("rm hold");
         let status = poll(5 * WAIT, || deploy.exited()).expect("a verdict");
-        self.members[leader] = self.station.serve(&format!("n{}", leader + 1));
-        self.station.eventually(&status_is(200, 51 + leader as u8, "/readyz", ""));
+        self.restart(leader);
         (status.code(), deploy.log())
     }
 }
@@ -121,7 +65,8 @@ impl Site {
 fn good_changes_are_confirmed_and_bad_ones_reverted_also_across_a_failover() {
     let nginx = format!("{} -p $PWD -e stderr", require("nginx").display());
     let poller = std::path::absolute("examples/watch.py").unwrap();
-    let mut site = Site::start();
+    let mut site = Site::start(51);
+    site.station.ok("callboard put /billing/rate 1");
     site.write("nginx.j2", NGINX_TEMPLATE);
     site.write("program.py", PROGRAM);
     site.write("app.yaml", "{color: green, port: 8080, limit: 1m}");
