@@ -10,7 +10,7 @@
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,previous,consul,floor`)
 //! - `BENCH_ONLY`: any of `configuration`, `secure`, `open`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
 //!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
-//!   `named`, `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
+//!   `named`, `rolling`, `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2`, `configuration-put`, `configuration-kv`, `configuration-polls`, `secure-grpc`, `secure-kv`, `secure-pollers`, `reconnect-certificates`,
 //!   `reconnect-passwords`, `reconnect-quota`, `overhead-security`, `overhead-features`
 //!   and `mailboxes-NAME` select one part. So do
@@ -21,6 +21,7 @@
 //! - `BENCH_POLLERS`: the number of polls for `reconnect`, `herd-http1` and `polls-parked` (15000,
 //!   18000 and 50000, or as many as the open file limit allows)
 //! - `BENCH_NAMED_POLLERS`: the number of polls for `named` (10000)
+//! - `BENCH_INSTANCES`: the number of instances for `rolling` (200)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
 //! - `BENCH_SHORT_ROUNDS`: the number of rounds for `configuration`, `secure` and `open` (21)

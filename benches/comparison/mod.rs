@@ -26,6 +26,7 @@ mod probe;
 mod reconnect;
 mod replicas;
 mod results;
+mod rolling;
 mod side_by_side;
 mod tls;
 mod tracking;
@@ -137,6 +138,9 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("named") {
         named::run(bench).await;
+    }
+    if is_wanted("rolling") {
+        rolling::run(bench);
     }
     if is_wanted("tracking") {
         tracking::run(bench).await;
