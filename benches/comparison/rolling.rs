@@ -12,7 +12,7 @@ use std::{
 
 use test_support::process::Process;
 
-use super::{Bench, results::number};
+use super::Bench;
 use crate::support::{
     now,
     server::{Program, Server},
@@ -128,7 +128,7 @@ pub fn run(bench: &mut Bench) {
             ("change of holder, maximum (ms)", f64::from(percentile(&micros, 1000)) / 1e3),
             ("instances woken per change of holder", events),
         ] {
-            let name = format!("Rolling lock of {} instances: {measure}", number(count as f64));
+            let name = format!("Rolling lock of {count} instances: {measure}");
             bench.results.add_figure(&name, &program, value);
         }
     }

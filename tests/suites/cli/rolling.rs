@@ -119,6 +119,8 @@ impl Fleet {
         self.wait_for_list("Named: 0 applied, 2 pending, 1 rejected");
         let queue = self.queue(3);
         assert_eq!(self.tried("bad", 1), queue[..1]);
+        self.wait_for_list("rejected  holding");
+        self.wait_for_list("pending   waiting");
         queue
     }
 }

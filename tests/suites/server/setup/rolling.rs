@@ -70,7 +70,7 @@ while True:
 "#;
 
 const DEPLOY: &str =
-    "callboard apply app.yaml /app/ --applied-by 5 --revert-on-failure --timeout 2m";
+    "callboard apply app.yaml /app/ --applied-by all --revert-on-failure --timeout 2m";
 
 fn run_command(host: u8) -> String {
     format!(
@@ -142,6 +142,7 @@ fn four_of_five_servers_serve_through_good_and_bad_changes_and_failovers() {
     let leader = site.kill_leader();
     let (status, output) = verdict(job);
     assert!(status == Some(0) && output.contains("applied by 5 watchers"), "{output}");
+    assert!(output.contains("has the rolling lock"), "{output}");
     site.restart(leader);
     expect_color(&site, "blue");
     assert_eq!(starts(&site, "blue").len(), 5);
