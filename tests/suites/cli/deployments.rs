@@ -152,7 +152,8 @@ fn put_restores_the_value_and_its_lease() {
 fn a_concurrent_change_is_neither_overwritten_nor_taken_for_success() {
     let server = start_server(&[]);
     let _render = start_render(&server);
-    for (color, size, error) in [("bad", 2, "web: "), ("blue", 3, "may have applied that change")] {
+    // The bad color comes last, because its check is repeated and would use up the next hook.
+    for (color, size, error) in [("blue", 2, "may have applied that change"), ("bad", 3, "web: ")] {
         write(&server, "app.yaml", &format!("{{color: {color}, size: {size}}}"));
         write(&server, "hook", &format!("{BINARY} put /app/size other"));
         let before = revision(&server);
