@@ -26,7 +26,7 @@ exec sleep 600
 
 const CACHE: &str = "--max-stale=1h --cache=cache";
 
-fn start_server(flags: &[&str]) -> Server {
+pub fn start_server(flags: &[&str]) -> Server {
     let server = Server::start(flags);
     write_script(&server, "check", CHECK);
     write_script(&server, "program", PROGRAM);
@@ -36,21 +36,21 @@ fn start_server(flags: &[&str]) -> Server {
     server
 }
 
-fn write(server: &Server, name: &str, text: &str) {
+pub fn write(server: &Server, name: &str, text: &str) {
     fs::write(server.dir().join(name), text).unwrap();
 }
 
-fn read(server: &Server, name: &str) -> String {
+pub fn read(server: &Server, name: &str) -> String {
     fs::read_to_string(server.dir().join(name)).unwrap_or_default()
 }
 
-fn words(line: &str) -> Vec<&str> {
+pub fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
 /// Runs a command, checks its status and parts of its errors, and returns its output.
 #[track_caller]
-fn expect(server: &Server, line: &str, status: i32, errors: &[&str]) -> String {
+pub fn expect(server: &Server, line: &str, status: i32, errors: &[&str]) -> String {
     let output = run(server, &words(line));
     let has_errors = errors.iter().all(|text| output.stderr.contains(text));
     assert!(output.status == status && has_errors, "{line}: {output:#?}");
@@ -59,19 +59,19 @@ fn expect(server: &Server, line: &str, status: i32, errors: &[&str]) -> String {
 }
 
 /// Starts a command, and waits until it has confirmed its keys under `name`.
-fn start_named(server: &Server, name: &str, line: &str) -> Process {
+pub fn start_named(server: &Server, name: &str, line: &str) -> Process {
     let (command, rest) = line.split_once(' ').unwrap();
     let process = running::start(server, &words(&format!("{command} --watcher={name} {rest}")));
     wait_for_state(server, name, "applied");
     process
 }
 
-fn start_render(server: &Server) -> Process {
+pub fn start_render(server: &Server) -> Process {
     start_named(server, "web", "render color.j2 out --check=./check --exec-timeout=0")
 }
 
 #[track_caller]
-fn wait_for_state(server: &Server, name: &str, state: &str) {
+pub fn wait_for_state(server: &Server, name: &str, state: &str) {
     eventually(|| {
         let list = expect(server, "watchers /app/", 0, &[]);
         let is_listed = list.lines().any(|it| it.starts_with(name) && it.contains(state));
@@ -80,11 +80,11 @@ fn wait_for_state(server: &Server, name: &str, state: &str) {
 }
 
 /// Returns the keys and values of the folder, on one line.
-fn folder(server: &Server) -> String {
+pub fn folder(server: &Server) -> String {
     words(&expect(server, "get /app/ --prefix", 0, &[])).join(" ").replace("/app/", "")
 }
 
-fn revision(server: &Server) -> i64 {
+pub fn revision(server: &Server) -> i64 {
     let response: Value = serde_json::from_str(&expect(server, "get / -w json", 0, &[])).unwrap();
     response["header"]["revision"].as_i64().unwrap()
 }
