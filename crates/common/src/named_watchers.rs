@@ -109,7 +109,7 @@ pub struct NamedWatchers {
     pub applied: usize,
     pub pending: usize,
     pub rejected: usize,
-    /// Up to `limit` of them, by state and name.
+    /// Up to `limit` of them, by state and name. In each state, the holders of locks come first.
     pub watchers: Vec<NamedWatcher>,
     /// Up to `limit` of those that have been stopped. They are not counted.
     #[serde(default)]

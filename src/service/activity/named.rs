@@ -9,7 +9,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use callboard_common::named_watchers::{ABSENCE_MAX, NamedWatcher, NamedWatchers, Verdict};
+use callboard_common::named_watchers::{
+    ABSENCE_MAX, LockState, NamedWatcher, NamedWatchers, Verdict,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -173,7 +175,8 @@ pub fn combine(
         (request.watcher.name.clone(), request.watcher.user.clone(), request.severity())
     });
     names.dedup_by(|a, b| a.watcher.name == b.watcher.name && a.watcher.user == b.watcher.user);
-    names.sort_by_key(|request| request.watcher.state);
+    // A long queue must not displace the holder of the lock from the list.
+    names.sort_by_key(|it| (it.watcher.state, it.watcher.lock != Some(LockState::Holding)));
     let mut named = NamedWatchers::default();
     for NamedRequest { watcher, is_stopped, .. } in names {
         match watcher.state {

@@ -109,3 +109,15 @@ fn all_processes_with_one_name_must_apply_a_change() {
     }
     check("the only one is stopped", [call(1, 1, open(Applied, 5.0)), stopped(1, 2.0)], &[]);
 }
+
+#[test]
+fn the_holder_of_a_lock_is_listed_before_those_that_wait() {
+    let requests = [(1, LockState::Waiting), (2, LockState::Holding)].map(|(fingerprint, lock)| {
+        let mut request = NamedRequest { fingerprint, ..open(Pending, 1.0) };
+        request.watcher.name = format!("web-{fingerprint}");
+        request.watcher.lock = Some(lock);
+        request
+    });
+    let named = combine(requests, 1, Duration::ZERO);
+    assert_eq!((named.pending, named.watchers[0].lock), (2, Some(LockState::Holding)));
+}

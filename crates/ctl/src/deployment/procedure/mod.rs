@@ -279,6 +279,9 @@ impl Procedure {
     fn reviewed(&mut self, review: Result<bool, CommandError>) -> Step {
         self.was_prompted = match review {
             Ok(was_prompted) => was_prompted,
+            Err(error) if is_outage(&error) && self.has_time(self.deadline) => {
+                return self.survey();
+            }
             Err(error) => return Step::Finish(Err(error)),
         };
         // After a long prompt, the first report about the change says who is there.

@@ -319,6 +319,9 @@ fn a_write_waits_briefly_for_an_undecided_change() {
     check("another job has just written", ALL, Vec::new(), rows);
     let rows = [(0, report("a=applied"), "plan"), (5, Event::Planned(Err(outage())), SURVEY)];
     check("outage", ALL, Vec::new(), rows);
+    let mut rows = until_write(0, "a=applied");
+    rows[2] = (5, Event::Reviewed(Err(outage())), SURVEY);
+    check("outage during the review", ALL, rows, []);
 }
 
 #[test]
