@@ -69,7 +69,9 @@ pub async fn deploy(
         if !notes.is_empty() || !matches!(step, Step::Report(_) | Step::Inspect) {
             progress = None;
         }
-        notes.iter().for_each(|note| context.note(note.replace('\n', "\n  ")));
+        for note in notes {
+            context.note(note.replace('\n', "\n  "));
+        }
         match step {
             Step::Finish(result) => return signals.finish(context, result),
             // Until now, a signal has ended the process without leaving anything behind.

@@ -61,7 +61,9 @@ pub struct Procedure {
     policy: Policy,
     phase: Phase,
     now: Duration,
-    /// When the current step is to begin.
+    /// When the step began that has just ended.
+    step_began: Duration,
+    /// When the next step is to begin.
     step_begins: Duration,
     /// When the current phase gives up.
     deadline: Duration,
@@ -107,6 +109,7 @@ impl Procedure {
             policy,
             phase: Phase::Survey,
             now: Duration::ZERO,
+            step_began: Duration::ZERO,
             step_begins: Duration::ZERO,
             deadline: policy.timeout.max(PATIENCE),
             canceled: None,
@@ -152,7 +155,7 @@ impl Procedure {
 
     /// Returns the step that follows `event`.
     pub fn next(&mut self, now: Duration, event: Event) -> Step {
-        let began = mem::replace(&mut self.step_begins, now);
+        self.step_began = mem::replace(&mut self.step_begins, now);
         self.now = now;
         match (self.phase, event) {
             (Phase::Restore, event) => self.continue_restore(event),
@@ -160,7 +163,7 @@ impl Procedure {
                 self.give_up(CommandError::failure("canceled"))
             }
             (Phase::Survey, Event::Reported(report)) => self.surveyed(report),
-            (_, Event::Reported(report)) => self.judge(report, began),
+            (_, Event::Reported(report)) => self.judge(report),
             (_, Event::Planned(plan)) => self.planned(plan),
             (_, Event::Reviewed(review)) => self.reviewed(review),
             (_, Event::Written(written)) => self.write_ended(written),
@@ -212,7 +215,7 @@ impl Procedure {
             }
         };
         let (now, named) = (self.now, &report.named);
-        self.roster.survey(now, &report);
+        self.roster.survey(&(self.step_began..now), &report);
         self.pace.observe(now, &report);
         self.rejected_since = (named.rejected > 0).then(|| self.rejected_since.unwrap_or(now));
         // An edited file is no sign of another job.
@@ -395,8 +398,8 @@ impl Procedure {
         self.roster.standing(self.now, written, self.policy.applied_by, report.named.applied)
     }
 
-    /// Decides on a report about the change, whose request began at `began`.
-    fn judge(&mut self, report: Result<Report, CommandError>, began: Duration) -> Step {
+    /// Decides on a report about the change.
+    fn judge(&mut self, report: Result<Report, CommandError>) -> Step {
         if self.canceled.is_some() {
             return self.fail_for_signal();
         }
@@ -415,7 +418,7 @@ impl Procedure {
             let message = text::rejections(&format!("revision {revision} was rejected"), named);
             return self.fail(CommandError::failure(message));
         }
-        self.roster.observe(self.now, &report);
+        self.roster.observe(&(self.step_began..self.now), &report);
         let expected = match self.policy.applied_by {
             AppliedBy::Count(count) => count,
             AppliedBy::All => {
@@ -433,7 +436,7 @@ impl Procedure {
             Standing::Confirmed => self.enter(Phase::Verify, Step::Inspect),
             Standing::Probable => self.keep_waiting(true, None),
             // A report takes seconds while a member does not respond, and shows its beginning.
-            Standing::Unconfirmed => self.keep_waiting(began < self.deadline, None),
+            Standing::Unconfirmed => self.keep_waiting(self.step_began < self.deadline, None),
         }
     }
 

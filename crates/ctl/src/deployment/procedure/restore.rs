@@ -142,7 +142,7 @@ impl Procedure {
         let mut is_accepted = false;
         if let Some(report) = report {
             let named = &report.named;
-            self.roster.observe(now, report);
+            self.roster.observe(&(self.step_began..now), report);
             restore.rejected_since =
                 (named.rejected > 0).then(|| restore.rejected_since.unwrap_or(now));
             is_accepted = named.rejected == 0

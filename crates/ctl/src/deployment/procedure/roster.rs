@@ -1,6 +1,6 @@
 //! Remembers the watchers across reports, and judges whether enough of them have applied a change.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use callboard_common::named_watchers::{ABSENCE_MAX, LockState, NamedWatcher, Verdict};
 
@@ -25,13 +25,16 @@ struct Awaited {
     last: NamedWatcher,
     /// When its last request ended at the latest, in seconds on the procedure's clock.
     absent_since: Option<f64>,
+    /// A time at which it was still there.
+    seen: f64,
     is_listed: bool,
 }
 
 impl Awaited {
-    fn new(now: Duration, watcher: &NamedWatcher) -> Awaited {
-        let absent_since = watcher.absent_seconds.map(|seconds| now.as_secs_f64() - seconds);
-        Awaited { last: watcher.clone(), absent_since, is_listed: true }
+    fn new(request: &Range<Duration>, watcher: &NamedWatcher) -> Awaited {
+        let absent_since = watcher.absent_seconds.map(|ago| request.end.as_secs_f64() - ago);
+        let seen = request.start.as_secs_f64() - watcher.absent_seconds.unwrap_or(0.0);
+        Awaited { last: watcher.clone(), absent_since, seen, is_listed: true }
     }
 
     fn has_applied(&self) -> bool {
@@ -68,13 +71,14 @@ fn identity(watcher: &NamedWatcher) -> (String, String) {
 }
 
 impl Roster {
-    /// Records who is there before the write.
-    pub fn survey(&mut self, now: Duration, report: &Report) {
+    /// Records who is there before the write. The members have made the report during `request`.
+    pub fn survey(&mut self, request: &Range<Duration>, report: &Report) {
+        let now = request.end;
         let present = report.named.watchers.iter().filter(|watcher| is_there(watcher));
         let awaited = present.map(|watcher| {
             let NamedWatcher { name, user, absent_seconds, .. } = watcher.clone();
             let pending = NamedWatcher { name, user, absent_seconds, ..NamedWatcher::default() };
-            (identity(watcher), Awaited::new(now, &pending))
+            (identity(watcher), Awaited::new(request, &pending))
         });
         self.awaited = awaited.collect();
         // The watchers of a failed member move to the others. To wait for that member instead would
@@ -92,16 +96,26 @@ impl Roster {
     }
 
     /// Records a report about the change.
-    pub fn observe(&mut self, now: Duration, report: &Report) {
+    pub fn observe(&mut self, request: &Range<Duration>, report: &Report) {
         if !self.has_survey {
-            self.survey(now, report);
+            self.survey(request, report);
         }
-        let named = &report.named;
+        let (now, named) = (request.end, &report.named);
+        // Without the member that a watcher uses, a report has what the others remember of earlier
+        // visits, or of an earlier process with that name.
+        let has_gap = !report.missing_members().is_empty()
+            || named.restarted_seconds.is_some_and(|uptime| uptime < ABSENCE_MAX.as_secs_f64());
+        let is_outdated = |watcher: &NamedWatcher, known: Option<&Awaited>| {
+            let seen = Awaited::new(request, watcher).seen;
+            has_gap && watcher.absent_seconds.is_some() && known.is_some_and(|it| seen < it.seen)
+        };
         if self.hidden_until.is_some() && report.missing_members().is_empty() {
             self.hidden_until = returned(now, report);
         }
         for watcher in &named.stopped {
-            self.awaits_newcomers |= self.awaited.remove(&identity(watcher)).is_some();
+            if !is_outdated(watcher, self.awaited.get(&identity(watcher))) {
+                self.awaits_newcomers |= self.awaited.remove(&identity(watcher)).is_some();
+            }
         }
         // The report lists those last that have applied the change.
         let is_cut_in_applied = named.watchers.len() < named.total()
@@ -113,8 +127,10 @@ impl Roster {
         }
         let is_open = self.awaits_newcomers || !self.has_verdicts;
         for watcher in &named.watchers {
-            if self.awaited.contains_key(&identity(watcher)) || (is_open && is_there(watcher)) {
-                self.awaited.insert(identity(watcher), Awaited::new(now, watcher));
+            let known = self.awaited.get(&identity(watcher));
+            let is_awaited = known.is_some() || (is_open && is_there(watcher));
+            if is_awaited && !is_outdated(watcher, known) {
+                self.awaited.insert(identity(watcher), Awaited::new(request, watcher));
             }
         }
         self.has_verdicts = true;

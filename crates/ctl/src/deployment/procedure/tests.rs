@@ -18,6 +18,8 @@ const TWO: Policy = Policy { applied_by: AppliedBy::Count(2), ..ALL };
 /// The second at which an event arrives, and the texts that the step after it must contain, separated
 /// by `|`. A signal precedes the event if the texts begin with `signal|`.
 type Row = (u64, Event, &'static str);
+/// Rows whose events are the texts of reports.
+type Reports<'a> = &'a [(u64, &'a str, &'static str)];
 
 /// Parses words such as `web=pending,absent:3`. `-n2` is a member that does not respond.
 fn report(text: &str) -> Event {
@@ -48,7 +50,7 @@ fn report(text: &str) -> Event {
                 (other, _) => assert!(["pending", "stopped"].contains(&other), "{other}"),
             }
         }
-        if facts == "stopped" {
+        if facts.starts_with("stopped") {
             named.stopped.push(watcher);
             continue;
         }
@@ -152,7 +154,25 @@ fn check(case: &str, policy: Policy, first: Vec<Row>, rest: impl IntoIterator<It
 #[test]
 fn all_waits_for_those_that_were_there_and_have_not_left() {
     let both = "a=applied b=applied";
-    let cases: [(&str, &str, &[(u64, &str, &str)]); 12] = [
+    let cases: [(&str, &str, Reports); 15] = [
+        (
+            "its member fails, and another remembers a visit",
+            both,
+            &[(4, "a=applied b=pending,absent:60 -n2", WAIT)],
+        ),
+        (
+            "its member fails after its restart",
+            both,
+            &[(4, "a=applied b=stopped,absent:60 -n2", WAIT)],
+        ),
+        (
+            "stopped while a member is down",
+            both,
+            &[
+                (3, "a=applied b=pending -n2", WAIT),
+                (5, "a=applied b=stopped,absent:1 -n2", "inspect"),
+            ],
+        ),
         ("busy", both, &[(1, "a=applied b=pending", WAIT), (20, both, "inspect")]),
         ("stopped", both, &[(1, "a=applied b=stopped", "inspect")]),
         ("needs one", both, &[(1, "a=stopped b=stopped", WAIT), (9, "c=applied", "inspect")]),
@@ -285,7 +305,7 @@ fn the_verdict_says_who_is_missing() {
 
 #[test]
 fn a_write_waits_briefly_for_an_undecided_change() {
-    let cases: [(&str, &[(u64, &str, &str)]); 6] = [
+    let cases: [(&str, Reports); 6] = [
         ("decided", &[(0, "a=pending", "report|waiting for a"), (3, "a=applied", "plan")]),
         (
             "silent",

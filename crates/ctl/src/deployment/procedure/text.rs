@@ -39,7 +39,7 @@ pub fn shortfall<'a>(
     lines.extend(describe(named, Verdict::Pending, named.pending));
     if applied_by == AppliedBy::All {
         let line =
-            |watcher| format!("  {}: pending, and no member lists it any more", who(watcher));
+            |watcher| format!("  {}: pending, and missing from the last report", who(watcher));
         lines.extend(unlisted.take(NAMED_MAX).map(line));
     }
     if named.total() < count {
