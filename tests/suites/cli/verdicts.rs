@@ -178,13 +178,15 @@ fn overlapping_jobs_that_fail_leave_the_accepted_values() {
 fn a_rejection_without_a_job_is_shown_and_retried() {
     let server = start_server(&[]);
     let mut render = start_render(&server);
-    let doctor = || run_line(&server, "doctor");
-    let healthy = doctor().status;
+    // A slow machine can cause other findings, so the exit status says nothing about this one.
+    let doctor = || run_line(&server, "doctor").stdout;
     expect(&server, "put /app/color bad", 0, &[]);
     wait_for_state(&server, "web", "rejected");
-    let found = doctor();
-    assert!(found.stdout.contains("has rejected a change") && found.stdout.contains("web: "));
-    assert_eq!(found.status, healthy, "{found:?}");
+    eventually(|| {
+        let found = doctor();
+        let is_advice = found.contains("ADVICE   a named watcher has rejected a change");
+        if is_advice && found.contains("web:") { Ok(()) } else { Err(found) }
+    });
 
     let errors = ["the current values are rejected", "those were rejected too"];
     expect(&server, &format!("put /app/color bad-2 {DEPLOY}"), 1, &errors);
@@ -201,7 +203,10 @@ fn a_rejection_without_a_job_is_shown_and_retried() {
         metrics.contains(r#"callboard_named_watchers{state="rejected"} 1"#).then_some(()).ok_or(())
     });
     expect(&server, "put /app/color blue", 0, &[]);
-    assert!(!doctor().stdout.contains("has rejected"));
+    eventually(|| {
+        let found = doctor();
+        if found.contains("has rejected") { Err(found) } else { Ok(()) }
+    });
 }
 
 #[test]
