@@ -76,6 +76,9 @@ impl RaftEngine {
 
     /// Handles a change of the connections with a peer.
     pub(super) fn link_changed(&mut self, peer: MemberId, event: LinkEvent) {
+        if event == LinkEvent::Opened {
+            self.probe_early(peer.0);
+        }
         let is_leader = self.leader() == Some(peer);
         let link = self.elections.failover.links.entry(peer).or_default();
         match event {

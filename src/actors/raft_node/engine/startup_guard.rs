@@ -12,7 +12,11 @@
 //! for a voter that is silent for an election timeout, and for all voters once there has been no
 //! leader for [`LEADERLESS_TIMEOUTS_MAX`] election timeouts.
 
-use std::{collections::BTreeMap, mem};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -45,6 +49,10 @@ pub(super) struct StartupGuard {
     /// This member votes only in later terms.
     voted_until: u64,
     leaderless_ticks: u64,
+    /// The voters that have not probed this member. If there are none, all have just started.
+    not_restarted: BTreeSet<u64>,
+    /// The number of voters with a longer log, or with the same log and a lower ID.
+    rank: usize,
 }
 
 impl StartupGuard {
@@ -71,6 +79,7 @@ impl RaftEngine {
         let voters: BTreeMap<_, _> = others.map(|id| (id.0, ProbedVoter::default())).collect();
         self.elections.guard = StartupGuard {
             is_waiting: !voters.is_empty(),
+            not_restarted: voters.keys().copied().collect(),
             voters,
             context: [PROBE_PREFIX, &self.config.seed.to_le_bytes()].concat().into(),
             ..StartupGuard::default()
@@ -101,10 +110,25 @@ impl RaftEngine {
             !has_timed_out
         });
         self.check_responses();
-        // A pre-vote request with an empty log. Release 0.1.0 rejects it without the context, so it
-        // counts as silent: its response may be one to an earlier process.
+        let probes: Vec<Message> =
+            self.elections.guard.voters.keys().map(|&to| self.probe(to)).collect();
+        if !probes.is_empty() {
+            self.effects.push(RaftEffect::Send(probes));
+        }
+    }
+
+    /// Probes a peer that has just become reachable, if its response is awaited.
+    pub(super) fn probe_early(&mut self, peer: u64) {
+        if self.elections.guard.voters.get(&peer).is_some_and(|voter| voter.log_end.is_none()) {
+            self.effects.push(RaftEffect::Send(vec![self.probe(peer)]));
+        }
+    }
+
+    /// Returns a pre-vote request with an empty log. Release 0.1.0 rejects it without the context, so
+    /// it counts as silent: its response may be one to an earlier process.
+    fn probe(&self, to: u64) -> Message {
         let (commit, commit_term) = self.node.commit_info();
-        let probes = self.elections.guard.voters.keys().map(|&to| Message {
+        Message {
             msg_type: MessageType::MsgRequestPreVote,
             to,
             from: self.config.id.0,
@@ -113,10 +137,6 @@ impl RaftEngine {
             commit_term,
             context: self.elections.guard.context.clone(),
             ..Message::default()
-        });
-        let probes: Vec<Message> = probes.collect();
-        if !probes.is_empty() {
-            self.effects.push(RaftEffect::Send(probes));
         }
     }
 
@@ -159,6 +179,10 @@ impl RaftEngine {
             context: probe.context.clone(),
             ..Message::default()
         }]));
+        if self.elections.guard.not_restarted.remove(&probe.from) {
+            self.probe_early(probe.from);
+            self.campaign_after_restart();
+        }
     }
 
     fn record_response(&mut self, response: &Message) {
@@ -167,6 +191,10 @@ impl RaftEngine {
         let is_first = voter.log_end.is_none();
         voter.log_end = Some(voter.log_end.map_or(log_end, |known| known.min(log_end)));
         voter.responded_at = self.now;
+        let own = (self.node.log_end(), Reverse(self.config.id.0));
+        if is_first && (log_end, Reverse(response.from)) > own {
+            self.elections.guard.rank += 1;
+        }
         if is_first && response.term > self.node.term() {
             self.node.become_follower(response.term, None);
         }
@@ -179,6 +207,19 @@ impl RaftEngine {
             // A fifth to a half of the timeout, so that members with a longer one still go last.
             let fifth = self.config.election_ticks.div_ceil(5);
             self.node.campaign_within(fifth + (self.draw() % (fifth as u64 * 3 / 2)) as usize);
+            self.campaign_after_restart();
+        }
+    }
+
+    /// Shortens the wait for a leader if all voters have just started, so that there is none. They
+    /// know each other's logs, and campaign one tick apart, which also avoids a split vote.
+    fn campaign_after_restart(&mut self) {
+        let guard = &self.elections.guard;
+        let is_starting = self.now < self.config.election_ticks as u64;
+        let is_known = !guard.is_waiting && guard.not_restarted.is_empty();
+        if is_starting && is_known && self.node.has_pre_vote() && self.node.leader().is_none() {
+            let first = (self.config.election_ticks.div_ceil(5) - 1).max(1);
+            self.node.campaign_within(first + guard.rank);
         }
     }
 

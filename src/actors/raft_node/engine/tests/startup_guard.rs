@@ -1,6 +1,7 @@
 //! Tests of what a member does after startup, when its disk may have been rolled back.
 
 use super::{cluster::Cluster, *};
+use crate::actors::peer::LinkEvent;
 
 fn is_campaign_of(message: &Message, n: usize) -> bool {
     let is_request = matches!(
@@ -144,4 +145,22 @@ fn a_cluster_that_has_restarted_elects_a_leader_before_the_election_timeout() {
     (0..3).for_each(|n| cluster.start(n));
     cluster.run(6);
     assert_eq!(cluster.leaders().len(), 1);
+}
+
+#[test]
+fn after_a_restart_of_all_voters_the_longest_log_wins_at_the_first_tick() {
+    let mut cluster = Cluster::of(3, false, 100);
+    let leader = cluster.leaders()[0];
+    cluster.is_lost = Box::new(|message| !message.entries.is_empty());
+    cluster.put(1);
+    cluster.is_lost = Box::new(|_| false);
+    (0..3).for_each(|n| cluster.stop(n));
+    (0..3).for_each(|n| cluster.start(n));
+    // One member of each pair finds the other reachable.
+    for (n, peer) in [(0, 2), (1, 3), (2, 1)] {
+        cluster.engine(n).handle(RaftInput::Link(MemberId(peer), LinkEvent::Opened));
+    }
+    cluster.settle();
+    cluster.run(1);
+    assert_eq!(cluster.leaders(), [leader]);
 }
