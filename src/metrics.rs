@@ -133,6 +133,8 @@ define_metrics! {
             "Rejections that the option had caused when a reload last changed it.", &["option"]),
         pub kept_etcd_bytes: IntGauge = add.gauge("callboard_disk_kept_etcd_bytes",
             "Size of etcd's files that were moved aside when the member adopted them."),
+        pub kept_corrupt_bytes: IntGauge = add.gauge("callboard_disk_kept_corrupt_bytes",
+            "Size of the files that were moved aside when the member rejoined the cluster."),
         /// Open v3 watches. `/metrics` adds those of v2.
         pub watchers: IntGauge = IntGauge::new("watchers", "Open v3 watches.").expect("a name"),
         /// Requests for `/metrics`.

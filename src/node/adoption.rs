@@ -22,7 +22,8 @@ use crate::{
         network::Poller,
     },
     storage::{
-        adoption::{EtcdFiles, EtcdFilesError, kept_bytes},
+        adoption::{EtcdFiles, EtcdFilesError},
+        aside::AsideKind,
         data_dir::{DataDir, DataDirError},
         disk::RealDisk,
         etcd_dir::{self, EtcdLog, EtcdMember, EtcdPaths},
@@ -419,7 +420,7 @@ async fn extend_startup_timeout() -> Infallible {
     }
 }
 
-/// Reports the size of etcd's kept files, until the operator has deleted them.
+/// Reports the size of the files that adoptions and rejoins have set aside, until the operator has deleted them.
 pub(super) fn report_kept_files(
     config: &Config,
     metrics: Arc<Metrics>,
@@ -428,13 +429,18 @@ pub(super) fn report_kept_files(
     async move {
         loop {
             let paths = paths.clone();
-            let measured = tokio::task::spawn_blocking(move || kept_bytes(&RealDisk, &paths)).await;
-            // An error means that they are being deleted.
-            if let Ok(Ok(bytes)) = measured {
-                metrics.kept_etcd_bytes.set(bytes as i64);
-                if bytes == 0 {
-                    return;
-                }
+            let measure = move || {
+                let kinds = [AsideKind::Etcd, AsideKind::Corrupt];
+                kinds.map(|kind| kind.bytes(&RealDisk, [&paths.snap, &paths.wal]).ok())
+            };
+            let Ok(sizes) = tokio::task::spawn_blocking(measure).await else { return };
+            let gauges = [&metrics.kept_etcd_bytes, &metrics.kept_corrupt_bytes];
+            for (gauge, bytes) in gauges.into_iter().zip(sizes) {
+                // An error means that they are being deleted.
+                gauge.set(bytes.map_or(gauge.get(), |bytes| bytes as i64));
+            }
+            if sizes == [Some(0); 2] {
+                return;
             }
             tokio::time::sleep(KEPT_FILES_INTERVAL).await;
         }

@@ -315,17 +315,3 @@ fn subdirectories(paths: &EtcdPaths, kind: AsideKind, number: AsideNumber) -> Et
 pub fn etcd_dirs(original: &EtcdPaths, number: AsideNumber) -> EtcdPaths {
     subdirectories(original, AsideKind::Etcd, number)
 }
-
-/// Returns the size in bytes of etcd's files that adoptions have kept.
-pub fn kept_bytes(disk: &dyn Disk, original: &EtcdPaths) -> Result<u64, DiskError> {
-    let mut bytes = 0;
-    for parent in [&original.snap, &original.wal] {
-        for number in AsideKind::Etcd.numbers(disk, parent)? {
-            let dir = AsideKind::Etcd.path(parent, number);
-            for name in disk.list(&dir)? {
-                bytes += disk.size(&dir.join(name))?;
-            }
-        }
-    }
-    Ok(bytes)
-}

@@ -14,7 +14,7 @@ use super::disk::{Disk, DiskError, Operation, parent_of};
 
 /// Why files are set aside, which determines the name of their subdirectory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AsideKind {
+pub enum AsideKind {
     /// etcd's files, after an adoption.
     Etcd,
     /// A member's files, after its adoption was reverted.
@@ -57,6 +57,20 @@ impl AsideKind {
     pub fn numbers(self, disk: &dyn Disk, parent: &Path) -> Result<Vec<AsideNumber>, DiskError> {
         let names = if disk.exists(parent)? { disk.list(parent)? } else { Vec::new() };
         Ok(names.iter().filter_map(|name| self.number_of(name)).collect())
+    }
+
+    /// Returns the size in bytes of the files in the subdirectories of this kind in `parents`.
+    pub fn bytes(self, disk: &dyn Disk, parents: [&Path; 2]) -> Result<u64, DiskError> {
+        let mut bytes = 0;
+        for parent in parents {
+            for number in self.numbers(disk, parent)? {
+                let dir = self.path(parent, number);
+                for name in disk.list(&dir)? {
+                    bytes += disk.size(&dir.join(name))?;
+                }
+            }
+        }
+        Ok(bytes)
     }
 
     /// Returns the number after the last one that is in use in any of `parents`. An empty directory

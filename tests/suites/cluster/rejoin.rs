@@ -155,6 +155,11 @@ fn corrupt_member_rejoins_once_a_day_and_reports_each_step() {
     assert_eq!(cluster.get(lost, "/marker").as_deref(), Some(MARKER));
     let copy = path.with_file_name("corrupt").join(path.file_name().unwrap());
     assert!(fs::read(&copy).unwrap() == bytes);
+    let is_reported = || {
+        let report = String::from_utf8(cluster.command(&[lost], &["doctor"]).stdout).unwrap();
+        report.contains("of files from before it rejoined").then_some(())
+    };
+    poll(SETTLE, is_reported).expect("doctor reports the files");
     for (n, steps) in [
         (leader, &["agreed", "removed", "added"][..]),
         (lost, &["requested", "agreed", "moved_aside", "joined", "promoted"]),

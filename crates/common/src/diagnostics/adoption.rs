@@ -47,6 +47,21 @@ pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
+/// The same for the files that rejoins have moved aside. Each rejoin adds a copy of the data.
+pub fn kept_corrupt_files(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.members.iter().filter_map(|member| {
+        let bytes = member.metrics.value("callboard_disk_kept_corrupt_bytes").filter(|it| *it > 0.0)?;
+        let size = format_size(bytes as u64);
+        let message = format!("{} keeps {size} of files from before it rejoined", member.label());
+        Some(Problem::new(Severity::Advice, "corrupt-files", message).because(
+            "They are no longer used. Unless you need their keys (see \"Files that were set aside\" in \
+             cluster-reference.md), delete the subdirectories `corrupt` and `corrupt-N` in member/snap \
+             and in the WAL directory",
+        ))
+    });
+    problems.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use crate::{

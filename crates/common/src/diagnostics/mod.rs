@@ -127,6 +127,7 @@ const CHECKS: &[Check] = &[
     storage::slow_disk,
     storage::scrubbing,
     adoption::kept_etcd_files,
+    adoption::kept_corrupt_files,
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,
