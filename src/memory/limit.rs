@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use callboard_common::platform;
+use callboard_common::platform::{self, MemoryLimits};
 
 /// The option `memory-limit`. Like the limits of the kernel, it belongs to the process.
 static CONFIGURED_LIMIT: OnceLock<u64> = OnceLock::new();
@@ -15,13 +15,22 @@ pub fn set_memory_limit(bytes: u64) {
 /// Returns the memory of the machine, or the lowest limit of this process's control groups. Beyond
 /// it, the process may only become slow, so it sizes what is optional, such as queues and history.
 pub fn memory_limit() -> Option<u64> {
-    CONFIGURED_LIMIT.get().copied().into_iter().chain(platform::memory_limit()).min()
+    limits().map(|limits| limits.soft)
 }
 
 /// Returns the memory and swap space beyond which the kernel kills this process. It determines the
 /// capacity.
 pub fn fatal_limit() -> Option<u64> {
-    CONFIGURED_LIMIT.get().copied().into_iter().chain(platform::fatal_memory_limit()).min()
+    limits().map(|limits| limits.fatal)
+}
+
+/// Returns both limits, for the cost of one.
+pub(super) fn limits() -> Option<MemoryLimits> {
+    let detected = platform::memory_limits();
+    let Some(&bytes) = CONFIGURED_LIMIT.get() else { return detected };
+    let MemoryLimits { soft, fatal } =
+        detected.unwrap_or(MemoryLimits { soft: bytes, fatal: bytes });
+    Some(MemoryLimits { soft: soft.min(bytes), fatal: fatal.min(bytes) })
 }
 
 /// Makes the allocator return free pages to the system, which an idle process would otherwise keep.

@@ -11,6 +11,7 @@
 mod body;
 mod budget;
 mod budgets;
+mod cadence;
 mod engine;
 mod limit;
 mod load_guard;

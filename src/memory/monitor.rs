@@ -7,12 +7,13 @@ use std::{
 };
 
 use callboard_common::platform;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
 use super::{
+    cadence::{QuietPeriod, traffic_allowance},
     engine::{Measurement, MemoryEffect, MemoryEngine},
-    limit::{fatal_limit, memory_limit, return_freed_memory},
+    limit::{limits, return_freed_memory},
     pool::Account,
     status::MemoryStatus,
 };
@@ -20,7 +21,8 @@ use super::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Replaces that interval while work waits, or the process takes more than half of its memory.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the limits are read, because a container can be resized while it runs.
+/// How often the limits are read, because a container can be resized while it runs. It is also the
+/// interval of a quiet process.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel's memory for an idle connection, which counts toward the limit of a container.
 const SOCKET_BYTES: u64 = 4 << 10;
@@ -40,15 +42,16 @@ pub async fn monitor(
     }
     let mut input = Measurement { limit, ..Measurement::default() };
     let (mut engine, mut measured_at) = (MemoryEngine::default(), Instant::now());
-    let mut limits_due = measured_at;
+    let (mut limits_due, mut quiet) = (measured_at, QuietPeriod::default());
     loop {
         input.elapsed = mem::replace(&mut measured_at, Instant::now()).elapsed();
         if measured_at >= limits_due {
             limits_due = measured_at + LIMIT_INTERVAL;
             // Announcing a limit takes new peer streams, and a virtual machine's memory can fluctuate.
             let is_new = |limit: &u64| limit.abs_diff(input.limit) > input.limit / 128;
-            input.limit = fatal_limit().filter(is_new).unwrap_or(input.limit);
-            input.soft_limit = memory_limit().unwrap_or(input.limit);
+            let limits = limits();
+            input.limit = limits.map(|it| it.fatal).filter(is_new).unwrap_or(input.limit);
+            input.soft_limit = limits.map_or(input.limit, |it| it.soft);
         }
         (input.sockets, input.refused) = (platform::socket_buffer_bytes(), status.take_refused());
         let kernel = complete(&mut input) as u64 * SOCKET_BYTES + input.sockets;
@@ -59,6 +62,18 @@ pub async fn monitor(
         // Whatever has delayed this thread may also have delayed the work that holds reservations.
         status.publish(policy, input.elapsed.min(interval));
         apply(&input, effects);
+        let had_traffic = status.sends.traffic.allow(traffic_allowance(&input));
+        if quiet.extend(&input, &policy, had_traffic) {
+            let due =
+                if interval == CHECK_INTERVAL { limits_due } else { measured_at + CHECK_INTERVAL };
+            tokio::select! {
+                () = sleep_until(due) => continue,
+                () = status.sends.traffic.exceeded() => {}
+                () = status.sends.demand.notified() => {}
+            }
+            sleep_until(measured_at + FAST_CHECK_INTERVAL).await;
+            continue;
+        }
         sleep(FAST_CHECK_INTERVAL).await;
         if interval == CHECK_INTERVAL
             && !status.sends.is_exhausted()

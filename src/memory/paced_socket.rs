@@ -26,7 +26,7 @@ use super::stall::StallTimer;
 use crate::tls::MaybeTlsStream;
 
 /// The memory that a connection takes once it has a request.
-const CONNECTION_BYTES: usize = 32 << 10;
+pub(super) const CONNECTION_BYTES: usize = 32 << 10;
 /// Half of the usual send buffer of a Unix socket. The kernel doubles the option's value.
 const UNIX_BUFFER_BYTES: usize = 104 << 10;
 
@@ -163,15 +163,18 @@ impl AsyncRead for PacedSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
         if self.is_http1 {
-            return Pin::new(&mut self.io).poll_read(cx, buf); // a body waits in the socket
+            ready!(Pin::new(&mut self.io).poll_read(cx, buf))?; // a body waits in the socket
+            self.stall_timer.memory.count_traffic(buf.filled().len() - before);
+            return Poll::Ready(Ok(()));
         }
         // h2 buffers whole flow control windows, before any request has asked for a permit.
         if let Some(task) = &mut self.receiving {
             _ = ready!(Pin::new(task).poll(cx)); // fails only if the worker stops
             self.receiving = None;
         }
-        let (portion, before) = (self.stall_timer.memory.sends.portion_bytes(), buf.filled().len());
+        let portion = self.stall_timer.memory.sends.portion_bytes();
         ready!(Pin::new(&mut (&mut self.io).take(portion as u64)).poll_read(cx, buf))?;
         self.receiving = self.stall_timer.memory.sends.count_received(buf.filled().len() - before);
         Poll::Ready(Ok(()))

@@ -10,7 +10,10 @@ use tokio::{
     task::{JoinHandle, spawn_local},
 };
 
-use super::pool::{Account, Pool};
+use super::{
+    cadence::Traffic,
+    pool::{Account, Pool},
+};
 
 /// The kernel charges a socket at least one page, and a portion is no smaller.
 const PAGE_BYTES: usize = 4 << 10;
@@ -28,6 +31,8 @@ pub struct Sends {
     pub(super) pool: Arc<Pool>,
     /// Notified by work that waits for the next measurement.
     pub(super) demand: Notify,
+    /// Ends the rest of the monitor.
+    pub(super) traffic: Traffic,
     /// The number of client connections.
     pub(super) connections: AtomicUsize,
     /// Those of them that use HTTP/2.
@@ -39,11 +44,12 @@ pub struct Sends {
 
 impl Default for Sends {
     fn default() -> Sends {
-        let (pool, demand, connections, http2_connections) = Default::default();
+        let (pool, demand, traffic, connections, http2_connections) = Default::default();
         let beginning = std::array::from_fn(|_| Semaphore::new(BEGINNING_BYTES_MAX));
         Sends {
             pool,
             demand,
+            traffic,
             connections,
             http2_connections,
             free_bytes: u64::MAX.into(),
@@ -66,11 +72,13 @@ impl Sends {
     pub fn start(&self, bytes: usize) -> Option<JoinHandle<()>> {
         let account =
             if bytes > SHORT_SEND_BYTES { Account::LongSends } else { Account::ShortSends };
+        self.traffic.add(bytes.max(PAGE_BYTES));
         self.charge(account, bytes.max(PAGE_BYTES))
     }
 
     /// Like [`Self::start`], for `bytes` that a connection has read. Less than a page is not charged.
     pub(super) fn count_received(&self, bytes: usize) -> Option<JoinHandle<()>> {
+        self.traffic.add(bytes);
         if bytes < PAGE_BYTES { None } else { self.charge(Account::Receives, bytes) }
     }
 

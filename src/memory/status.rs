@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::{
     engine::MemoryPolicy,
+    paced_socket::CONNECTION_BYTES,
     pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, UNCHARGED_BYTES},
     sends::Sends,
 };
@@ -120,6 +121,22 @@ impl MemoryStatus {
         }
     }
 
+    /// Returns a receiver that changes with each measurement. Periodic work that waits for it too is
+    /// done only once a second while the process is quiet.
+    pub fn measurements(&self) -> watch::Receiver<MemoryPolicy> {
+        self.policy.subscribe()
+    }
+
+    /// Counts bytes from a client or a peer, so that their effect is measured soon.
+    pub fn count_traffic(&self, bytes: usize) {
+        self.sends.traffic.add(bytes);
+    }
+
+    /// Counts a new connection as traffic, because its handshake takes memory before any request.
+    pub fn count_connection(&self) {
+        self.count_traffic(CONNECTION_BYTES);
+    }
+
     pub(super) fn pool(&self) -> &Arc<Pool> {
         &self.sends.pool
     }
@@ -144,6 +161,7 @@ impl MemoryStatus {
     }
 
     fn try_charge(&self, account: Account, bytes: u64) -> bool {
+        self.count_traffic(bytes as usize);
         let fits =
             bytes as usize <= UNCHARGED_BYTES || self.pool().try_charge(account, bytes as usize);
         if !fits {

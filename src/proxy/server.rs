@@ -225,6 +225,7 @@ fn connection_service(
     fn_service(move |tcp: TcpStream| {
         let (security, proxy) = (security.clone(), Arc::clone(&for_accept));
         async move {
+            proxy.memory.count_connection();
             if proxy.memory.has_too_many_connections() {
                 return Err(DispatchError::Io(io::ErrorKind::OutOfMemory.into()));
             }

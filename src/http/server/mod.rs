@@ -321,6 +321,7 @@ fn connections<C: Connection>(
             let http2 = actix_service::boxed::service(app().new_service(()).await?);
             let grpc = Rc::new(GrpcContext::new(worker, http2, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
+                api.published.memory.count_connection();
                 let permit = connection.address().and_then(|from| {
                     let permit = limiter.acquire_up_to(from, api.published.memory.clients_max());
                     if permit.is_none() {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use callboard_common::capacity::capacity;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info, warn};
 
 use super::{defragment::defragment, has_too_many_versions};
@@ -111,8 +111,11 @@ fn perform(
 /// Counts the service catalog toward the capacity. From its first reader on, keeps it up to date, so
 /// that registrations are rejected before it outgrows the memory.
 pub async fn count_catalog(api: Arc<ApiContext>) {
-    loop {
-        sleep(CATALOG_INTERVAL).await;
+    let mut ticks = interval(CATALOG_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut measurements = api.published.memory.measurements();
+    while measurements.changed().await.is_ok() {
+        ticks.tick().await;
         if api.catalog.memory_bytes().is_some() {
             _ = api.catalog.current(api.published.state.load_full()).await; // it logs a failure
             api.published.memory.set_derived_bytes(api.catalog.memory_bytes().unwrap_or(0));

@@ -188,7 +188,8 @@ pub async fn guard(api: Arc<ApiContext>) {
     let (mut monitor, mut memory) = (UsageMonitor::default(), CapacityMonitor::default());
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
+    let mut measurements = api.published.memory.measurements();
+    while measurements.changed().await.is_ok() {
         ticks.tick().await;
         // Until the member has caught up, it may see an alarm that was cleared long ago.
         let is_current = !api.published.availability().is(Unavailable::CatchingUp);

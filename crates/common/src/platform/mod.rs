@@ -36,6 +36,15 @@ pub struct Boot {
     pub uptime_millis: u64,
 }
 
+/// The limits on the memory of this process, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimits {
+    /// The memory of the machine, or the lowest limit of the process's control groups.
+    pub soft: u64,
+    /// The memory and swap space beyond which the kernel kills the process.
+    pub fatal: u64,
+}
+
 /// The resources that this process uses.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ProcessUsage {
@@ -80,9 +89,9 @@ mod tests {
 
     same_signatures! {
         abstract_socket_address allocate as_user become_subreaper boot can_give_files_away
-        descriptor_path direct_io_flag drop_cached_pages fatal_memory_limit give_socket_away
+        descriptor_path direct_io_flag drop_cached_pages give_socket_away
         has_huge_pages ignored_signals invocation_of is_descriptor_directory is_in_unit
-        limit_unsent_bytes lower_thread_priority memory_limit mount_table namespace_pids
+        limit_unsent_bytes lower_thread_priority memory_limits mount_table namespace_pids
         open_file_count own_executable process_name process_table process_usage reserve_space
         resident_and_swapped_bytes resident_bytes resolver_config set_huge_pages set_process_name
         set_thread_name set_write_timeout socket_buffer_bytes source_address_control stop_listening

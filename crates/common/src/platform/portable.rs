@@ -19,7 +19,7 @@ use hickory_resolver::{
 };
 use rustix::{fs::OFlags, io::Errno};
 
-use super::{Boot, Invocation, ProcessTable, ProcessUsage};
+use super::{Boot, Invocation, MemoryLimits, ProcessTable, ProcessUsage};
 
 // Memory is not measured, so only the quota limits a member.
 
@@ -43,11 +43,7 @@ pub fn socket_buffer_bytes() -> u64 {
     0
 }
 
-pub fn memory_limit() -> Option<u64> {
-    None
-}
-
-pub fn fatal_memory_limit() -> Option<u64> {
+pub fn memory_limits() -> Option<MemoryLimits> {
     None
 }
 

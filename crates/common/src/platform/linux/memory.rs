@@ -1,11 +1,15 @@
 //! The memory that a process has, and the limits of the machine and of its control groups.
 
 use std::{
-    fs,
+    fs::File,
+    io::Read as _,
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+use crate::platform::MemoryLimits;
 
 /// Returns whether this process may get transparent huge pages. False if that is unknown.
 pub fn has_huge_pages() -> bool {
@@ -24,30 +28,31 @@ pub fn resident_bytes(pid: Option<u32>) -> Option<u64> {
     resident_in(&read_file(&directory.join("status"))?, || read_file(&directory.join("smaps")))
 }
 
-/// Returns the bytes of this process that count toward [`fatal_memory_limit`].
+/// Returns the bytes of this process that count toward [`MemoryLimits::fatal`].
 pub fn resident_and_swapped_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let status = read_file(Path::new("/proc/self/status"))?;
     let resident = resident_in(&status, || read_file(Path::new("/proc/self/smaps")))?;
     Some(resident + field_bytes(&status, "VmSwap:").unwrap_or(0))
 }
 
-/// Returns the socket buffers that count toward [`fatal_memory_limit`]. Only cgroup v2 charges them.
+/// Returns the socket buffers that count toward [`MemoryLimits::fatal`]. Only cgroup v2 charges them.
 pub fn socket_buffer_bytes() -> u64 {
-    group_statistic(&read_file, "sock ").unwrap_or(0)
+    // A process can change its group, but not the hierarchy that accounts for its memory.
+    static IS_V1: LazyLock<bool> = LazyLock::new(|| Groups::find(&read_file).is_v1);
+    if *IS_V1 { 0 } else { field(&Groups::find(&read_file).statistics(), "sock ").unwrap_or(0) }
 }
 
-/// Returns the memory of the machine, or the lowest limit of this process's control groups.
-pub fn memory_limit() -> Option<u64> {
-    memory_limit_from(read_file)
+/// Returns the limits of the machine and of this process's control groups.
+pub fn memory_limits() -> Option<MemoryLimits> {
+    limits_from(read_file)
 }
 
-/// Returns the memory and swap space beyond which the kernel kills this process.
-pub fn fatal_memory_limit() -> Option<u64> {
-    fatal_limit_from(read_file)
-}
-
+/// Reads a file of the kernel. It reports no size, so `fs::read_to_string` would read it in small steps.
+#[allow(clippy::disallowed_methods, reason = "it is not a file of a member")]
 fn read_file(path: &Path) -> Option<String> {
-    fs::read_to_string(path).ok()
+    let mut text = String::with_capacity(4 << 10);
+    File::open(path).ok()?.take(u64::MAX).read_to_string(&mut text).ok()?;
+    Some(text)
 }
 
 /// The sandbox of gVisor has no `RssAnon`, and its `VmRSS` includes the whole program. The mappings are
@@ -59,60 +64,79 @@ fn resident_in(status: &str, read_mappings: impl FnOnce() -> Option<String>) -> 
     })
 }
 
-fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let machine = field_bytes(&read(Path::new("/proc/meminfo"))?, "MemTotal:")?;
-    Some(machine.min(hard_limit(&read)).min(group_limit(&read, &["memory.high"])))
-}
-
-fn fatal_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+fn limits_from(read: impl Fn(&Path) -> Option<String>) -> Option<MemoryLimits> {
     let machine = read(Path::new("/proc/meminfo"))?;
-    let memory = hard_limit(&read);
     let total = field_bytes(&machine, "MemTotal:")?;
+    let swap = field_bytes(&machine, "SwapTotal:").unwrap_or(0);
+    let groups = Groups::find(&read);
+    // Only cgroup v1 reports the limits of a group that is hidden from the container.
+    let statistics = if groups.is_v1 { groups.statistics() } else { String::new() };
+    let enclosing = |name| field(&statistics, name).unwrap_or(u64::MAX);
+    let hard = if groups.is_v1 { "memory.limit_in_bytes" } else { "memory.max" };
+    let memory = groups.lowest(hard).min(enclosing("hierarchical_memory_limit ")).min(total);
     // With a swappiness of 0, a group that reaches its limit does not swap.
-    let avoids_swap = group_limit(&read, &["memory.swappiness"]) == 0
-        || read(Path::new("/proc/sys/vm/swappiness")).is_some_and(|text| text.trim() == "0");
-    if avoids_swap && memory < total {
-        return Some(memory);
-    }
-    let swap = group_limit(&read, &["memory.swap.max"]);
-    let swap = swap.min(field_bytes(&machine, "SwapTotal:").unwrap_or(0));
-    let enclosing = group_statistic(&read, "hierarchical_memsw_limit ").unwrap_or(u64::MAX);
-    let with_swap = group_limit(&read, &["memory.memsw.limit_in_bytes"]).min(enclosing);
-    Some((memory.min(total) + swap).min(with_swap))
+    let avoids_swap = || {
+        (groups.is_v1 && groups.lowest("memory.swappiness") == 0)
+            || read(Path::new("/proc/sys/vm/swappiness")).is_some_and(|text| text.trim() == "0")
+    };
+    let fatal = if swap == 0 || (memory < total && avoids_swap()) {
+        memory
+    } else if groups.is_v1 {
+        let with_swap = groups.lowest("memory.memsw.limit_in_bytes");
+        (memory + swap).min(with_swap).min(enclosing("hierarchical_memsw_limit "))
+    } else {
+        memory + swap.min(groups.lowest("memory.swap.max"))
+    };
+    let soft = if groups.is_v1 { memory } else { memory.min(groups.lowest("memory.high")) };
+    Some(MemoryLimits { soft, fatal })
 }
 
-/// Only cgroup v1 reports the limit of a group that is hidden from the container.
-fn hard_limit(read: &impl Fn(&Path) -> Option<String>) -> u64 {
-    let enclosing = group_statistic(read, "hierarchical_memory_limit ").unwrap_or(u64::MAX);
-    group_limit(read, &["memory.max", "memory.limit_in_bytes"]).min(enclosing)
+/// The control groups that account for the memory of this process.
+struct Groups<'a, R> {
+    read: &'a R,
+    /// Their possible directories, innermost first.
+    directories: Vec<PathBuf>,
+    is_v1: bool,
 }
 
-/// Returns the lowest number in the files `names` of this process's control groups.
-fn group_limit(read: &impl Fn(&Path) -> Option<String>, names: &[&str]) -> u64 {
-    let files = groups(read).into_iter().flat_map(|it| names.iter().map(move |name| it.join(name)));
-    files.filter_map(|file| read(&file)?.trim().parse().ok()).min().unwrap_or(u64::MAX)
-}
-
-/// Returns the number after `prefix` in the statistics of the innermost control group.
-fn group_statistic(read: &impl Fn(&Path) -> Option<String>, prefix: &str) -> Option<u64> {
-    let text = groups(read).iter().find_map(|group| read(&group.join("memory.stat")))?;
-    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
-}
-
-/// Returns the possible directories of this process's control groups, innermost first.
-fn groups(read: &impl Fn(&Path) -> Option<String>) -> Vec<PathBuf> {
-    let text = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let hierarchies = text.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let root = match controllers {
-            "" => "/sys/fs/cgroup",
-            "memory" => "/sys/fs/cgroup/memory",
-            _ => return None,
+impl<'a, R: Fn(&Path) -> Option<String>> Groups<'a, R> {
+    fn find(read: &'a R) -> Self {
+        let text = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+        let group_of = |wanted| {
+            let mut groups =
+                text.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+            groups
+                .find(|(controllers, _)| *controllers == wanted)
+                .map(|(_, group)| Path::new(group))
         };
+        // A controller that a hierarchy of v1 has is missing from that of v2.
+        let is_v1 = group_of("memory").is_some();
+        let (controllers, root) =
+            if is_v1 { ("memory", "/sys/fs/cgroup/memory") } else { ("", "/sys/fs/cgroup") };
         // In a container, the root is often the group itself.
-        Some(Path::new(group).ancestors().map(move |group| Path::new(root).join(group)))
-    });
-    hierarchies.flatten().collect()
+        let groups = group_of(controllers).into_iter().flat_map(Path::ancestors);
+        let directories = groups.map(|group| Path::new(root).join(group)).collect();
+        Groups { read, directories, is_v1 }
+    }
+
+    fn files(&self, name: &str) -> impl Iterator<Item = String> {
+        self.directories.iter().filter_map(move |directory| (self.read)(&directory.join(name)))
+    }
+
+    /// Returns the lowest number in the files `name`.
+    fn lowest(&self, name: &str) -> u64 {
+        self.files(name).filter_map(|text| text.trim().parse().ok()).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the statistics of the innermost group.
+    fn statistics(&self) -> String {
+        self.files("memory.stat").next().unwrap_or_default()
+    }
+}
+
+/// Returns the number after `prefix` in a group's statistics.
+fn field(statistics: &str, prefix: &str) -> Option<u64> {
+    statistics.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }
 
 /// Returns the value of a line such as `MemTotal: 16 kB`, in bytes.
@@ -144,16 +168,18 @@ mod tests {
             ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memsw_limit 5000", 5000),
             ("/proc/sys/vm/swappiness", "0\n", 4096),
         ] {
+            let is_v1 = file.starts_with("/sys/fs/cgroup/memory/");
             let files = [
                 ("/proc/meminfo", "MemTotal: 8 kB\nSwapTotal: 2 kB\n"),
-                ("/proc/self/cgroup", "4:memory:/\n0::/"),
+                ("/proc/self/cgroup", if is_v1 { "4:memory:/\n0::/" } else { "0::/" }),
+                ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "4096"),
                 ("/sys/fs/cgroup/memory.max", "4096"),
                 (file, value),
             ];
             let read = |path: &Path| {
                 files.iter().find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned())
             };
-            assert_eq!(fatal_limit_from(read), Some(expected), "{file}");
+            assert_eq!(limits_from(read).map(|limits| limits.fatal), Some(expected), "{file}");
         }
     }
 
@@ -179,7 +205,7 @@ mod tests {
                     .find(|(name, _)| Path::new(name) == path)
                     .map(|(_, text)| (*text).to_owned())
             };
-            assert_eq!(memory_limit_from(read), Some(expected), "{file}");
+            assert_eq!(limits_from(read).map(|limits| limits.soft), Some(expected), "{file}");
         }
     }
 }
