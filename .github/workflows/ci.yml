@@ -57,6 +57,7 @@ jobs:
           - tests/scripts/long-runs --full seeds
           - tests/scripts/long-runs --full portable
           - tests/scripts/long-runs --full faults
+          - tests/scripts/long-runs aging
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container: *debian

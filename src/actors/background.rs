@@ -1,9 +1,12 @@
-//! Keeps long-running background work, such as a snapshot, from delaying requests.
+//! Keeps long-running background work, such as a snapshot, from delaying requests and from
+//! holding on to memory.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
+
+use tokio::task::JoinHandle;
 
 /// The nice value of a background thread (the maximum is 19).
 const NICENESS: i32 = 10;
@@ -15,6 +18,26 @@ const PAUSE: Duration = Duration::from_micros(20);
 /// Lowers the scheduling priority of the calling thread.
 pub fn lower_priority() {
     callboard_common::platform::lower_thread_priority(NICENESS);
+}
+
+/// Releases the empty pages of the calling thread.
+///
+/// The allocator does that by itself only on threads that allocate often. Any other keeps a page of up
+/// to 4 MiB for each size that its buffers have had, above all for those that another thread has freed.
+pub fn release_pages() {
+    crate::memory::return_freed_memory(false);
+}
+
+/// Runs `job` on the blocking pool, and then [releases the pages](release_pages) of its thread. Regular
+/// jobs keep the threads of a pool alive, so they and the jobs with large results need this.
+pub fn spawn_blocking<T: Send + 'static>(
+    job: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(move || {
+        let result = job();
+        release_pages();
+        result
+    })
 }
 
 /// Returns a function that takes the length of each processed record and sleeps periodically.

@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use callboard_common::platform;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::boot::LockedDir;
 use crate::{
+    actors::background::spawn_blocking,
     clock::{moment, wall_clock},
     config::Config,
     freshness::{Confirmation, FreshnessEngine},

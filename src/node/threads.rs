@@ -1,7 +1,14 @@
 //! Starts the threads of the actix actors, under the names that profiles show.
 
+use std::time::Duration;
+
 use actix::Arbiter;
 use callboard_common::platform;
+
+use crate::actors::background;
+
+/// How often a thread [releases its empty pages](background::release_pages).
+const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The threads of the actors that make a write, and of the tasks that watch their memory.
 pub(super) struct ActorThreads {
@@ -33,5 +40,11 @@ impl ActorThreads {
 pub(super) fn named(name: &'static str) -> Arbiter {
     let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || platform::set_thread_name(name));
+    arbiter.spawn(async {
+        loop {
+            tokio::time::sleep(RELEASE_INTERVAL).await;
+            background::release_pages();
+        }
+    });
     arbiter
 }

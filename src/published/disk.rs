@@ -1,13 +1,16 @@
 //! [`DiskStatus`] tells requests and watches that this member cannot write to its disk.
 
 use std::sync::{
-    Mutex, PoisonError,
+    Arc, Mutex, PoisonError,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
-use crate::types::{Index, Revision};
+use crate::{
+    storage::mvcc::Membership,
+    types::{Index, Revision},
+};
 
 /// A state that has replaced all earlier data in the member's files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +30,10 @@ pub struct DiskStatus {
     waiters: Notify,
     /// The size of the largest state in the retained snapshots and log, in bytes. Set by Snapshotter.
     pub largest_state_bytes: AtomicU64,
+    /// Whether Snapshotter is verifying or repairing files, one step at each tick.
+    pub is_scrubbing: AtomicBool,
+    /// The members as of startup or of the newest snapshot. A restart cannot undo their changes.
+    pub saved_membership: watch::Sender<Arc<Membership>>,
     rewritten: Mutex<RewritePoint>,
 }
 

@@ -85,7 +85,7 @@ pub async fn run_blocking<T: Send + 'static>(
     let (sender, result) = oneshot::channel();
     // Boxed, so that the large task code is not monomorphized for each type of work.
     let job: Box<dyn FnOnce() + Send> = Box::new(move || _ = sender.send(work()));
-    tokio::task::spawn_blocking(job);
+    crate::actors::background::spawn_blocking(job);
     result.await.map_err(|_| RequestError::Stopped)
 }
 

@@ -2,13 +2,14 @@
 //!
 //! A peer is recorded before any of its messages are handled. If a member has voted or acknowledged
 //! entries, the receiver can therefore later report to a process with no data that the ID is
-//! already in use.
+//! already in use. The record of a removed peer is deleted once a snapshot lists the ID as removed,
+//! because that list rejects the ID for good.
 //!
 //! The directory has one file for each peer, named by its ID in hexadecimal. The file's existence
 //! is the record; its content is the version that the peer last advertised. Next to them are the
 //! peers' memory limits and the member's [`RosterRecord`], which earlier releases skip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -184,6 +185,25 @@ impl KnownPeers {
             self.write_line(&format!("{id:x}{MEMORY_SUFFIX}"), &line)?;
             self.memory_limits.remove(&id);
             self.memory_limits.extend(bytes.map(|bytes| (id, bytes)));
+        }
+        Ok(())
+    }
+
+    /// Deletes the records of these peers, whose removal must be durable. The deletion is not synced:
+    /// a record that reappears is deleted again.
+    pub fn forget(&mut self, removed: &BTreeSet<MemberId>) -> Result<(), DiskError> {
+        let recorded = self.versions.keys().chain(self.memory_limits.keys());
+        let outdated: BTreeSet<MemberId> =
+            recorded.copied().filter(|id| removed.contains(id)).collect();
+        for id in outdated {
+            for name in [format!("{id:x}{MEMORY_SUFFIX}"), format!("{id:x}")] {
+                let path = self.dir.join(name);
+                if self.disk.exists(&path)? {
+                    self.disk.remove(&path)?;
+                }
+            }
+            self.versions.remove(&id);
+            self.memory_limits.remove(&id);
         }
         Ok(())
     }

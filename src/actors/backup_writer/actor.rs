@@ -89,6 +89,7 @@ impl BackupWriter {
                         for (problem, error) in check_config() {
                             driver.handle(&now(), BackupInput::Checked(problem, error), &mut output);
                         }
+                        background::release_pages();
                     }
                     default(TICK) => driver.handle(&now(), BackupInput::Tick, &mut output),
                 }
@@ -156,6 +157,7 @@ fn spawn_lane(
     spawn(name, move || {
         for job in jobs {
             _ = finished.send(runner.run(job)); // the driver's thread may have exited
+            background::release_pages();
         }
     })?;
     Ok(lane)

@@ -299,7 +299,7 @@ impl UploadFile {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SendError> + Send + 'static,
 ) -> Result<T, SendError> {
-    let done = task::spawn_blocking(work).await;
+    let done = crate::actors::background::spawn_blocking(work).await;
     done.unwrap_or_else(|error| Err(SendError::Read(error.to_string())))
 }
 

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     actors::{
+        background,
         mailbox::{ReplySender, thread_waker::WakingSender},
         peer::{Network, OutboundMessage},
         proposal::ProposeError,
@@ -150,7 +151,7 @@ impl RaftOutput for ActorOutput<'_> {
     fn read_wal(&mut self, peer: MemberId, range: EntryRange) {
         let reader = self.wal_readers.remove(&peer);
         let mut reader = reader.unwrap_or_else(|| self.deps.wal_reader.clone());
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = background::spawn_blocking(move || {
             let entries = reader.read(range, WAL_CHUNK_BYTES).unwrap_or_else(|error| {
                 let peer = format!("{peer:x}");
                 tracing::warn!(%error, peer, "cannot read the WAL for a peer; it needs a snapshot");

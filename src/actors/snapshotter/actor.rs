@@ -52,6 +52,7 @@ impl Snapshotter {
             if !driver.handle(command, &mut self.raft_node) {
                 return;
             }
+            background::release_pages();
         }
     }
 }

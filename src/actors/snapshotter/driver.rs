@@ -392,6 +392,7 @@ impl SnapshotterDriver {
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
         let bytes = state_file::save_with(disk, dir.path(), &meta, &state, &mut self.on_record)?;
         self.last = meta.index;
+        published.disk.saved_membership.send_replace(Arc::clone(state.membership()));
         let took = (self.clock)().saturating_sub(started);
         metrics.observe_snapshot(took, bytes);
         tracing::info!(index = %meta.index, revision = %meta.revision, bytes, ?took, "saved snapshot");

@@ -7,14 +7,11 @@ use std::{
 };
 
 use hyper::HeaderMap;
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{PeerResponse, json};
 use crate::{
-    actors::{mailbox::Mailbox, raft_node::ReadIndex},
+    actors::{background::spawn_blocking, mailbox::Mailbox, raft_node::ReadIndex},
     published::PublishedState,
     startup::eligibility::is_lone_founder,
     storage::{
@@ -145,7 +142,8 @@ impl PeerRegistry {
         check_recorded(recorded, peer, published)
     }
 
-    /// Stores the fingerprints as they change, and ends a founder's provisional period. Never returns.
+    /// Stores the fingerprints as they change, forgets removed peers, and ends a founder's provisional
+    /// period. Never returns.
     pub async fn maintain(&self, published: &PublishedState) {
         let fingerprints = async {
             loop {
@@ -160,7 +158,18 @@ impl PeerRegistry {
                 sleep(Duration::from_mins(1)).await; // the disk may be full
             }
         };
-        tokio::join!(fingerprints, provisional_period);
+        let removals = async {
+            let mut saved = published.disk.saved_membership.subscribe();
+            loop {
+                let membership = Arc::clone(&saved.borrow_and_update());
+                let forget = move |known: &mut KnownPeers| known.forget(membership.removed());
+                if let Err(error) = self.with_known(forget).await {
+                    tracing::debug!(%error, "cannot delete the record of a removed member");
+                }
+                _ = saved.changed().await; // `published` has the sender
+            }
+        };
+        tokio::join!(fingerprints, removals, provisional_period);
     }
 
     /// Responds to a member without data.
@@ -179,7 +188,7 @@ impl PeerRegistry {
         json(&PeerReport::Running(ClusterView { is_linearizable, ..view }))
     }
 
-    /// Returns the peers that have ever connected.
+    /// Returns the peers that have ever connected. Removed ones may be missing.
     pub(super) async fn connected(&self) -> BTreeSet<MemberId> {
         self.with_known(|known| known.versions().keys().copied().collect()).await
     }

@@ -14,7 +14,9 @@ use crate::{
 
 /// The prefix of temporary file names.
 const TEMPORARY_PREFIX: char = '.';
-const BUFFER_BYTES: usize = 1 << 20;
+/// Most files are tiny, and clearing a larger buffer for each would leave the allocator that much
+/// resident memory to hand out to long-lived objects.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// A directory that holds backups.
 pub struct DirectoryTarget {

@@ -1,5 +1,6 @@
 //! Several real members: start, elections, failures, membership, and the connections between them.
 
+mod aging;
 mod bad_disk;
 mod bootstrap;
 mod busy_store;
