@@ -17,6 +17,8 @@ use crate::{
 
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a member without peers checks whether it has any.
+const LONE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the engine for the loaded data, and starts the task that stores its confirmations.
 pub(super) fn start(
@@ -36,7 +38,11 @@ pub(super) fn start(
         loop {
             let latest = published.freshness.get().confirmation;
             // A member without peers is its own leader after a restart.
-            let is_due = latest != stored && published.state.load().members().len() > 1;
+            if published.state.load().members().len() == 1 {
+                sleep(LONE_POLL_INTERVAL).await;
+                continue;
+            }
+            let is_due = latest != stored && !published.state.load().members().is_empty();
             let Some(confirmation) = latest.filter(|_| is_due) else {
                 sleep(POLL_INTERVAL).await;
                 continue;

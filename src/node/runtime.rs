@@ -117,12 +117,13 @@ impl MemberRuntime {
         let actors = wiring.start_actors(recovered, wal, snapshots, &peering)?;
         let leases = wiring.start_lease_keeper(&actors);
 
-        actix::spawn(directory_watch::watch(
+        directory_watch::start(
             Arc::clone(&locked.disk),
             locked.dir.wal().to_owned(),
             Arc::clone(&published),
             actors.raft_node.clone(),
-        ));
+        )
+        .map_err(system("watching the data directory"))?;
         let snapshot_receiver = peering
             .open(
                 actors.raft_node.clone(),
@@ -139,7 +140,8 @@ impl MemberRuntime {
             actors.raft_node.clone(),
             actors.store.clone(),
             actors.snapshotter.clone(),
-        );
+        )
+        .map_err(system("starting the clock"))?;
         Ok(MemberRuntime {
             threads,
             actors,

@@ -12,6 +12,7 @@
 use std::{
     future::pending,
     io,
+    pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -21,7 +22,7 @@ use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
     sync::mpsc::{Receiver, UnboundedReceiver},
-    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
+    time::{Instant, Sleep, sleep, sleep_until},
 };
 use tracing::{info, warn};
 
@@ -252,8 +253,7 @@ impl PeerTask {
         let mut decoder = Decoder::new(RESPONSE_BYTES_MAX);
         decoder.feed(read_already);
         let mut commands = Vec::with_capacity(COMMANDS_AT_ONCE);
-        let mut ticks = interval(Duration::from_millis(50));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = Box::pin(sleep(Duration::ZERO));
         let mut read = BytesMut::with_capacity(RESPONSE_BYTES_MAX);
         let effects = session.handle(start.elapsed(), PeerInput::Connected);
         self.perform(effects, &mut out.bytes);
@@ -317,14 +317,16 @@ impl PeerTask {
                         }
                     }
                     read.reserve(RESPONSE_BYTES_MAX);
+                    schedule_tick(tick.as_mut(), session, start);
                 }
                 connected = &mut redial, if needs_redial => return DisconnectReason::Replaced(connected),
-                _ = ticks.tick() => {
+                () = &mut tick => {
                     needs_redial |= self.published.announced_memory() != announced;
                     let effects = session.handle(start.elapsed(), PeerInput::Tick);
                     if self.perform(effects, &mut out.bytes) {
                         return DisconnectReason::Failed("the peer is not responding".to_owned());
                     }
+                    schedule_tick(tick.as_mut(), session, start);
                 }
             }
         }
@@ -352,6 +354,14 @@ impl PeerTask {
             let effects = session.handle(start.elapsed(), PeerInput::Flushed);
             self.perform(effects, &mut out.bytes);
         }
+    }
+}
+
+/// Sets `timer` to the time at which the session needs its next tick.
+fn schedule_tick(timer: Pin<&mut Sleep>, session: &PeerSession, start: Instant) {
+    let due = start + session.tick_at(start.elapsed()).expect("the session is connected");
+    if due != timer.deadline() {
+        timer.reset(due);
     }
 }
 

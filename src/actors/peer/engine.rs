@@ -157,6 +157,15 @@ impl PeerSession {
         }
     }
 
+    /// Returns when the next [`PeerInput::Tick`] is needed, unless a pong arrives first; `None` while
+    /// there is no connection.
+    pub fn tick_at(&self, now: Duration) -> Option<Duration> {
+        let Connection::Up { heard, ping_at } = self.connection else { return None };
+        let closes_at = heard + self.timeouts.silence_max;
+        let is_ping_held_up = self.ping.is_some() && ping_at <= now;
+        Some(if is_ping_held_up { closes_at } else { ping_at.min(closes_at) })
+    }
+
     /// Returns which of the peer's `count` URLs to try next, in round-robin order.
     pub fn next_url(&self, count: usize) -> usize {
         self.url_cursor % count.max(1)
@@ -343,6 +352,22 @@ mod tests {
         );
         assert_eq!(session.handle(ms(5800), PeerInput::Tick), []);
         assert_eq!(session.handle(ms(5900), PeerInput::Tick), [PeerEffect::Close]);
+    }
+
+    #[test]
+    fn a_tick_is_needed_only_for_a_ping_or_a_timeout() {
+        let mut session = PeerSession::new(TIMEOUTS, 7);
+        assert_eq!(session.tick_at(ms(0)), None);
+        for (now, input, expected) in [
+            (0, PeerInput::Connected, 500),
+            (10, PeerInput::Pong { nonce: 1 }, 500),
+            (500, PeerInput::Tick, 1000),
+            (1000, PeerInput::Tick, 3010),
+            (1200, PeerInput::Pong { nonce: 2 }, 1000),
+        ] {
+            session.handle(ms(now), input);
+            assert_eq!(session.tick_at(ms(now)), Some(ms(expected)), "at {now}");
+        }
     }
 
     #[test]

@@ -171,7 +171,9 @@ impl SnapshotterDriver {
             applied: self.deps.published.state.load().applied_index,
             synced: *self.deps.wal.synced.lock().unwrap_or_else(PoisonError::into_inner),
         };
-        let Some(effect) = self.scrubber.step(input) else { return };
+        let effect = self.scrubber.step(input);
+        self.deps.published.disk.is_scrubbing.store(self.scrubber.is_active(), Ordering::Relaxed);
+        let Some(effect) = effect else { return };
         let metrics = self.deps.metrics.scrub.clone();
         match effect {
             ScrubEffect::Verified(bytes) => metrics.bytes.inc_by(bytes),

@@ -161,7 +161,8 @@ impl Handler<Envelope<ListLeaseExpiries>> for Store {
 impl Handler<Tick> for Store {
     type Result = ();
 
-    fn handle(&mut self, Tick { sent }: Tick, _ctx: &mut Self::Context) {
+    fn handle(&mut self, Tick { sent, skipped }: Tick, _ctx: &mut Self::Context) {
+        self.driver.skip_ticks(skipped);
         self.driver.tick(sent.elapsed(), &mut self.raft_node);
     }
 }

@@ -164,6 +164,11 @@ impl Compactor {
         self.shortened_at.is_some_and(|at| self.now - at < SHORTENED_TICKS)
     }
 
+    /// Lets the history age by ticks that were not sent.
+    pub fn skip_ticks(&mut self, count: u64) {
+        self.now += count;
+    }
+
     /// Handles a tick. Returns the revision to compact to, if this member should propose that.
     /// `oldest` yields the revisions of the history in order, each with the bytes that it holds.
     pub fn tick(
@@ -419,6 +424,21 @@ mod tests {
             compactions.extend(target.map(|to| (tick / TICKS_PER_SECOND, to.0)));
         }
         assert_eq!(compactions, [(300, 2990), (600, 5990), (900, 8990)]);
+    }
+
+    #[test]
+    fn skipped_ticks_count_toward_the_retention_and_the_schedule() {
+        for (mut compactor, expected) in
+            [(Compactor::new(Retention::Seconds(20), 0), 21), (deferring(None), 301)]
+        {
+            compactor.skip_ticks(1); // so that no tick falls on the end of an interval
+            let second = (1..1000).find(|_| {
+                let target = compactor.tick(size(100, 1, 0), empty(), true);
+                compactor.skip_ticks(TICKS_PER_SECOND - 1);
+                target.is_some()
+            });
+            assert_eq!(second, Some(expected));
+        }
     }
 
     #[test]

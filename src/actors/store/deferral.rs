@@ -25,11 +25,13 @@ pub struct Deferral {
     pub(super) space: Space,
     /// The target of the last scheduled compaction. It stays, in case its proposal is lost.
     scheduled: Option<Revision>,
+    /// The number of intervals that had passed at the last tick.
+    intervals: u64,
 }
 
 impl Deferral {
     pub fn new(quota: Option<u64>) -> Deferral {
-        Deferral { quota, space: Space::default(), scheduled: None }
+        Deferral { quota, space: Space::default(), scheduled: None, intervals: 0 }
     }
 
     /// Returns the revision to which this member should compact at the tick `now`, if the retention
@@ -42,7 +44,8 @@ impl Deferral {
         allowed: Option<Revision>,
         is_leader: bool,
     ) -> Option<Revision> {
-        if now.is_multiple_of(INTERVAL_TICKS) {
+        if now / INTERVAL_TICKS > self.intervals {
+            self.intervals = now / INTERVAL_TICKS;
             self.scheduled = allowed;
         }
         if self.space.is_short || (is_leader && history_bytes >= self.bytes_max(live_bytes)) {

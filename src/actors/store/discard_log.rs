@@ -20,6 +20,10 @@ impl DiscardLog {
         DiscardLog { reported: state.kept().map_or(0, KeptVersions::discarded), quiet_ticks: 0 }
     }
 
+    pub(super) fn skip_ticks(&mut self, count: u64) {
+        self.quiet_ticks = self.quiet_ticks.saturating_sub(count);
+    }
+
     pub(super) fn tick(&mut self, state: &State) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         let Some(kept) = state.kept().filter(|_| self.quiet_ticks == 0) else { return };

@@ -175,6 +175,13 @@ impl StoreDriver {
         self.engine.lease_expiries()
     }
 
+    /// Accounts for ticks that were not sent. The lease clocks ignore them, because any lease was
+    /// granted afterward.
+    pub fn skip_ticks(&mut self, count: u64) {
+        self.engine.skip_ticks(count);
+        self.discard_log.skip_ticks(count);
+    }
+
     /// Handles a 100 ms tick, which has `waited` in the mailbox.
     pub fn tick(&mut self, waited: Duration, output: &mut impl StoreOutput) {
         self.engine.set_tick_wait((waited * TICKS_PER_SECOND as u32).as_secs());

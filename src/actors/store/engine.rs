@@ -424,6 +424,11 @@ impl StoreEngine {
         effects
     }
 
+    /// See [`Compactor::skip_ticks`].
+    pub fn skip_ticks(&mut self, count: u64) {
+        self.compactor.skip_ticks(count);
+    }
+
     fn tick(&mut self, is_leader: bool, term: Term) -> Vec<StoreEffect> {
         let mut effects = Vec::new();
         self.tick_leases(is_leader, term, &mut effects);

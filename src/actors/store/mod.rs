@@ -197,4 +197,6 @@ pub struct CheckpointLeases {
 #[rtype(result = "()")]
 pub struct Tick {
     pub sent: Instant,
+    /// The ticks before this one that were not sent, because the Store had no work and no leases.
+    pub skipped: u64,
 }

@@ -122,27 +122,32 @@ impl PeerApiContext {
 
 /// The current stream of each peer. See [`PeerApiContext::streams`].
 #[derive(Debug, Default)]
-pub struct Streams(Mutex<BTreeMap<MemberId, Arc<Notify>>>);
+pub struct Streams {
+    open: Mutex<BTreeMap<MemberId, Arc<Notify>>>,
+    /// Notified when a peer is left without a stream.
+    closed: Notify,
+}
 
 impl Streams {
     /// Closes the peer's current stream and returns the signal that closes the new one.
     async fn replace(&self, from: MemberId) -> Arc<Notify> {
         let end = Arc::new(Notify::new());
-        if let Some(before) = self.0.lock().await.insert(from, Arc::clone(&end)) {
+        if let Some(before) = self.open.lock().await.insert(from, Arc::clone(&end)) {
             before.notify_one();
         }
         end
     }
 
     async fn is_open(&self, from: MemberId) -> bool {
-        self.0.lock().await.contains_key(&from)
+        self.open.lock().await.contains_key(&from)
     }
 
     /// Removes a stream that has ended, unless a new one has replaced it.
     async fn ended(&self, from: MemberId, end: &Arc<Notify>) {
-        let mut streams = self.0.lock().await;
+        let mut streams = self.open.lock().await;
         if streams.get(&from).is_some_and(|current| Arc::ptr_eq(current, end)) {
             streams.remove(&from);
+            self.closed.notify_one();
         }
     }
 }

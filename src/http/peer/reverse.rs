@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use super::{PeerApiContext, admit::accepted, stream};
 use crate::{
@@ -17,8 +20,10 @@ use crate::{
     types::MemberId,
 };
 
-/// How often the streams are checked, and how long a peer has to open its own.
+/// How often the streams are checked while one is missing, and how long a peer has to open its own.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// How often they are checked otherwise, which finds the peers that have been added.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the member shuts down. With `requires_tls`, the messages of a peer that has a TLS URL
 /// are accepted only if it presents a certificate. Must be called inside a `LocalSet`.
@@ -26,8 +31,16 @@ pub fn start(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, requires_tls: bool) 
     actix::spawn(async move {
         let mut tasks: BTreeMap<MemberId, JoinHandle<()>> = BTreeMap::new();
         loop {
+            let pause = async {
+                if has_all_streams(&api).await
+                    && timeout(IDLE_INTERVAL, api.streams.closed.notified()).await.is_err()
+                {
+                    return;
+                }
+                sleep(INTERVAL).await;
+            };
             tokio::select! {
-                () = sleep(INTERVAL) => {}
+                () = pause => {}
                 () = api.shutdown.triggered() => break,
             }
             tasks.retain(|_, task| !task.is_finished());
@@ -42,6 +55,12 @@ pub fn start(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, requires_tls: bool) 
         }
         tasks.values().for_each(JoinHandle::abort);
     });
+}
+
+/// Returns whether each peer has a stream to this member.
+async fn has_all_streams(api: &PeerApiContext) -> bool {
+    let open = api.streams.open.lock().await;
+    api.published.peers.load().keys().all(|peer| open.contains_key(peer))
 }
 
 /// Returns whether a peer responds to this member, but has no stream to it.

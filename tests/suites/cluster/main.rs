@@ -17,6 +17,7 @@ mod first_start;
 mod fixed_leader;
 mod frozen_store;
 mod histories;
+mod idle;
 mod large_values;
 mod lost_data;
 mod members_v3;

@@ -39,7 +39,7 @@ pub async fn watch_certificates(reloaders: Vec<Arc<dyn CertificateReloader>>, mu
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_hangup = tokio::select! {
-            _ = poll.tick() => false,
+            _ = poll.tick(), if !reloaders.is_empty() => false,
             _ = hangup.recv() => true,
         };
         if reloaders.is_empty() {

@@ -130,6 +130,11 @@ impl Scrubber {
         effect
     }
 
+    /// Returns whether a pass is in progress.
+    pub fn is_active(&self) -> bool {
+        !matches!(self.phase, Phase::Idle { .. })
+    }
+
     /// Continues the pass after a [`ScrubEffect::ReplaceSnapshot`] has succeeded.
     pub fn snapshot_replaced(&mut self) {
         self.phase = Phase::Wal(None);
