@@ -9,7 +9,7 @@
 //!   that `tests/scripts/build-programs optimized-release` builds
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,previous,consul,floor`)
 //! - `BENCH_ONLY`: any of `configuration`, `secure`, `open`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
-//!   `cluster`, `replicas`, `mailboxes`, `memory`, `restart`, `kubernetes`, `leases`, `overhead`,
+//!   `cluster`, `replicas`, `mailboxes`, `memory`, `idle`, `restart`, `kubernetes`, `leases`, `overhead`,
 //!   `named`, `rolling`, `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2`, `configuration-put`, `configuration-kv`, `configuration-polls`, `secure-grpc`, `secure-kv`, `secure-pollers`, `reconnect-certificates`,
 //!   `reconnect-passwords`, `reconnect-quota`, `overhead-security`, `overhead-features`
@@ -23,7 +23,7 @@
 //! - `BENCH_NAMED_POLLERS`: the number of polls for `named` (10000)
 //! - `BENCH_INSTANCES`: the number of instances for `rolling` (200)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
-//! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
+//! - `BENCH_ROUNDS`: how many times each server is started from scratch (3, and at least 9 for `restart`)
 //! - `BENCH_SHORT_ROUNDS`: the number of rounds for `configuration`, `secure` and `open` (21)
 //! - `BENCH_REPLICAS`: the largest number of replicas for `replicas` (20)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)

@@ -14,6 +14,7 @@ mod grpc;
 mod herd;
 mod hpack;
 mod http2;
+mod idle;
 mod kubernetes;
 mod large;
 mod leases;
@@ -52,6 +53,8 @@ use results::Results;
 const KEYS: usize = 10_000;
 /// The length of each value.
 const VALUE_BYTES: usize = 256;
+/// The time of an election is random, so its median needs more rounds.
+const RESTART_ROUNDS_MIN: usize = 9;
 
 /// The settings and results that all workloads share.
 struct Bench {
@@ -120,10 +123,14 @@ async fn run(bench: &mut Bench) {
         compare(bench, &programs, "handshakes", tls::handshakes).await;
         compare(bench, &programs, "cluster", cluster::throughput).await;
         compare(bench, &programs, "cluster", cluster::failover).await;
-        compare(bench, &programs, "restart", cluster::restart).await;
+        compare(bench, &programs, "idle", idle::run).await;
         compare(bench, &[Program::callboard()], "replicas", replicas::run).await;
         mailboxes::run(bench).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
+    }
+    for _ in 0..bench.rounds.max(RESTART_ROUNDS_MIN) {
+        compare(bench, &programs, "restart", cluster::restart).await;
+        programs.reverse();
     }
     compare(bench, &programs, "memory", v3::memory).await;
     compare(bench, &programs, "kubernetes", kubernetes::run).await;

@@ -35,6 +35,16 @@ pub fn cpu(process: u32) -> f64 {
     ticks as f64 / TICKS_PER_SECOND
 }
 
+/// The ID and the CPU seconds of each thread of a process, with nanosecond resolution.
+pub fn thread_times(process: u32) -> impl Iterator<Item = (u32, f64)> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| {
+        let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        let nanos: f64 = text.split(' ').next()?.parse().ok()?;
+        Some((thread.file_name().to_str()?.parse().ok()?, nanos / 1e9))
+    })
+}
+
 /// Whether any thread of a process is running or waiting for a core.
 pub fn is_busy(process: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();

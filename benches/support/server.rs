@@ -2,6 +2,7 @@
 //! an empty directory. Both get the same flags.
 
 use std::{
+    collections::BTreeMap,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
@@ -291,6 +292,12 @@ impl Server {
     /// CPU seconds so far.
     pub fn cpu(&self) -> f64 {
         process::cpu(self.pid) + self.followers.iter().map(Server::cpu).sum::<f64>()
+    }
+
+    /// The CPU seconds so far of each thread of all members. They are more precise than [`Self::cpu`].
+    pub fn thread_times(&self) -> BTreeMap<u32, f64> {
+        let followers = self.followers.iter().flat_map(Server::thread_times);
+        process::thread_times(self.pid).chain(followers).collect()
     }
 
     /// Resident memory in bytes.
