@@ -139,7 +139,7 @@ pub trait Network: Send {
     fn send(&mut self, to: MemberId, message: OutboundMessage);
 
     /// Connects back to a member that is not (yet) known here. The connection is kept until the
-    /// membership lists that member as removed.
+    /// membership lists that member as removed, or many others have been used since.
     fn contact(&mut self, id: MemberId, urls: Vec<String>);
 
     /// Connects to new members and disconnects from removed ones.

@@ -61,6 +61,8 @@ pub struct Peers {
     deps: PeersDeps,
 
     tasks: BTreeMap<MemberId, Peer>,
+    /// The peers that have connected but are not in the local membership, least recently used first.
+    unknown: Vec<MemberId>,
 }
 
 struct Peer {
@@ -71,8 +73,6 @@ struct Peer {
     reservations: Vec<(Discriminant<OutboundMessage>, Reservation)>,
     /// Drops caused by a full queue have been reported to RaftNode.
     is_full_reported: bool,
-    /// The peer connected to this member but is not in the local membership.
-    is_unknown: bool,
     /// Snapshot uploads to the peer. Dropping a sender cancels its upload.
     uploads: Vec<oneshot::Sender<()>>,
 }
@@ -89,13 +89,14 @@ impl Peer {
     }
 }
 
-/// The maximum number of peers that are not in the local membership.
-const UNKNOWN_PEERS_MAX: usize = 8;
+/// The maximum number of peers that are not in the local membership. Any new one may be the leader,
+/// so it takes the place of the one that has been used least recently.
+const UNKNOWN_PEERS_MAX: usize = 64;
 
 impl Peers {
     /// Creates an empty set of peers.
     pub fn new(deps: PeersDeps) -> Peers {
-        Peers { deps, tasks: BTreeMap::new() }
+        Peers { deps, tasks: BTreeMap::new(), unknown: Vec::new() }
     }
 
     fn start(&self, id: MemberId, urls: Vec<String>) -> Peer {
@@ -125,7 +126,6 @@ impl Peers {
             status,
             reservations: Vec::new(),
             is_full_reported: false,
-            is_unknown: false,
             uploads: Vec::new(),
         }
     }
@@ -141,6 +141,9 @@ impl Peers {
 impl Network for Peers {
     fn send(&mut self, to: MemberId, message: OutboundMessage) {
         let Some(peer) = self.tasks.get_mut(&to) else { return };
+        if let Some(at) = self.unknown.iter().position(|id| *id == to) {
+            self.unknown[at..].rotate_left(1);
+        }
         if let OutboundMessage::Snapshot(message) = message {
             let (upload, cancelled) = oneshot::channel();
             peer.uploads.retain(|upload| !upload.is_closed());
@@ -166,11 +169,9 @@ impl Network for Peers {
         let own = self.deps.published.identity.member_id;
         // Replicas have no messages for each other, and their sites may have no link.
         let is_peer = |id| id != own && !(membership.is_replica(own) && membership.is_replica(id));
-        self.tasks.retain(|id, peer| {
-            let is_member = membership.member(*id).is_some();
-            let may_join = peer.is_unknown && !membership.removed().contains(id);
-            peer.is_unknown &= !is_member;
-            (is_member || may_join) && is_peer(*id)
+        self.unknown.retain(|&id| !membership.has_listed(id) && is_peer(id));
+        self.tasks.retain(|id, _| {
+            (membership.member(*id).is_some() && is_peer(*id)) || self.unknown.contains(id)
         });
 
         for member in membership.members().iter().filter(|member| is_peer(member.id)) {
@@ -191,12 +192,14 @@ impl Network for Peers {
 
     fn contact(&mut self, id: MemberId, urls: Vec<String>) {
         let own = self.deps.published.identity.member_id;
-        let unknown = self.tasks.values().filter(|peer| peer.is_unknown).count();
-        let is_full = unknown >= UNKNOWN_PEERS_MAX;
-        if id == own || urls.is_empty() || self.tasks.contains_key(&id) || is_full {
+        if id == own || urls.is_empty() || self.tasks.contains_key(&id) {
             return;
         }
-        let peer = Peer { is_unknown: true, ..self.start(id, urls) };
+        if self.unknown.len() == UNKNOWN_PEERS_MAX {
+            self.tasks.remove(&self.unknown.remove(0));
+        }
+        self.unknown.push(id);
+        let peer = self.start(id, urls);
         self.tasks.insert(id, peer);
         self.publish();
     }

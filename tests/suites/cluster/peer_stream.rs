@@ -4,6 +4,7 @@
 mod doubles;
 mod histories;
 mod slow_link;
+mod unknown_peers;
 
 use std::{
     net::{SocketAddr, TcpListener},
