@@ -226,7 +226,8 @@ impl<'a> RunningMember<'a> {
         if let Some(backup) = &self.backup {
             backup.stop().await;
         }
-        self.runtime.transfer_leadership(self.config.election_timeout).await;
+        // The choice of a successor can take a third of an election timeout.
+        self.runtime.transfer_leadership(self.config.election_timeout * 4 / 3).await;
         drop(clients.socket_files); // so that no new clients connect
         _ = clients.server.send(http::server::Shutdown).await; // fails if it has already ended
         self.runtime.stop(self.config).await?;

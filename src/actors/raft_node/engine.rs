@@ -98,6 +98,8 @@ struct Requests {
     reads: PendingReads,
     /// The first tick at which a proposal to remove this leader may start another transfer.
     next_removal_transfer: u64,
+    /// Set while this leader is choosing its successor.
+    successor_probe: Option<handover::SuccessorProbe>,
 }
 
 /// The extensions to the crate's election rules.
@@ -169,6 +171,7 @@ impl RaftEngine {
                 forwarded: ForwardDedup::default(),
                 reads: PendingReads::new(boot.id, boot.seed),
                 next_removal_transfer: 0,
+                successor_probe: None,
             },
             batches: Batches::new(&boot.entries),
             backlog: Backlog::default(),
@@ -257,6 +260,7 @@ impl RaftEngine {
     pub fn end_turn(&mut self, may_append: bool) -> Vec<RaftEffect> {
         self.release_held();
         self.propose_waiting();
+        self.check_successor_probe();
         self.start_read_round();
         self.end_read_rounds();
         self.send_without_ready(may_append);

@@ -105,3 +105,17 @@ fn a_leader_whose_store_stays_frozen_hands_over() {
     drop(tracer);
     members.agree();
 }
+
+#[test]
+fn a_leader_that_stops_avoids_a_frozen_store_in_an_idle_cluster() {
+    let mut cluster = Cluster::start(3, &["--election-timeout=4000"]);
+    let leader = cluster.leader();
+    let mut others: Vec<usize> = (0..3).filter(|&n| n != leader).collect();
+    // Among equals, the leader takes the highest ID.
+    others.sort_by_key(|&n| u64::from_str_radix(&cluster.id(n), 16).unwrap());
+    cluster.agree();
+    let _tracer = freeze_store(&cluster[others[1]]);
+    cluster.member(leader).terminate();
+    wait_for_metric(&cluster[others[0]], "etcd_server_is_leader 1");
+    wait_for_metric(&cluster[others[1]], "callboard_store_leader_transfers_total 0");
+}

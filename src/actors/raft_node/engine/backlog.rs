@@ -191,6 +191,11 @@ impl RaftEngine {
         }
     }
 
+    /// Returns the applied index that another voter has last reported.
+    pub(super) fn applied_by(&self, id: MemberId) -> Option<Index> {
+        self.backlog.peers_applied.get(&id).map(|&(index, _)| index)
+    }
+
     /// Returns whether a voter is known to have applied nothing for an election timeout.
     pub(super) fn is_peer_stalled(&self, id: MemberId) -> bool {
         let timeout = self.config.election_ticks as u64;

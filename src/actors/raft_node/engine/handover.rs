@@ -2,6 +2,9 @@
 //!
 //! Only the leader knows the remaining TTLs of leases. It appends them as checkpoints before the
 //! transfer, which then waits until the successor has these entries too.
+//!
+//! A Store that is stuck shows only once it has work. A leader that may choose its successor
+//! therefore appends an empty entry, and takes a voter that has applied it.
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
@@ -12,22 +15,61 @@ use super::{
 };
 use crate::{
     command::MemberChange,
-    types::{Index, MemberId},
+    types::{Index, MemberId, Term},
 };
 
+/// The entry that a successor should have applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SuccessorProbe {
+    term: Term,
+    index: Index,
+    /// The tick at which the leader stops waiting for that.
+    deadline: u64,
+}
+
 impl RaftEngine {
-    /// Starts a transfer to this voter, or to the most up-to-date one.
+    /// Starts a transfer to this voter, or to one whose Store works.
     pub(super) fn transfer(&mut self, to: Option<MemberId>) {
         if !self.is_leader() {
             return;
         }
+        let has_choice = to.is_none() && self.membership.voters().count() > 2;
+        if !has_choice || self.node.transferee().is_some() {
+            return self.begin_transfer(to);
+        }
+        if self.requests.successor_probe.is_none() {
+            self.node.propose(vec![Entry::default()]); // if it does not fit, the last entry serves
+            let deadline = self.now + self.probe_ticks();
+            self.requests.successor_probe =
+                Some(SuccessorProbe { term: self.term(), index: self.last_index(), deadline });
+        }
+    }
+
+    fn probe_ticks(&self) -> u64 {
+        (self.config.election_ticks as u64 / 3).max(2)
+    }
+
+    /// Begins the transfer once a voter has applied the probe, or at its deadline. Called in every turn.
+    pub(super) fn check_successor_probe(&mut self) {
+        let Some(probe) = self.requests.successor_probe else { return };
+        let has_applied = |id| self.applied_by(id) >= Some(probe.index);
+        if !self.is_leader() || self.term() != probe.term {
+            self.requests.successor_probe = None;
+        } else if self.now >= probe.deadline || self.membership.voters().any(has_applied) {
+            self.begin_transfer(None);
+        }
+    }
+
+    /// Starts a transfer to this voter, or to the responsive one that has applied the most.
+    fn begin_transfer(&mut self, to: Option<MemberId>) {
+        self.requests.successor_probe = None;
         let is_voter = |id| self.membership.member(MemberId(id)).is_some_and(|it| !it.learner);
         let others =
             self.node.peers().filter(|&(id, _)| is_voter(id) && to.is_none_or(|to| to.0 == id));
-        // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
-        // one.
         let furthest = others.max_by_key(|&(id, progress)| {
-            (progress.recent_active, !self.is_peer_stalled(MemberId(id)), progress.matched, id)
+            let id = MemberId(id);
+            let responds = self.silent_ticks(id).is_some_and(|ticks| ticks <= self.probe_ticks());
+            (responds, !self.is_peer_stalled(id), self.applied_by(id), progress.matched, id)
         });
         let Some((to, _)) = furthest else { return };
         if self.node.transferee().is_some() {

@@ -69,6 +69,25 @@ fn a_leader_steps_aside_only_for_a_member_that_has_long_been_ahead() {
 }
 
 #[test]
+fn a_store_that_has_just_got_stuck_or_has_no_work_is_not_chosen() {
+    for (offset, writes) in [(1, 0), (2, 0), (1, 1), (2, 1)] {
+        let (mut cluster, leader) = with_frozen(&[offset]);
+        cluster.put(writes);
+        cluster.engine(leader).handle(RaftInput::Transfer(None));
+        cluster.run(5);
+        assert_eq!(cluster.leaders(), [(leader + 3 - offset) % 3], "{offset}, {writes}");
+    }
+}
+
+#[test]
+fn leadership_moves_even_if_all_stores_are_stuck() {
+    let (mut cluster, leader) = with_frozen(&[1, 2]);
+    cluster.engine(leader).handle(RaftInput::Transfer(None));
+    cluster.run(6);
+    assert!(matches!(cluster.leaders()[..], [successor] if successor != leader));
+}
+
+#[test]
 fn a_member_with_a_stuck_store_is_not_chosen_and_does_not_lead_for_long() {
     for offset in 1..3 {
         let (mut cluster, leader) = with_frozen(&[offset]);
