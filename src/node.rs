@@ -8,6 +8,7 @@
 //! and then Snapshotter and WalWriter exit. Every acknowledged write is on disk.
 
 mod adoption;
+mod alarm;
 mod backup;
 mod backup_verifier;
 mod boot;

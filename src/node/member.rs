@@ -83,6 +83,7 @@ impl<'a> RunningMember<'a> {
         api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
         api.backup = backup.as_ref().map(BackupHandle::full_backups);
         let api = Arc::new(api);
+        super::alarm::start(&runtime.locked, &api);
         connect_peer_port(config, &runtime, &api);
 
         drivers::log_capacity(config);

@@ -14,6 +14,7 @@
 
 pub mod adoption;
 mod adoption_record;
+pub mod alarm_record;
 pub mod apply;
 pub mod aside;
 pub mod backup;

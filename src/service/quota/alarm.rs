@@ -32,6 +32,8 @@ pub(super) struct OwnAlarm {
     cause: Mutex<Cause>,
     /// Notified when an attempt to raise the alarm has ended.
     attempted: Notify,
+    /// Notified when `rejected_bytes` has changed.
+    changed: Notify,
 }
 
 /// The reason for the alarm.
@@ -39,14 +41,36 @@ pub(super) struct OwnAlarm {
 struct Cause {
     /// Whether an attempt to raise the alarm is in progress.
     is_raising: bool,
-    /// The size of the largest write rejected since the alarm was raised. `None` if an operator or
-    /// an earlier process raised the alarm, in which case it is not cleared automatically.
+    /// The size of the largest write rejected since the alarm was raised. `None` if an operator
+    /// raised the alarm, in which case it is not cleared automatically.
     rejected_bytes: Option<u64>,
 }
 
 impl OwnAlarm {
     fn cause(&self) -> MutexGuard<'_, Cause> {
         self.cause.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Continues with the cause that an earlier process has recorded.
+    pub(super) fn resume(&self, rejected_bytes: Option<u64>) {
+        self.cause().rejected_bytes = rejected_bytes;
+    }
+
+    /// Returns the size of the largest rejected write once it differs from `known`.
+    pub(super) async fn next_cause(&self, known: Option<u64>) -> Option<u64> {
+        loop {
+            let rejected_bytes = self.cause().rejected_bytes;
+            if rejected_bytes != known {
+                return rejected_bytes;
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    fn set_cause(&self, cause: &mut Cause, rejected_bytes: Option<u64>) {
+        if std::mem::replace(&mut cause.rejected_bytes, rejected_bytes) != rejected_bytes {
+            self.changed.notify_one();
+        }
     }
 
     fn end_attempt(&self) {
@@ -72,13 +96,12 @@ pub(super) async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
         let mut cause = alarm.cause();
         let state = api.published.state.load();
         if is_raised(api, &state) {
-            if let Some(rejected) = &mut cause.rejected_bytes {
-                *rejected = bytes.max(*rejected);
-            }
+            let largest = cause.rejected_bytes.map(|rejected| bytes.max(rejected));
+            alarm.set_cause(&mut cause, largest);
             return;
         }
         let before = cause.rejected_bytes.filter(|_| cause.is_raising);
-        cause.rejected_bytes = Some(before.map_or(bytes, |before| before.max(bytes)));
+        alarm.set_cause(&mut cause, Some(before.map_or(bytes, |before| before.max(bytes))));
         !std::mem::replace(&mut cause.is_raising, true)
     };
     if is_first {
@@ -180,7 +203,7 @@ impl CapacityMonitor {
 
 /// Checks usage periodically while the member is running. Logs warnings, and clears the member's
 /// own alarm once space is available. An alarm that an operator raised while there was space is
-/// left active. So is one from before a restart, because the log does not tell the two apart.
+/// left active.
 pub async fn guard(api: Arc<ApiContext>) {
     let limit = api.settings.quota_backend_bytes.unwrap_or(u64::MAX);
     let mut has_advised_disarm = false;
@@ -191,14 +214,14 @@ pub async fn guard(api: Arc<ApiContext>) {
     let mut measurements = api.published.memory.measurements();
     while measurements.changed().await.is_ok() {
         ticks.tick().await;
-        // Until the member has caught up, it may see an alarm that was cleared long ago.
+        // Until the member has caught up, it may see an old alarm, or not yet see its own.
         let is_current = !api.published.availability().is(Unavailable::CatchingUp);
         let (used, is_raised, rejected) = {
             let mut cause = alarm.cause();
             let state = api.published.state.load();
             let is_raised = is_raised(&api, &state);
-            if !is_raised && !cause.is_raising {
-                cause.rejected_bytes = None; // an operator has cleared the alarm
+            if is_current && !is_raised && !cause.is_raising {
+                alarm.set_cause(&mut cause, None); // an operator has cleared the alarm
             }
             (state.size_bytes(), is_raised, cause.rejected_bytes)
         };
@@ -228,8 +251,14 @@ pub async fn guard(api: Arc<ApiContext>) {
             }
             continue;
         }
+        if !is_current {
+            continue;
+        }
         if action.is_full || is_memory_full {
-            alarm.cause().rejected_bytes.get_or_insert(0); // now justified, even if raised manually
+            // The alarm is now justified, even if it was raised manually.
+            let mut cause = alarm.cause();
+            let rejected = cause.rejected_bytes.or(Some(0));
+            alarm.set_cause(&mut cause, rejected);
         } else if api.quota.auto_disarm && rejected.is_some() {
             let member = api.published.identity.member_id;
             let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: false };
@@ -242,12 +271,12 @@ pub async fn guard(api: Arc<ApiContext>) {
                     "space is available again; cleared the NOSPACE alarm"
                 );
             }
-        } else if is_current && !has_advised_disarm {
+        } else if !has_advised_disarm {
             has_advised_disarm = true;
             tracing::warn!(
                 used_bytes = used,
-                "the NOSPACE alarm stays although there is space: it was raised before a restart \
-                 or by a client, or quota-auto-disarm is off. To allow writes, run `callboard \
+                "the NOSPACE alarm stays although there is space: a client or an earlier release \
+                 raised it, or quota-auto-disarm is off. To allow writes, run `callboard \
                  alarm disarm`"
             );
         }

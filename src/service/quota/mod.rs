@@ -42,6 +42,17 @@ impl Quota {
         Quota { auto_disarm, history, alarm: Arc::default() }
     }
 
+    /// Continues with the [cause](Self::next_alarm_cause) that an earlier process has recorded.
+    pub fn resume_alarm(&self, cause: Option<u64>) {
+        self.alarm.resume(cause);
+    }
+
+    /// Returns the cause of this member's alarm once it differs from `known`: the size of the largest
+    /// rejected write, or `None` if the member has raised no alarm.
+    pub async fn next_alarm_cause(&self, known: Option<u64>) -> Option<u64> {
+        self.alarm.next_cause(known).await
+    }
+
     /// Returns whether the default history grows faster than it is compacted to fit in memory.
     pub(super) fn history_outgrows_memory(&self, state: &State) -> bool {
         let history = state.history_bytes();

@@ -50,12 +50,22 @@ fn requests_that_only_the_changed_members_allow_reach_all() {
 }
 
 #[test]
-fn an_alarm_that_outlasts_a_raised_quota_is_explained() {
+fn only_a_members_own_alarm_clears_after_its_restart() {
     let mut cluster = Cluster::start(1, &["--quota-backend-bytes=10000"]);
-    assert_eq!(
-        cluster.client(0).put("/k", &[("value", &"x".repeat(10_000))]).unwrap().status(),
-        500
-    );
+    let record = cluster[0].data_dir().join("member/peers/nospace");
+    let large = "x".repeat(10_000);
+    assert_eq!(cluster.client(0).put("/k", &[("value", &large)]).unwrap().status(), 500);
+    cluster.eventually(0, |_| record.exists().then_some(()));
+    cluster.member(0).kill();
+    cluster.member(0).spawn_with(&["--quota-backend-bytes=10000000"]);
+    cluster[0].wait_for_log("cleared the NOSPACE alarm");
+    cluster.put(0, "/k", &large);
+    cluster.eventually(0, |_| (!record.exists()).then_some(()));
+
+    let id = u64::from_str_radix(&cluster.id(0), 16).unwrap();
+    let raise = format!(r#"{{"action":"ACTIVATE","memberID":"{id}","alarm":"NOSPACE"}}"#);
+    let raise = Request::new("POST", "/v3/maintenance/alarm").body(raise);
+    assert_eq!(cluster.client(0).send(&raise).unwrap().status(), 200);
     cluster.member(0).terminate();
     cluster.member(0).spawn_with(&["--quota-backend-bytes=10000000"]);
     cluster[0].wait_for_log("the NOSPACE alarm stays although there is space");

@@ -79,17 +79,15 @@ fn no_space(state: &ClusterState) -> Problem {
         && fraction >= QUOTA_USED_MAX.max(used.unwrap_or(0.0))
     {
         let cause = format!("the data fills the {} of memory of {name}", format_size(memory));
-        let problem = problem(cause).because(
-            "Delete keys and then compact, or restart that member with more memory. After a restart, \
-             the alarm may stay until it is disarmed",
-        );
+        let problem = problem(cause)
+            .because("Delete keys and then compact, or restart that member with more memory");
         return free_space(problem, state);
     }
     if let Some(percent) = used.filter(|used| *used < QUOTA_USED_MAX).map(|used| used * 100.0) {
         let cause =
             format!("a NOSPACE alarm is active at {percent:.0}% of the storage quota{quota}");
         return problem(cause).because(
-            "If a client raised it, or its member has stopped or restarted since, only `alarm \
+            "If a client or a release before 0.9.0 raised it, or its member is down, only `alarm \
              disarm` clears it. Do that unless writes are blocked on purpose. If it returns, a \
              write needs more than the remaining space: free some, or raise the quota. If a member \
              lacks memory instead, even one that is down, the log says `memory is full`",
@@ -100,8 +98,7 @@ fn no_space(state: &ClusterState) -> Problem {
     } else {
         "The history is too small to matter. Delete keys and then compact, or raise the quota"
     };
-    let problem = problem(format!("the storage quota{quota} is exceeded"))
-        .because(format!("{remedy}. After a restart, the alarm may stay until it is disarmed"));
+    let problem = problem(format!("the storage quota{quota} is exceeded")).because(remedy);
     free_space(problem, state)
 }
 
