@@ -124,6 +124,11 @@ fn server(page: &mut Page, api: &ApiContext) {
         "Whether or not this member is a learner. 1 if is, 0 otherwise.",
         u64::from(own.is_some_and(|member| member.learner)),
     );
+    page.gauge(
+        "callboard_max_learners",
+        "The value of the option max-learners.",
+        api.settings.max_learners as u64,
+    );
     page.counter(
         "etcd_server_leader_changes_seen_total",
         "The number of leader changes seen.",

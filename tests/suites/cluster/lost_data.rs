@@ -134,6 +134,30 @@ fn replace_rejects_the_peer_url_of_another_member() {
 }
 
 #[test]
+fn replace_removes_nothing_unless_the_replacement_fits() {
+    for limit in [1, 2] {
+        let flag = format!("--max-learners={limit}");
+        let mut cluster = Cluster::start(3, &[&flag, "--strict-reconfig-check=false"]);
+        let learner = ["member", "add", "n3", "--learner", "--peer-urls=http://127.0.0.1:9"];
+        assert!(cluster.command(&[0], &learner).status.success());
+        cluster.wipe(2);
+        cluster.put(0, "/k", "v");
+        let arguments = ["member", "replace", "n2", "--yes"];
+        if limit == 1 {
+            let output = cluster.command(&[0], &arguments);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains("nothing was changed"), "{error}");
+        } else {
+            let mut replace = callboard_command();
+            replace.args(["--endpoints", &cluster[0].endpoint()]).args(arguments);
+            let replace = Process::spawn_piped(&mut replace);
+            replace.next_line(SETTLE).expect("the command that starts the replacement");
+        }
+        assert_eq!(cluster.members_at(0).iter().any(|it| it.name == "n2"), limit == 1);
+    }
+}
+
+#[test]
 fn replace_replaces_a_lost_learner() {
     let mut cluster = Cluster::start(1, &[]);
     let learner = cluster.join(0, r#","isLearner":true"#);

@@ -1,5 +1,6 @@
 //! `callboard member`: manages cluster membership.
 
+mod learner_limit;
 mod replace;
 mod saved_endpoints;
 

@@ -27,7 +27,10 @@ use callboard_common::cluster::{ClusterState, Role};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::saved_endpoints::{self, MemberChange};
+use super::{
+    learner_limit,
+    saved_endpoints::{self, MemberChange},
+};
 use crate::cluster::{MetricsClient, Scope, members, probe_cluster};
 
 /// The timeout for a single member's response.
@@ -82,8 +85,15 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
     };
     let replacement = Replacement::new(context, client, &args, &members, old)?;
     replacement.check_peer_urls(&members, old)?;
+    if let Some(old) = old {
+        let stays = |member: &&Member| *member != old && !replacement.shares_peer_url(member);
+        let learners: Vec<Member> =
+            members.iter().filter(|it| is_promotable(it)).filter(stays).cloned().collect();
+        if !learners.is_empty() {
+            learner_limit::check(&learners, &probe(context, client).await)?;
+        }
+    }
     if let Some(old) = old.filter(|old| !old.is_learner) {
-        replacement.warn_of_learners(&members);
         check(context, client, &members, old, args.yes).await?;
     }
     let work = async {
@@ -136,10 +146,14 @@ async fn is_learner_lost(
     {
         return Ok(false);
     }
-    let question = format!("The learner {name} is not responding. Replace it instead of waiting?");
+    let question = format!(
+        "The learner {name} is not responding. Replace it with a voter instead of waiting?"
+    );
     let is_lost = yes || (context.is_interactive() && context.ask(&question)?);
     if !is_lost {
-        eprintln!("waiting for the learner {name}, which is not responding; --yes replaces it");
+        eprintln!(
+            "waiting for the learner {name}, which is not responding; --yes replaces it with a voter"
+        );
     }
     Ok(is_lost)
 }
@@ -334,17 +348,6 @@ impl Replacement<'_> {
         let owner = members::names(slice::from_ref(owner));
         let message = format!("the peer URL belongs to {owner}, not to {:?}", self.name);
         Err(CommandError::arguments(message).with_hint("check the name and --peer-urls"))
-    }
-
-    /// Warns that there may be no room for the replacement. Members do not report their limit.
-    fn warn_of_learners(&self, members: &[Member]) {
-        for learner in members.iter().filter(|it| is_promotable(it) && !self.shares_peer_url(it)) {
-            eprintln!(
-                "warning: {} is a learner; unless max-learners allows another, the replacement \
-                 cannot be added until it is promoted or removed",
-                members::names(slice::from_ref(learner))
-            );
-        }
     }
 
     /// Returns the command line that resumes after an interruption.
