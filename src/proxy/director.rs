@@ -120,6 +120,13 @@ impl Director {
         up
     }
 
+    /// Returns the endpoints that are down, beginning with the one whose failure is the oldest.
+    pub fn skipped(&self, now: Instant) -> Vec<Arc<Endpoint>> {
+        let mut down: Vec<_> = self.all().into_iter().filter(|e| !e.is_up(now)).collect();
+        down.sort_by_cached_key(|endpoint| *endpoint.down_until());
+        down
+    }
+
     /// Marks an endpoint as down after a failure. Returns whether it was up before.
     pub fn mark_down(&self, endpoint: &Endpoint, now: Instant) -> bool {
         let was_up = endpoint.is_up(now);

@@ -3,6 +3,9 @@
 //! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
 //! but writes only if the failed endpoint cannot have received them. A write therefore goes to an
 //! endpoint that has just passed a readiness check, if there is one.
+//!
+//! Endpoints that have failed recently are the last resort: in a rolling restart, they are back by
+//! the time that the last one stops.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -53,15 +56,17 @@ pub async fn forward(
     request: &UpstreamRequest,
     client: u64,
 ) -> Result<UpstreamResponse, ForwardError> {
-    let mut candidates = proxy.director.candidates(client, Instant::now());
-    if candidates.is_empty() {
-        return Err(ForwardError::NoEndpoint);
-    }
+    let now = Instant::now();
+    let (mut candidates, skipped) =
+        (proxy.director.candidates(client, now), proxy.director.skipped(now));
     if candidates.len() > 1 && !proxy.settings.proxy_failure_wait.is_zero() {
         prefer_ready(proxy, &mut candidates, !request.is_repeatable()).await;
     }
     let mut unavailable = None;
-    for endpoint in &candidates {
+    for (tried, endpoint) in candidates.iter().chain(&skipped).enumerate() {
+        if tried >= candidates.len() && !may_have_returned(proxy, endpoint, request).await {
+            continue;
+        }
         match upstream::send(endpoint, request, proxy, &proxy.endpoints_tls).await {
             Ok(response) => {
                 // The request may be the cause of an error, so the endpoint stays in rotation.
@@ -81,7 +86,24 @@ pub async fn forward(
             }
         }
     }
-    unavailable.ok_or(ForwardError::AllFailed(candidates.len()))
+    unavailable.ok_or(match candidates.len() {
+        0 => ForwardError::NoEndpoint,
+        count => ForwardError::AllFailed(count),
+    })
+}
+
+/// Returns whether to send a request to an endpoint that has failed recently. A write that got no
+/// response there could not be repeated, so it needs a readiness check.
+async fn may_have_returned(
+    proxy: &Arc<Proxy>,
+    endpoint: &Arc<Endpoint>,
+    request: &UpstreamRequest,
+) -> bool {
+    if request.is_repeatable() {
+        return true;
+    }
+    check_readiness(Arc::clone(proxy), Arc::clone(endpoint)).await;
+    !endpoint.is_unready.load(Ordering::Relaxed)
 }
 
 /// Moves the endpoints that cannot serve to the end. Only a write waits for checks, but reads use the

@@ -33,7 +33,10 @@ use hyper::{
     StatusCode, Uri,
     header::{AUTHORIZATION, HeaderMap},
 };
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::Instant,
+};
 
 use super::{
     Proxy,
@@ -47,8 +50,10 @@ use super::{
 const EVENT_BYTES_MAX: usize = 64 << 20;
 /// Timeout for the head of a watch response. Endpoints send it immediately, before any event.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of consecutive times a watch is reopened after ending without an event.
+/// Maximum number of consecutive times a watch is reopened after ending early without an event.
 const REOPENED_MAX: u32 = 3;
+/// A watch that has been open for this long has not ended early.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Identifies a shared watch: the request target and the `Authorization` header.
 type WatchKey = (String, Vec<u8>);
@@ -187,6 +192,7 @@ pub async fn join(
                 cluster: None,
                 opened_at: 0,
                 reopened: 0,
+                reopened_at: Instant::now(),
             };
             tokio::spawn(watch.run());
         }
@@ -225,8 +231,10 @@ struct SharedWatch {
     cluster: Option<Vec<u8>>,
     /// The open watch receives the first event after this index.
     opened_at: u64,
-    /// Number of times the watch has been reopened since the last event.
+    /// Number of times in a row that the watch has ended early.
     reopened: u32,
+    /// When the watch was last reopened, or else created.
+    reopened_at: Instant,
 }
 
 impl SharedWatch {
@@ -343,7 +351,8 @@ impl SharedWatch {
     /// all keep waiting.
     fn deliver(&mut self, event: Result<Bytes, BodyInterrupted>) {
         let Some(event) = event.ok().filter(|event| !event.is_empty()) else {
-            self.reopened += 1;
+            let is_early = self.reopened_at.elapsed() < STABLE_AFTER;
+            self.reopened = if is_early { self.reopened + 1 } else { 0 };
             return;
         };
         self.reopened = 0;
@@ -373,6 +382,7 @@ impl SharedWatch {
         match response.filter(is_watch) {
             Some(response) if self.is_same_cluster(&response.head.headers) => {
                 self.opened_at = after;
+                self.reopened_at = Instant::now();
                 Some(Box::pin(response.body.read_all(EVENT_BYTES_MAX)))
             }
             _ => {

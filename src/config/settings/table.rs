@@ -445,7 +445,7 @@ options! {
         pub proxy: ProxyMode = setting("proxy", Kind::Choice(&["off", "readonly", "on"]), "off",
             "Run as a proxy for the members in initial-cluster instead of as a member. readonly forwards only GET requests.").for_proxy();
         pub proxy_failure_wait: Duration = setting("proxy-failure-wait", NUMBER, "5000",
-            "How long a proxy skips a failed endpoint, in milliseconds.").unit(Milliseconds);
+            "How long a proxy avoids a failed endpoint, in milliseconds.").unit(Milliseconds);
         pub proxy_refresh_interval: Duration = setting("proxy-refresh-interval", NUMBER, "30000",
             "Interval at which a proxy refreshes the member list, in milliseconds. With 0, the list is read only at startup.").unit(Milliseconds);
         pub proxy_dial_timeout: Duration = setting("proxy-dial-timeout", NUMBER, "1000",

@@ -1,5 +1,7 @@
 //! `callboard proxy` and `callboard serve --proxy`, in front of real members and of fake endpoints.
 
+mod restarts;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
