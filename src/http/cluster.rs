@@ -70,10 +70,9 @@ async fn handle(api: Api, credentials: Credentials, mut caller: HttpCaller) -> A
             return unauthorized(error);
         }
     } else {
-        if let Err(error) = caller.check_password(&api).await {
+        if let Err(error) = caller.authenticate_locally(&api).await {
             return error.to_response();
         }
-        api.wait_for_token(&caller.context).await;
         if let Err(error) = api.require_user(&caller.context, Confirm::Briefly).await {
             return RestError::from(RpcError::from(error)).to_response();
         }

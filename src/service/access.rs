@@ -198,13 +198,22 @@ impl ApiContext {
         self.user_of(caller).ok().flatten().map_or_else(address, BudgetClient::User)
     }
 
+    /// Returns whether authentication is enabled in this member's state.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.published.state.load().auth().enabled()
+    }
+
     /// Waits until the login that issued the caller's token is applied on this member.
     pub async fn wait_for_token(&self, caller: &RequestContext) {
         if let Some(token) = &caller.token
             && self.authenticator.is_ahead(&self.published, token)
         {
             // Boxed because this path is rare and would enlarge the future of every call.
-            _ = Box::pin(self.read_index()).await; // on failure, the token is rejected
+            if self.is_auth_enabled() {
+                _ = Box::pin(self.read_index()).await; // on failure, the token is rejected
+            } else {
+                Box::pin(self.wait_for_new_credentials(caller)).await;
+            }
         }
     }
 

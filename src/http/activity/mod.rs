@@ -84,7 +84,10 @@ async fn handle(
     report: Report,
 ) -> ApiResponse {
     let response = async {
-        caller.authenticate(&api, LongPoll::start(None)).await.map_err(ReportError::Rejected)?;
+        caller
+            .authenticate(&api, LongPoll::start(None), true)
+            .await
+            .map_err(ReportError::Rejected)?;
         let authorize = || match (report, query::watchers(request.query_string())) {
             (Report::Watchers, Ok((query, _))) => {
                 api.authorize_watcher_list(&caller.context, &query.keys)

@@ -46,27 +46,45 @@ impl FromRequest for HttpCaller {
 }
 
 impl HttpCaller {
-    /// Checks the password, or waits until this member knows the token. The futures are boxed, so that
-    /// they do not enlarge that of a long poll.
+    /// Checks the password, or waits until this member knows the token. A request that `reads_copy`
+    /// needs no leader, so it does not wait for one on account of credentials that it does not need.
+    /// The futures are boxed, so that they do not enlarge that of a long poll.
     pub async fn authenticate(
         &mut self,
         api: &ApiContext,
         poll: LongPoll,
+        reads_copy: bool,
     ) -> Result<(), RestError> {
-        if self.password.is_some() {
-            Box::pin(self.check_password(api)).await?;
-        } else if self.context.token.is_some() {
+        if let Some(password) = self.password.take() {
+            Box::pin(self.check_password(api, &password)).await?;
+            if self.context.authenticated.is_none() && !reads_copy {
+                Box::pin(api.wait_for_new_credentials(&self.context)).await;
+                Box::pin(self.check_password(api, &password)).await?;
+            }
+        } else if self.context.token.is_some() && (!reads_copy || api.is_auth_enabled()) {
             let token = pin!(api.wait_for_token(&self.context).map(Ok));
             Box::pin(poll.read(api, None, token)).await?;
         }
         Ok(())
     }
 
-    /// Checks the password, if there is one.
-    pub async fn check_password(&mut self, api: &ApiContext) -> Result<(), RestError> {
-        let Some(password) = self.password.take() else { return Ok(()) };
+    /// Like [`Self::authenticate`], for a request that must work without a quorum.
+    pub async fn authenticate_locally(&mut self, api: &ApiContext) -> Result<(), RestError> {
+        if let Some(password) = self.password.take() {
+            self.check_password(api, &password).await?;
+        } else if api.is_auth_enabled() {
+            api.wait_for_token(&self.context).await;
+        }
+        Ok(())
+    }
+
+    async fn check_password(
+        &mut self,
+        api: &ApiContext,
+        password: &Credential,
+    ) -> Result<(), RestError> {
         let remote = self.context.remote.map(|remote| remote.ip());
-        match api.verify_login(remote, &password, api.confirmation_for(&self.context)).await {
+        match api.verify_login(remote, password, api.confirmation_for(&self.context)).await {
             Ok(user) => {
                 self.context.authenticated = user;
                 Ok(())

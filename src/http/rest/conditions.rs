@@ -24,7 +24,7 @@ pub struct Conditions {
     if_none_match: Option<EntityTags>,
     /// The tags of folders in `If-None-Match`.
     pub(super) folder_tags: Vec<FolderTag>,
-    /// The revision at which the client has seen that the key does not exist, from `tag=0@REVISION`.
+    /// The revision at which the client has seen that the key does not exist, from the tag `0@REVISION`.
     pub(super) absent_at: Option<Revision>,
 }
 
@@ -52,17 +52,16 @@ impl Conditions {
             // Weak tags never match in `If-Match`: the client's copy was modified in transit.
             if_match: parse_tags(headers, &header::IF_MATCH, false)?,
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
-            folder_tags: folder_tags(headers),
-            absent_at: None,
+            folder_tags: none_match_tags(headers).filter_map(FolderTag::parse).collect(),
+            absent_at: none_match_tags(headers).filter_map(absent_at).max(),
         })
     }
 
     /// Replaces `If-None-Match` with the parameter `tag`, if there is one.
     pub(super) fn with_tag(mut self, tag: Option<&str>) -> Conditions {
         if let Some(tag) = tag.map(caching::bare_tag) {
-            self.absent_at = stale::split_tag(tag).1.filter(|_| tag.starts_with("0@"));
-            let known = if self.absent_at.is_some() { ABSENT } else { revision(tag.as_bytes()) };
-            self.if_none_match = Some(EntityTags::Revisions(vec![known]));
+            self.absent_at = absent_at(tag.as_bytes());
+            self.if_none_match = Some(EntityTags::Revisions(vec![revision(tag.as_bytes())]));
             self.folder_tags = FolderTag::parse(tag.as_bytes()).into_iter().collect();
         }
         self
@@ -187,12 +186,19 @@ fn parse_tags(
     })
 }
 
-fn folder_tags(headers: &HeaderMap) -> Vec<FolderTag> {
+/// Returns the texts of the tags in `If-None-Match`.
+fn none_match_tags(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let tags = headers.get_all(header::IF_NONE_MATCH).flat_map(|value| {
         let mut list = value.as_bytes();
         std::iter::from_fn(move || next_tag(&mut list).ok()?)
     });
-    tags.filter_map(|tag| FolderTag::parse(tag.text)).collect()
+    tags.map(|tag| tag.text)
+}
+
+/// Returns the revision in a tag of the form `0@REVISION`.
+fn absent_at(tag: &[u8]) -> Option<Revision> {
+    let (tag, revision) = stale::split_tag(str::from_utf8(tag).ok()?);
+    revision.filter(|_| tag == "0")
 }
 
 /// An entity tag.
@@ -229,6 +235,7 @@ fn revision(tag: &[u8]) -> i64 {
     match number.filter(|number: &i64| number.to_string().as_bytes() == tag) {
         Some(0) => ABSENT,
         Some(revision @ 1..) => revision,
+        _ if absent_at(tag).is_some() => ABSENT,
         _ => NEVER,
     }
 }

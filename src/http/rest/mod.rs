@@ -136,9 +136,11 @@ async fn handle(
     let max_stale = parsed.params.max_stale.map(MaxStale::new);
     caller.context.max_stale.clone_from(&max_stale);
     let (has_tag, is_serializable) = (parsed.params.tag.is_some(), parsed.params.serializable);
+    let reads_copy =
+        is_serializable || (waits && parsed.wants_events) || parsed.params.since.is_some();
     let response = pin!(async {
         let result = async {
-            caller.authenticate(&api, parsed.poll).await?;
+            caller.authenticate(&api, parsed.poll, reads_copy).await?;
             parsed.caller = RequestContext { api: "kv", ..std::mem::take(&mut caller.context) };
             parsed.dispatch(verb, body).await
         };

@@ -1,7 +1,7 @@
 //! Long polls: for the changes after a revision, or for a key or a folder to differ from the
 //! client's copy.
 
-use std::{pin::pin, rc::Rc};
+use std::{net::SocketAddr, pin::pin, rc::Rc, sync::Once};
 
 use actix_http::{StatusCode, header};
 use smallvec::smallvec;
@@ -194,8 +194,13 @@ impl RestRequest {
             } else {
                 not_found(revision)
             };
-            // Clients of `If-None-Match` rely on the plain tag.
-            let has_suffix = self.params.tag.is_some() && self.max_stale().is_some();
+            // Clients of `If-None-Match` rely on the plain tag, unless they have sent another.
+            let knows_suffix = self.params.tag.is_some() || self.conditions.absent_at.is_some();
+            let has_suffix = knows_suffix && self.max_stale().is_some();
+            if !knows_suffix && self.max_stale().is_some() && !self.conditions.is_known_state(None)
+            {
+                warn_of_plain_tag(self.caller.remote);
+            }
             set_etag(&mut response, absent_tag(has_suffix.then_some(revision)));
             set_revision(&mut response, revision);
             response
@@ -278,6 +283,18 @@ impl RestRequest {
 /// Returns the tag of a key that does not exist. With a revision, no stale member brings the key back.
 fn absent_tag(revision: Option<Revision>) -> String {
     format!("0{}", stale::tag_suffix(revision))
+}
+
+/// Logs, once per process, that a client has learned of a deletion without its revision.
+fn warn_of_plain_tag(client: Option<SocketAddr>) {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tracing::warn!(
+            remote = client.map(|address| address.to_string()),
+            "a client polls a key with If-None-Match and max_stale, and can get the deleted key back \
+             from a member that is behind; it should send its tag in the parameter etag"
+        );
+    });
 }
 
 fn too_large(limit: usize) -> RestError {

@@ -80,7 +80,7 @@ async fn handle(
     caller.context.max_stale.clone_from(&max_stale);
     let response = pin!(async {
         let result = async {
-            caller.authenticate(&api, poll).await?;
+            caller.authenticate(&api, poll, query.is_serializable).await?;
             let keys = selected_keys(&api, &query);
             let caller = std::mem::take(&mut caller.context);
             let views = request.app_data().cloned().expect("`routes` has added them");
@@ -296,7 +296,9 @@ impl ServicesRequest {
     }
 
     fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {
-        let revision = self.query.max_stale.filter(|_| self.query.waits).map(|_| view.revision);
+        // The next poll may read the copy of a member that is behind.
+        let accepts_copy = self.query.max_stale.is_some() || self.query.is_serializable;
+        let revision = (self.query.waits && accepts_copy).then_some(view.revision);
         let own = || format!("{}{}", view.etag, stale::tag_suffix(revision));
         let tag = self.known_tag(view).cloned().unwrap_or_else(own);
         let etag = format!("{}\"{tag}\"", if self.is_etag_weak() { "W/" } else { "" });

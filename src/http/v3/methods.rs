@@ -183,8 +183,9 @@ impl Unary {
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             rpcs.api.reject_learner()?;
         }
-        // `Status` waits only briefly for an unknown token.
-        if self != Unary::Status {
+        // `Status` waits only briefly for an unknown token. A range that needs no token yet is
+        // authorized again if it waits for the leader.
+        if self != Unary::Status && (self != Unary::Range || rpcs.api.is_auth_enabled()) {
             rpcs.api.wait_for_token(caller).await;
         }
         let UnaryCall { only_reads, mut audit, handler } =

@@ -8,11 +8,12 @@ use std::net::IpAddr;
 use tokio::time::timeout;
 
 use crate::{
-    freshness::RequestKind,
+    freshness::{RequestKind, Rule},
     service::{
         ApiContext,
         activity::trace::Stage,
         auth::{CheckedPassword, Credential, PasswordError, VerifiedUser, login::OPERATOR_WAIT},
+        caller::RequestContext,
         error::RequestError,
     },
 };
@@ -66,6 +67,21 @@ impl ApiContext {
         .await
     }
 
+    /// Waits for credentials that this member does not know while authentication is disabled here. It
+    /// may be enabled already on the leader, which would then deny the request. A request that falls
+    /// back to this member's copy needs no credentials, and stops waiting.
+    pub async fn wait_for_new_credentials(&self, caller: &RequestContext) {
+        let max_stale = caller.max_stale.as_ref();
+        let falls_back = self.published.freshness.until(|freshness| {
+            max_stale.is_some_and(|max_stale| max_stale.rule(freshness) != Rule::Proceed)
+        });
+        tokio::select! {
+            biased;
+            _ = falls_back => {}
+            _ = self.wait_for_auth_state(Confirm::Briefly) => {}
+        }
+    }
+
     /// Like [`Self::verify_password`], for a credential that a connection may have sent before. One
     /// without a password is wrong.
     pub async fn verify_login(
@@ -103,8 +119,7 @@ impl ApiContext {
             self.authenticator.check_password(&self.published, remote, user, password).await
         };
         let mut result = check().await;
-        if matches!(result, Err(PasswordError::Wrong | PasswordError::NoPassword)) {
-            let confirm = if is_enabled() { confirm } else { Confirm::Briefly };
+        if is_enabled() && matches!(result, Err(PasswordError::Wrong | PasswordError::NoPassword)) {
             self.wait_for_auth_state(confirm).await?;
             result = check().await; // cached, unless the user's password has changed
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard::{
     clock::moment,
-    command::{Command, V3Command, V3Op, V3Put},
+    command::{AuthChange, Command, PasswordHash, V3Command, V3Op, V3Put},
     freshness::{
         Confirmation, Freshness,
         FreshnessState::{self, Behind, CatchingUp, Current, CutOff, Failover, Starting},
@@ -127,6 +127,7 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
             ("/kv/services/db/1?", "If-None-Match: \"42\""),
             ("/kv/services/?prefix", "If-None-Match: W/\"2-9-00000000@42\""),
             ("/kv/services/db/1?tag=0@42", ""),
+            ("/kv/services/db/1?", "If-None-Match: \"0@42\""),
             ("/kv/services/?prefix&since=42", ""),
             ("/services/db?", "If-None-Match: W/\"0@42\""),
             ("/services/db?since=42", ""),
@@ -154,6 +155,61 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
         assert_eq!(send(&member, line, "If-None-Match: \"42\"", "").await.status, 200);
         member.shut_down().await;
     }
+}
+
+#[actix::test]
+async fn a_serializable_poll_of_services_does_not_go_backward() {
+    let (ahead, behind) = (Member::start(Limits::default()), Member::start(Limits::default()));
+    let (ahead, behind) = (ahead.await, behind.await);
+    put(&ahead, "/services/db/1").await;
+    let poll = "GET /services/db?wait&timeout=1&serializable&etag=";
+    let first = send(&ahead, &format!("{poll}0"), "", "").await;
+    let tag = first.header("etag").unwrap().trim_start_matches("W/").trim_matches('"');
+    set_state(&behind, CutOff);
+    assert_eq!(send(&behind, &format!("{poll}{tag}"), "", "").await.status, 503);
+}
+
+#[actix::test]
+async fn needless_credentials_make_no_request_wait_for_the_leader() {
+    let member = Member::start(Limits::default()).await;
+    _ = prepare_revocation(&member).await;
+    put(&member, "/a").await;
+    // Only a read index would commit this write.
+    let op = V3Op::Put(V3Put { key: "/b".into(), ..<_>::default() });
+    member.overtake([Command::V3(V3Command { caller: None, op })]);
+    let revision = || member.api.published.state.load().revision;
+    let before = revision();
+    for credentials in [
+        "Basic YW5uOnB3",                         // an unknown user
+        "Basic cm9vdDp3cm9uZw==",                 // a wrong password
+        "abcdefghijklmnopabcdefghijklmnop.99999", // a token from another cluster
+    ] {
+        for (state, line, body) in [
+            (Current, "GET /kv/a?serializable", ""),
+            (Current, "GET /services?serializable", ""),
+            (Current, "GET /kv/a?wait&since=1", ""),
+            (Current, "GET /v2/keys/a", ""),
+            (Current, "POST /v3/kv/range", r#"{"key":"L2E=","serializable":true}"#),
+            (Failover, "GET /kv/a?max_stale=1h", ""),
+            (Behind, "GET /services?max_stale=1h", ""),
+        ] {
+            set_state(&member, state);
+            let response =
+                send(&member, line, &format!("Authorization: {credentials}"), body).await;
+            assert_eq!((response.status, revision()), (200, before), "{line} with {credentials}");
+        }
+    }
+}
+
+#[actix::test]
+async fn a_write_waits_for_a_password_that_it_is_about_to_need() {
+    let member = Member::start(Limits::default()).await;
+    let enable = prepare_revocation(&member).await;
+    let password_hash = PasswordHash(bcrypt::hash("wrong", 4).unwrap());
+    let op = V3Op::Auth(AuthChange::UserChangePassword { name: "root".into(), password_hash });
+    member.overtake([Command::V3(V3Command { caller: None, op }), enable]);
+    let response = send(&member, "PUT /kv/a", "Authorization: Basic cm9vdDp3cm9uZw==", "1").await;
+    assert_eq!(response.status, 201);
 }
 
 #[actix::test]
