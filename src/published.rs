@@ -225,6 +225,8 @@ pub struct PeerStatus {
     lag_ticks: Mutex<Option<u64>>,
     /// The progress of the snapshot that this member, as the leader, is sending to the peer.
     snapshot: Mutex<Option<SnapshotProgress>>,
+    /// The release that the peer needs, if its last handshake was rejected for an older one.
+    required_release: Mutex<Option<Version>>,
     /// Notified when the peer connects to this member, which shows that it is reachable despite any
     /// earlier failures.
     pub has_connected: Notify,
@@ -258,6 +260,15 @@ pub struct RoundTrips {
 }
 
 impl PeerStatus {
+    /// Returns the release that the peer must be upgraded to before it can connect.
+    pub fn required_release(&self) -> Option<Version> {
+        *self.required_release.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_required_release(&self, release: Option<Version>) {
+        *self.required_release.lock().unwrap_or_else(PoisonError::into_inner) = release;
+    }
+
     pub fn record_round_trip(&self, took: Duration) {
         let mut trips = self.round_trips.lock().unwrap_or_else(PoisonError::into_inner);
         trips.min = if trips.count == 0 { took } else { trips.min.min(took) };

@@ -160,6 +160,16 @@ pub enum HelloError {
 }
 
 impl HelloError {
+    /// Returns the release that the connecting member needs, if its own is too old.
+    pub fn required_release(&self) -> Option<Version> {
+        match self {
+            HelloError::Outdated { cluster, .. } => Some(cluster.oldest_release()),
+            HelloError::OutdatedForTracking { .. } => Some(Version::TRACKING),
+            HelloError::OutdatedForDiscards { .. } => Some(Version::DISCARD_FROM_LARGEST),
+            _ => None,
+        }
+    }
+
     /// Returns the HTTP status of the response.
     pub fn status(&self) -> u16 {
         match self {

@@ -26,7 +26,11 @@ pub(super) async fn accepted(
     }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     // An outdated member is not recorded, so that it can still take its ID after an upgrade.
-    hello.check_release(&published.state.load())?;
+    let release = hello.check_release(&published.state.load());
+    if let Some(peer) = published.peers.load().get(&hello.from) {
+        peer.set_required_release(release.as_ref().err().and_then(HelloError::required_release));
+    }
+    release?;
     api.registry.record(&hello, published).await?;
     published.history.record_founding(hello.from, hello.is_founding);
     if !api.knows(hello.from) {

@@ -51,6 +51,12 @@ pub fn write(page: &mut Page, published: &PublishedState) {
     let help = "The total number of disconnected peers.";
     of_links(Counter, "etcd_network_disconnected_peers_total", help, |it| load(&it.disconnects));
 
+    let help = "1 for each peer that is rejected until it is upgraded to this release.";
+    let mut family = page.family(Gauge, "callboard_peer_required_release", help);
+    for (id, release) in peers.iter().filter_map(|(id, it)| Some((id, it.required_release()?))) {
+        family.sample(&[("Remote", id), ("release", &release.to_string())], 1);
+    }
+
     let uploads = peers.iter().filter_map(|(id, peer)| Some((&id[..], peer.snapshot_progress()?)));
     let uploads: Vec<_> = uploads.collect();
     let help = "The size of the snapshot that a peer is receiving; 0 while it is being written.";

@@ -24,6 +24,7 @@ mod members_v3;
 mod no_quorum;
 mod one_way_links;
 mod operator_access;
+mod outdated_release;
 mod packaging;
 mod peer_stream;
 mod rejoin;

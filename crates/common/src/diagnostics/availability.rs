@@ -1,6 +1,6 @@
 //! Reports why members cannot serve, as they themselves say.
 
-use super::{Problem, Severity, names};
+use super::{Problem, Severity, names, outdated_release};
 use crate::cluster::{ClusterState, MemberState, Role, Unavailable};
 
 /// Returns the reason that a member gives, unless another check has more to say about it.
@@ -17,6 +17,11 @@ fn stated_reason(state: &ClusterState, member: &MemberState) -> Option<Unavailab
         Unavailable::NoLeader => !member.is_up(),
         Unavailable::DiskUnwritable => {
             !is_set("callboard_disk_full") && !is_set("callboard_disk_detached")
+        }
+        Unavailable::NoData | Unavailable::CatchingUp
+            if outdated_release::required(state, member).is_some() =>
+        {
+            false
         }
         _ => member.snapshot.is_none(),
     })

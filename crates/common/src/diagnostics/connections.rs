@@ -87,6 +87,16 @@ pub fn remedy(error: &str) -> Option<&'static Remedy> {
         .find(|remedy| error.contains(remedy.error))
 }
 
+/// Parts of the errors at a URL that may well work with other certificates. A certificate that lacks
+/// the URL's host is not among them.
+const CERTIFICATE_ERRORS: [&str; 4] =
+    ["the issuer is not trusted", "certificate required", "remote error: tls: ", " expired at "];
+
+/// Returns the remedy for an error that says nothing against the URL.
+pub fn certificate_remedy(error: &str) -> Option<&'static Remedy> {
+    remedy(error).filter(|_| CERTIFICATE_ERRORS.iter().any(|text| error.contains(text)))
+}
+
 impl Remedy {
     pub fn add_to(&self, mut problem: Problem, prefix: &str) -> Problem {
         // Certificate commands need no connection.
@@ -129,5 +139,37 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
             ))
             .on([], "journalctl -u callboard -n 20")
             .on([], "systemctl restart callboard"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{find, tests::cluster};
+    use crate::cluster::{EndpointState, Role};
+
+    #[test]
+    fn a_url_is_not_blamed_for_certificates_that_the_command_lacks() {
+        for (error, advice) in [
+            ("the certificate was rejected: the issuer is not trusted", "--cacert"),
+            ("remote error: tls: certificate required", "--cert FILE"),
+            ("the certificate was rejected: not valid for 10.0.0.9", "advertise-client-urls"),
+            ("Connection refused", "advertise-client-urls"),
+        ] {
+            for has_other_url in [true, false] {
+                let mut state = cluster(&[]);
+                let (member, url) = (&mut state.members[2], "https://10.0.0.9:2379".to_owned());
+                if !has_other_url {
+                    member.role = Role::Down;
+                    member.endpoints.clear();
+                }
+                member.endpoints.push(EndpointState { url, error: Some(error.to_owned()) });
+                let problems = find(&state);
+                let found = problems.iter().find(|problem| problem.check == "advertised-address");
+                let steps = format!("{:?}", found.expect(error).steps);
+                let steps = steps.to_lowercase().replace('_', "-");
+                assert!(steps.contains(&advice.to_lowercase()), "{steps}");
+                assert_eq!(steps.contains("advertise"), advice.contains("advertise"), "{steps}");
+            }
+        }
     }
 }

@@ -137,6 +137,10 @@ const CHANGES: &[Row<fn(&mut ClusterState)>] = &[
     ("snapshot", [Unhealthy, Advised], |state| {
         state.members[1].snapshot = Some(SnapshotTransfer { size_bytes: 2, sent_bytes: 1 });
     }),
+    ("outdated-release", [Unhealthy, Advised], |state| {
+        let labels = format!("Remote=\"{:x}\",release=\"0.8.0\"", state.members[1].id);
+        set_metrics(state, 0, &[&format!("callboard_peer_required_release{{{labels}}} 1")]);
+    }),
     ("never-started", [Unhealthy, Advised], |state| state.members[1].role = Role::NotStarted),
     ("reads", FAULT, |state| state.members[1].read = Some(Err(ProbeError::Deadline))),
     ("peer-connection", FAULT, |state| {

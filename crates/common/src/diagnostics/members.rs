@@ -2,7 +2,7 @@
 
 use super::{
     Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count, names,
-    replicas, service, setup,
+    outdated_release, replicas, service, setup,
 };
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
@@ -116,7 +116,10 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
             format!("The other members are connected to it. It advertises {url} to clients"),
         );
-        problems.push(change_client_url(problem, state, member));
+        problems.push(match connections::certificate_remedy(&causes(&[member])) {
+            Some(remedy) => remedy.add_to(problem, "The other members are connected to it. "),
+            None => change_client_url(problem, state, member),
+        });
     }
     problems
 }
@@ -156,6 +159,8 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
         };
         let outlook = if member.metrics.value("callboard_disk_full") == Some(1.0) {
             "It cannot catch up until space is freed on its disk"
+        } else if outdated_release::required(state, member).is_some() {
+            "It cannot catch up until it is upgraded"
         } else {
             "It will catch up automatically"
         };
@@ -168,7 +173,9 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
 
 /// Added members must be started, because even a member without data counts toward the quorum size.
 pub fn never_started(state: &ClusterState) -> Vec<Problem> {
-    let new = state.members.iter().filter(|member| member.role == Role::NotStarted);
+    let new = state.members.iter().filter(|member| {
+        member.role == Role::NotStarted && outdated_release::required(state, member).is_none()
+    });
     let means = if state.is_from_setup() {
         "`callboard setup apply`"
     } else {
@@ -234,6 +241,13 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
         for endpoint in &member.endpoints {
             let Some(cause) = &endpoint.error else { continue };
             let name = member.label();
+            if let Some(remedy) = connections::certificate_remedy(cause) {
+                let message =
+                    format!("cannot check the client URL of {name}, {}: {cause}", endpoint.url);
+                let problem = Problem::new(Severity::Advice, "advertised-address", message);
+                problems.push(remedy.add_to(problem, ""));
+                continue;
+            }
             let message =
                 format!("{name} advertises an unusable client URL, {}: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Advice, "advertised-address", message)
@@ -324,6 +338,7 @@ pub fn learners(state: &ClusterState) -> Vec<Problem> {
         member.role == Role::Learner
             && !member.is_replica()
             && member.snapshot.is_none()
+            && outdated_release::required(state, member).is_none()
             && state.lag(member).is_some_and(|lag| lag <= LAG_MAX)
     });
     let problems = learners.map(|member| {

@@ -21,6 +21,7 @@ pub mod mailbox_sizes;
 mod members;
 mod options;
 mod orphans;
+mod outdated_release;
 pub mod overload;
 #[cfg(test)]
 mod overload_tests;
@@ -99,6 +100,7 @@ const CHECKS: &[Check] = &[
     separate_stores::check,
     history::conflict,
     adoption::unfinished,
+    outdated_release::check,
     availability::check,
     members::quorum,
     members::members_down,
