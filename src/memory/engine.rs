@@ -53,6 +53,18 @@ pub enum WritePolicy {
     Reject,
 }
 
+/// Why clients may stop reading only for a short time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StallCause {
+    /// The process is near its limit.
+    Memory,
+    /// Readers keep too many versions that have been compacted.
+    CompactedVersions,
+    /// Other responses wait for room.
+    #[default]
+    WaitingResponses,
+}
+
 /// The decisions that follow from a measurement. `None` means that no limit applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPolicy {
@@ -68,6 +80,7 @@ pub struct MemoryPolicy {
     pub http2_connections_max: Option<usize>,
     /// How long a client may stop reading.
     pub stall_max: Option<Duration>,
+    pub stall_cause: StallCause,
     /// The memory of versions outside the state at which a defragmentation waits.
     pub relocated_bytes_max: Option<u64>,
 }
@@ -208,6 +221,11 @@ impl MemoryEngine {
             clients_max: is_full.then_some(CLIENTS_MIN),
             http2_connections_max: senders.map(|count| count.max(CLIENTS_MIN)),
             stall_max: self.stall_seconds_max(input).map(Duration::from_secs),
+            stall_cause: match (self.pressure, self.pinned_since) {
+                (Pressure::Low, Some(_)) => StallCause::CompactedVersions,
+                (Pressure::Low, None) => StallCause::WaitingResponses,
+                _ => StallCause::Memory,
+            },
             relocated_bytes_max: Some(input.kept + free_capacity + input.tolerance()),
         };
         (policy, self.effects(input, &policy))

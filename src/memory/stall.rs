@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::status::MemoryStatus;
+use super::{engine::StallCause, status::MemoryStatus};
 
 /// How often a stalled response checks whether memory has become short.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,18 +51,22 @@ impl StallTimer {
     }
 
     /// Runs the timer. Ready when the response must end. A response that is not `is_large` ends only
-    /// if memory is short.
+    /// if the memory that it holds is needed.
     pub fn poll(&mut self, is_large: bool, cx: &mut Context<'_>) -> Poll<()> {
         let timeout = Some(self.timeout).filter(|timeout| is_large && !timeout.is_zero());
         let interval = timeout.map_or(CHECK_INTERVAL, |timeout| timeout.min(CHECK_INTERVAL));
         let (since, check) =
             self.stall.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
         loop {
-            let stalled = since.elapsed();
+            let (stalled, policy) = (since.elapsed(), self.memory.policy());
             let reason = if timeout.is_some_and(|timeout| stalled >= timeout) {
                 "stalled-client-timeout"
-            } else if self.memory.policy().stall_max.is_some_and(|limit| stalled >= limit) {
-                "memory is short"
+            } else if policy.stall_max.is_some_and(|limit| stalled >= limit) {
+                match policy.stall_cause {
+                    StallCause::Memory => "memory is short",
+                    StallCause::CompactedVersions => "readers hold too much compacted history",
+                    StallCause::WaitingResponses => "other responses wait; see max-response-bytes",
+                }
             } else {
                 ready!(check.as_mut().poll(cx));
                 check.as_mut().reset(Instant::now() + interval);

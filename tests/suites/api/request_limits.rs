@@ -92,7 +92,7 @@ fn without_response_memory_reads_wait_but_writes_get_a_response() {
     assert_eq!(response.prev_kv.unwrap().fields().value.len(), 200_000);
     let mut waiting = start(&grpc, RANGE, &range("/long"));
     if !waiting.is_silent_for(Duration::from_millis(200)) {
-        server.wait_for_log("memory is short");
+        server.wait_for_log("other responses wait; see max-response-bytes");
     }
 
     let key = STANDARD.encode("/long");
@@ -108,7 +108,7 @@ fn without_response_memory_reads_wait_but_writes_get_a_response() {
     });
     assert_eq!(waiting.recv::<pb::RangeResponse>().unwrap().unwrap().count, 1);
     while events.next_line(TIMEOUT).unwrap().expect("the stream stays open").len() < 100_000 {}
-    server.wait_for_log("memory is short");
+    server.wait_for_log("other responses wait; see max-response-bytes");
 }
 
 /// etcd's Go client opens its watches again only after `Unavailable` and `Internal`.

@@ -340,7 +340,7 @@ fn readers_that_hold_old_versions_are_disconnected_before_the_bound() {
         compact(&grpc, delete_all(&grpc, false).header.unwrap().revision);
     }
     assert_within_bound(&server);
-    server.wait_for_log("memory is short");
+    server.wait_for_log("readers hold too much compacted history");
 }
 
 #[test]
