@@ -70,22 +70,20 @@ fn read_credentials() -> Option<AwsCredential> {
     })
 }
 
-/// Warns if requests may use another identity than the profile describes. This is not an error,
-/// because a backup that works with the machine's role must not stop.
-pub(super) fn warn_about_unused_identity() {
+/// Returns a warning if requests may use another identity than the profile describes. This is not an
+/// error, because a backup that works with the machine's role must not stop.
+pub(super) fn identity_warning() -> Option<String> {
     if variable("AWS_ACCESS_KEY_ID").is_some() {
-        return;
+        return None;
     }
     if let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some()) {
-        tracing::warn!("{name} in the AWS profile is not supported; using other credentials");
-    } else if let Some(profile) = variable("AWS_PROFILE")
-        && read_credentials().is_none()
-    {
-        tracing::warn!(
-            profile,
-            "AWS_PROFILE has no keys in the credentials file; using the machine's role"
-        );
+        return Some(format!(
+            "{name} in the AWS profile is not supported; using other credentials"
+        ));
     }
+    (variable("AWS_PROFILE").is_some() && read_credentials().is_none()).then(|| {
+        "AWS_PROFILE has no keys in the credentials file; using the machine's role".to_owned()
+    })
 }
 
 /// Adds to the error of a request why it could not use the profile in `AWS_PROFILE`, if so.

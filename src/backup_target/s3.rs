@@ -56,7 +56,9 @@ impl Bucket {
         }
         check_printable("the bucket name", name)?;
         let credentials = FileCredentials::find();
-        aws_profile::warn_about_unused_identity();
+        if let Some(warning) = aws_profile::identity_warning() {
+            tracing::warn!(profile = variable("AWS_PROFILE"), "{warning}");
+        }
         Ok(Bucket {
             has_file_credentials: credentials.is_some(),
             store: client(name, credentials)?,

@@ -30,6 +30,7 @@ use crate::{
     actors::background,
     config::ExitStatus,
     storage::backup::{FileName, RestorePoint, Restored, lineage},
+    types::ClusterId,
 };
 
 pub(super) fn run(
@@ -43,7 +44,14 @@ pub(super) fn run(
         option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
     };
     let client = BackupClient { options: &client_options, environment, local_data: &StoredData };
-    let open = |source, cluster| Source::open(source, cluster, environment);
+    let open = |source, own: Option<ClusterId>, streams: &mut StdStreams<'_>| {
+        Source::open(source, own, environment, |warning| {
+            // A member that verifies its own backup has logged the warning.
+            if own.is_none() {
+                streams.print_error(format_args!("warning: {warning}"));
+            }
+        })
+    };
     Ok(match &args.command {
         BackupCommand::Now => client.back_up_now(),
         BackupCommand::Restore(args) if args.data_dir.is_none() && args.only.is_none() => {
@@ -55,16 +63,17 @@ pub(super) fn run(
             ExitStatus::Usage.code()
         }
         BackupCommand::List(source) => {
-            streams.print(&open(source, None)?.describe()?);
+            let description = open(source, None, streams)?.describe()?;
+            streams.print(&description);
             0
         }
         BackupCommand::Verify(args) => {
             // A member that verifies its own backup may not be able to read those of other clusters.
             let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
-            verify(open(&args.source, own)?, args, streams, &client)?
+            verify(open(&args.source, own, streams)?, args, streams, &client)?
         }
         BackupCommand::Restore(args) => {
-            let source = open(&args.source, None)?;
+            let source = open(&args.source, None, streams)?;
             match &args.only {
                 Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
                 None => restore_member(source, args, streams)?,

@@ -64,6 +64,8 @@ fn an_unusable_profile_is_an_error_unless_the_instance_role_works() {
         (&[named], "[profile p]\nregion = here", LISTED, true),
         (&[named], "", LISTED, true),
         (&[named], "[profile p]\nrole_arn = x", LISTED, true),
+        (&[named], "", "warning: AWS_PROFILE has no keys", true),
+        (&[named], "[profile p]\nrole_arn = x", "warning: role_arn in the AWS profile", true),
         (&[named, denied], "", "it is missing", true),
         (&[named, disabled], "", "it is missing", false),
         (&[named, disabled], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
