@@ -12,11 +12,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use callboard_common::dns::{Resolver, config_with_servers, lookup_ip};
+use callboard_common::{
+    dns::{Resolver, config_with_servers, lookup_ip},
+    platform,
+};
 use hickory_resolver::{
     config::{LookupIpStrategy, ResolverOpts},
     net::NetError,
-    system_conf::read_system_conf,
 };
 use tokio::{
     sync::{Notify, Semaphore},
@@ -151,7 +153,7 @@ fn file_stamps() -> FileStamps {
 fn build_resolver(servers: &[SocketAddr]) -> Result<Rc<Resolver>, NetError> {
     let with_servers = || (config_with_servers(servers), ResolverOpts::default());
     let (config, mut options) = match servers {
-        [] => read_system_conf().unwrap_or_else(|error| {
+        [] => platform::resolver_config().unwrap_or_else(|error| {
             tracing::warn!(%error, "DNS cannot resolve host names of instances; set dns-resolvers");
             with_servers()
         }),

@@ -192,8 +192,8 @@ fn assert_resolves_as(host: &str, expected: &str, other: &str) {
     // With addresses of both families in the file, the name server is never asked.
     let hosts = format!("::2 {expected} {other}\n10.0.0.1 {expected} {other}\n10.0.0.2 {expected}");
     let hosts = hosts + "\n127.0.1.1 machine\n";
-    let files =
-        [("hosts", &*hosts), ("resolv.conf", "nameserver 127.0.0.1\ndomain own\nsearch corp\n")];
+    // The file counts even without a `nameserver` line.
+    let files = [("hosts", &*hosts), ("resolv.conf", "domain own\nsearch corp\n")];
     let dns = free_addr();
     let server = Server::prepare(&[&format!("--listen-dns={dns}")]).with_etc_files(&files);
     let server = server.started();
