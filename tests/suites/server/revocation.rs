@@ -45,7 +45,7 @@ fn read_until(stream: &mut impl Read, text: &str) {
 }
 
 #[test]
-fn revocation_closes_the_open_connections_of_a_member_and_a_proxy() {
+fn revocation_and_retirement_close_the_open_connections_of_a_member_and_a_proxy() {
     const POLL: &str = "/v2/keys/k?wait=true";
     const WEBSOCKET: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -78,7 +78,7 @@ fn revocation_closes_the_open_connections_of_a_member_and_a_proxy() {
         (proxy, POLL, ""),
     ]
     .map(|(at, target, headers)| (target, open(&leaked, at, target, headers)));
-    let kept = [member, proxy].map(|at| open(&renewed, at, POLL, ""));
+    let mut kept = [member, proxy].map(|at| open(&renewed, at, POLL, ""));
     let mut grpc = Grpc::connect(tunnel(member, dir, "leaked"));
     let _watch = grpc.stream("/etcdserverpb.Watch/Watch");
     grpc.ping().unwrap();
@@ -94,13 +94,24 @@ fn revocation_closes_the_open_connections_of_a_member_and_a_proxy() {
         assert!(certs::send_request(&leaked, at, "GET", "/v2/keys/", "").is_err());
     }
 
-    write_file(dir, "ca.crt", &TestCa::new("another").pem);
+    let another = TestCa::new("another");
+    write_file(dir, "ca.crt", &another.pem);
     for process in [&server, &process] {
         process.wait_for_log("the trusted CAs no longer validate");
     }
     Client::new(server.client_addr()).put("/k", &[("value", "still open")]).unwrap();
+    for stream in &mut kept {
+        read_until(stream, "still open");
+    }
+
+    // With the server's certificate, the replacement of the CA is complete.
+    another.sign(dir, "server", VALID);
     for mut stream in kept {
-        read_until(&mut stream, "still open");
+        let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert_eq!(end, Err(ErrorKind::UnexpectedEof));
+    }
+    for process in [&server, &process] {
+        process.wait_for_log("closed the connections of a retired CA's certificate");
     }
 }
 

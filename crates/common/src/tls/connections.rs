@@ -1,11 +1,11 @@
 //! Tracks the certificates of open connections, and closes a connection when its certificate is
-//! revoked.
+//! revoked or its CA is retired.
 //!
-//! Revocation makes all reads and writes fail, and wakes the reader. This works for every protocol,
+//! Closing makes all reads and writes fail, and wakes the reader. This works for every protocol,
 //! and no request has to consult the revocation lists.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     io::{self, IoSlice},
     net::IpAddr,
     pin::Pin,
@@ -19,7 +19,7 @@ use std::{
 use aws_lc_rs::digest;
 use futures_util::task::AtomicWaker;
 use jiff::Timestamp;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tracing::info;
@@ -30,12 +30,16 @@ use super::{
     expiry::{ExpiringClients, Lifetime},
     identity_of,
     logins::{CertificateLogin, LoginKey, Logins},
+    retirement::TrustedCas,
     revocation::{CertificateId, RevocationList},
     summary::authority_key_id,
 };
 
 /// The longest common name that X.509 permits.
 const NAME_CHARS_MAX: usize = 64;
+
+/// For this long after a reload, a handshake may still end that began with the former CAs.
+const HANDSHAKE_SECONDS_MAX: i64 = 60;
 
 /// The SHA-256 hash of a certificate chain.
 type Fingerprint = [u8; digest::SHA256_OUTPUT_LEN];
@@ -50,6 +54,8 @@ pub struct OpenConnections(Mutex<Registry>);
 #[derive(Debug, Default)]
 struct Registry {
     crls: Vec<RevocationList>,
+    /// The CAs of the last reload, and its time.
+    trusted: Option<(Arc<TrustedCas>, Timestamp)>,
     chains: BTreeMap<Fingerprint, (Arc<PresentedChain>, Readers)>,
     /// The certificate of each client's latest handshake, and the number of its open connections.
     clients: BTreeMap<ClientKey, (Arc<PresentedChain>, usize)>,
@@ -76,6 +82,9 @@ struct PresentedChain {
     ca_key_id: String,
     lifetime: Option<Lifetime>,
     ids: Vec<CertificateId>,
+    certificates: Vec<CertificateDer<'static>>,
+    /// The time of the first handshake, at which the chain was valid.
+    accepted_at: UnixTime,
     is_revoked: AtomicBool,
 }
 
@@ -95,6 +104,8 @@ impl PresentedChain {
             ca_key_id: parsed.first().and_then(authority_key_id).unwrap_or_default(),
             lifetime: parsed.first().map(Lifetime::of),
             ids: parsed.iter().map(CertificateId::of).collect(),
+            certificates: chain.iter().map(|der| der.clone().into_owned()).collect(),
+            accepted_at: UnixTime::now(),
             is_revoked: AtomicBool::new(false),
         }
     }
@@ -120,6 +131,10 @@ impl PresentedChain {
     fn is_listed_in(&self, crls: &[RevocationList]) -> bool {
         crls.iter().any(|list| self.ids.iter().any(|id| list.contains(id)))
     }
+
+    fn is_retired_by(&self, trusted: &TrustedCas) -> bool {
+        trusted.lack_issuer_of(&self.certificates, self.accepted_at)
+    }
 }
 
 impl OpenConnections {
@@ -128,7 +143,7 @@ impl OpenConnections {
     }
 
     /// Tracks a connection after its handshake. `address` is the client's, if the connection is
-    /// incoming. Fails if the certificate has been revoked since the handshake began.
+    /// incoming. Fails if the certificate has been revoked or its CA retired since the handshake began.
     pub fn track<S>(
         self: &Arc<Self>,
         stream: TlsStream<S>,
@@ -162,7 +177,16 @@ impl OpenConnections {
         let (latest, connections) = client.or_insert_with(|| (Arc::clone(&chain), 0));
         *latest = Arc::clone(&chain);
         *connections += 1;
-        Ok(Registration { connections: Arc::clone(self), chain, address, id, reader })
+        let recent = registry
+            .trusted
+            .clone()
+            .filter(|(_, at)| now.as_second() - at.as_second() < HANDSHAKE_SECONDS_MAX);
+        drop(registry);
+        let open = Registration { connections: Arc::clone(self), chain, address, id, reader };
+        if recent.is_some_and(|(trusted, _)| open.chain.is_retired_by(&trusted)) {
+            return Err(revoked());
+        }
+        Ok(open)
     }
 
     /// Returns the common names and expiry times of the certificates in use that expire soon.
@@ -193,16 +217,8 @@ impl OpenConnections {
 
     /// Replaces the revocation lists, and closes the connections of the certificates in them.
     pub(super) fn revoke(&self, crls: Vec<RevocationList>) {
-        let (mut registry, mut closed) = (self.lock(), Vec::new());
-        for (_, (chain, readers)) in
-            registry.chains.extract_if(.., |_, (chain, _)| chain.is_listed_in(&crls))
-        {
-            chain.is_revoked.store(true, Ordering::Release);
-            for reader in readers.values() {
-                reader.wake();
-            }
-            closed.push((chain, readers.len()));
-        }
+        let mut registry = self.lock();
+        let closed = registry.close(|chain| chain.is_listed_in(&crls));
         registry.crls = crls;
         drop(registry);
         for (chain, connections) in closed {
@@ -210,10 +226,48 @@ impl OpenConnections {
             info!(common_name, connections, "closed the connections of a revoked certificate");
         }
     }
+
+    /// Replaces the trusted CAs, and closes the connections whose certificates are from none of
+    /// them. `None` closes nothing.
+    pub(super) fn trust(&self, trusted: Option<TrustedCas>) {
+        let (mut registry, trusted) = (self.lock(), trusted.map(Arc::new));
+        registry.trusted = trusted.clone().map(|trusted| (trusted, Timestamp::now()));
+        let Some(trusted) = trusted else { return };
+        let open: Vec<_> = registry.chains.values().map(|(chain, _)| Arc::clone(chain)).collect();
+        // Handshakes must not wait for the signature checks.
+        drop(registry);
+        let retired = open.iter().filter(|chain| chain.is_retired_by(&trusted));
+        let retired: BTreeSet<Fingerprint> = retired.map(|chain| chain.fingerprint).collect();
+        let closed = self.lock().close(|chain| retired.contains(&chain.fingerprint));
+        for (chain, connections) in closed {
+            let common_name = chain.common_name.as_str();
+            info!(common_name, connections, "closed the connections of a retired CA's certificate");
+        }
+    }
+}
+
+impl Registry {
+    /// Closes the connections of the selected chains. Returns each with its number of connections.
+    fn close(
+        &mut self,
+        is_selected: impl Fn(&PresentedChain) -> bool,
+    ) -> Vec<(Arc<PresentedChain>, usize)> {
+        let mut closed = Vec::new();
+        for (_, (chain, readers)) in self.chains.extract_if(.., |_, (chain, _)| is_selected(chain))
+        {
+            chain.is_revoked.store(true, Ordering::Release);
+            for reader in readers.values() {
+                reader.wake();
+            }
+            closed.push((chain, readers.len()));
+        }
+        closed
+    }
 }
 
 fn revoked() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate has been revoked")
+    let text = "the peer's certificate has been revoked, or its CA is no longer trusted";
+    io::Error::new(io::ErrorKind::ConnectionAborted, text)
 }
 
 /// Removes a connection from [`OpenConnections`] when dropped.
@@ -247,7 +301,7 @@ impl Drop for Registration {
     }
 }
 
-/// A TLS connection that fails once the other side's certificate is revoked.
+/// A TLS connection that fails once the other side's certificate is revoked or its CA retired.
 #[derive(Debug)]
 pub struct TrackedTlsStream<S> {
     registration: Option<Registration>,
@@ -322,7 +376,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TrackedTlsStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
+
     use super::*;
+    use crate::tls::{Purpose, Suites, TrustStore};
 
     #[test]
     fn an_open_connection_is_reported_when_its_certificate_becomes_due() {
@@ -338,6 +397,41 @@ mod tests {
         assert_eq!([31, 29, 28].map(reported), [0, 1, 1]);
         drop(open);
         assert_eq!(reported(27), 0);
+    }
+
+    #[test]
+    fn only_the_removal_of_its_ca_closes_a_connection() {
+        let [key, other_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let params = |year| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.not_before = date_time_ymd(year, 1, 1);
+            params
+        };
+        let mut leaf = CertificateParams::new(["web".to_owned()]).unwrap();
+        leaf.not_after = date_time_ymd(2011, 1, 1);
+        let leaf = leaf.signed_by(&other_key, &Issuer::new(params(2000), &key)).unwrap();
+        // The certificate has expired since its handshake in 2010. All CAs have the same name.
+        let accepted_at = UnixTime::since_unix_epoch(Duration::from_secs(1_270_000_000));
+        let chain =
+            || PresentedChain { accepted_at, ..PresentedChain::parse(&[leaf.der().clone()]) };
+        let (original, renewed, other) = ((2000, &key), (2020, &key), (2000, &other_key));
+        for (cas, is_closed) in
+            [(&[other, original][..], false), (&[other, renewed], false), (&[other], true)]
+        {
+            let mut store = TrustStore::default();
+            for (year, key) in cas {
+                store.add(params(*year).self_signed(*key).unwrap().into()).unwrap();
+            }
+            let connections = Arc::<OpenConnections>::default();
+            let open = connections.register(chain(), None).unwrap();
+            let algorithms =
+                Suites::default().provider().unwrap().signature_verification_algorithms;
+            connections.trust(Some(TrustedCas { store, purpose: Purpose::Client, algorithms }));
+            assert_eq!(open.chain.is_revoked.load(Ordering::Acquire), is_closed);
+            let late_handshake = connections.register(chain(), None);
+            assert_eq!(late_handshake.is_err(), is_closed);
+        }
     }
 
     #[test]
@@ -362,6 +456,8 @@ mod tests {
                     ca_key_id: String::new(),
                     lifetime: Some(Lifetime { not_after, not_before: not_after - days * 86_400 }),
                     ids: Vec::new(),
+                    certificates: Vec::new(),
+                    accepted_at: UnixTime::now(),
                     is_revoked: AtomicBool::new(false),
                 };
                 connections.register(chain, Some([10, 0, 0, host].into())).unwrap()

@@ -23,6 +23,7 @@ mod normalize;
 mod origin;
 pub mod pem;
 mod reload;
+mod retirement;
 mod revocation;
 mod self_check;
 mod server;

@@ -20,6 +20,7 @@ use super::{
     client_config,
     expiry::{DAY_SECONDS, Lifetime, SETUP_MEMBER_PREFIX},
     files, identity_of,
+    retirement::TrustedCas,
     revocation::RevocationList,
     server_config,
 };
@@ -172,13 +173,19 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
 
     fn load(&self, last_load: &mut LastLoad) {
         let config = S::build(&self.settings, self.protocols);
-        match config.and_then(|config| Ok((config, self.read_crls()?))) {
-            Ok((config, crls)) => {
+        match config.and_then(|config| Ok((config, self.read_crls()?, self.read_cas()?))) {
+            Ok((config, crls, cas)) => {
                 last_load.error = None;
+                // A handshake with a new CA must not be checked against the former ones.
+                self.metrics.connections.trust(None);
                 self.current.store(config);
                 self.metrics.connections.revoke(crls);
                 self.update_expiry();
                 self.update_trust();
+                // CAs that reject this process's own certificate are probably a mistake, or only the
+                // first of several files. The open connections then keep the cluster serving.
+                let is_untrusted = self.metrics.is_untrusted.load(Ordering::Relaxed);
+                self.metrics.connections.trust(cas.filter(|_| !is_untrusted));
                 self.metrics.reloads.fetch_add(1, Ordering::Relaxed);
                 info!("reloaded TLS certificates");
             }
@@ -195,15 +202,33 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
         self.metrics.has_reload_failed.store(last_load.error.is_some(), Ordering::Relaxed);
     }
 
-    /// Reads the revocation lists that apply to open connections.
-    fn read_crls(&self) -> Result<Vec<RevocationList>, TlsError> {
-        let is_verified = match S::PURPOSE {
+    /// Returns whether the other side's certificates are verified.
+    fn is_verified(&self) -> bool {
+        match S::PURPOSE {
             Purpose::Server => self.settings.ca_file.is_some(),
             Purpose::Client => !self.settings.insecure_skip_verify,
-        };
+        }
+    }
+
+    /// Reads the revocation lists that apply to open connections.
+    fn read_crls(&self) -> Result<Vec<RevocationList>, TlsError> {
         // A pipe can be read only once.
         let file = self.settings.crl_file.as_ref();
-        RevocationList::read(file.filter(|file| is_verified && file.path.is_file()))
+        RevocationList::read(file.filter(|file| self.is_verified() && file.path.is_file()))
+    }
+
+    /// Reads the configured CAs that apply to open connections.
+    fn read_cas(&self) -> Result<Option<TrustedCas>, TlsError> {
+        let file = self.settings.ca_file.as_ref();
+        let Some(file) = file.filter(|file| self.is_verified() && file.path.is_file()) else {
+            return Ok(None);
+        };
+        let purpose = match S::PURPOSE {
+            Purpose::Server => Purpose::Client,
+            Purpose::Client => Purpose::Server,
+        };
+        let algorithms = self.settings.suites.provider()?.signature_verification_algorithms;
+        Ok(Some(TrustedCas { store: files::trusted(file)?, purpose, algorithms }))
     }
 
     /// Reports a certificate that is no longer trusted. The files are used nevertheless, because the

@@ -413,7 +413,7 @@ impl Authority {
             Some(Trust) if self.port == Port::Client => Some(Users),
             Some(Trust | Users) => Some(Members),
             Some(Members) => {
-                // Unlike the removal of the CA, a revocation closes the connections that are open.
+                // Members before 0.9.0 close open connections only for a revocation.
                 self.current = self.next.take().expect("it exists until the retirement");
                 let new = self.certificate().serial.clone();
                 self.revoke_if(|issued| issued.ca != new);
