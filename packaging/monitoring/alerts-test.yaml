@@ -379,14 +379,14 @@ tests:
         eval_time: 19m
         exp_samples: [{labels: '{alertname="CallboardChangeRejected",severity="warning"}', value: 1}]
 
-  # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's and n4's
-  # after 15 days. Warnings have begun for n4, but not for n3.
+  # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's after 5
+  # days and n4's after 15. Warnings have begun for n4, but not for n3.
   - name: certificates expire or are rejected, and audit lines are lost
     interval: 1m
     input_series:
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n1",of="client"}', values: "1123200x20"}
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n2",of="client"}', values: "300x20"}
-      - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n3",of="client"}', values: "1296000x20"}
+      - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n3",of="client"}', values: "432000x20"}
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n4",of="client"}', values: "1296000x20"}
       - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n3",of="client",part="certificate",source="other"}', values: "86400x20"}
       - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n4",of="client",part="ca",source="setup"}', values: "0x20"}

@@ -392,7 +392,8 @@ groups:
       - alert: CallboardCertificateExpires
         # Releases before 0.7.0 do not report when warnings begin.
         expr: |
-          callboard_tls_certificate_not_after_seconds - time() < 14 * 86400
+          (callboard_tls_certificate_not_after_seconds - time() < 14 * 86400
+              unless ignoring (part, source) callboard_tls_certificate_warn_after_seconds)
             or (callboard_tls_certificate_not_after_seconds - time()
               and ignoring (part, source) callboard_tls_certificate_warn_after_seconds < time())
         for: 5m

@@ -10,6 +10,8 @@ use super::{ClusterState, MemberState};
 use crate::tls::{Holder, Lifetime, SETUP_MEMBER_PREFIX, identity_of, pem};
 
 const SECONDS_A_DAY: f64 = 86_400.0;
+/// Releases before 0.7.0 report only the end of a certificate. This gives 14 days of warnings.
+const ASSUMED_LIFETIME_SECONDS: i64 = 56 * 86_400;
 const WARN_AFTER: &str = "callboard_tls_certificate_warn_after_seconds";
 
 /// A certificate in use.
@@ -124,8 +126,8 @@ pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
             "peer" => "peer port",
             _ => "connections to peers",
         };
-        // Releases before 0.7.0 report only the end, and get the shortest warning period.
-        let lifetime = Lifetime { not_after: time as i64, not_before: time as i64 };
+        let not_after = time as i64;
+        let lifetime = Lifetime { not_after, not_before: not_after - ASSUMED_LIFETIME_SECONDS };
         let mut certificate = Certificate::new(
             format!("{place} of {name}"),
             Some(name.clone()),

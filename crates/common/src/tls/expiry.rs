@@ -7,8 +7,8 @@ use x509_parser::prelude::X509Certificate;
 pub(super) const DAY_SECONDS: i64 = 86_400;
 /// The longest warning period. A renewal that is scheduled for 30 days before has time to finish.
 const WARNING_SECONDS_MAX: i64 = 30 * DAY_SECONDS - 2 * 3600;
-/// The time that an operator needs at least.
-const WARNING_SECONDS_MIN: i64 = 14 * DAY_SECONDS;
+/// The time that an operator needs at least to hand out a certificate.
+const HANDOVER_SECONDS: i64 = DAY_SECONDS;
 /// The longest lifetime of a certificate that is assumed to be renewed automatically. cert-manager's
 /// default is 90 days.
 const SHORT_LIVED_SECONDS_MAX: i64 = 100 * DAY_SECONDS;
@@ -41,15 +41,10 @@ impl Lifetime {
         self.not_after - self.not_before <= SHORT_LIVED_SECONDS_MAX
     }
 
-    /// Returns when an automatic renewal is overdue. By default, cert-manager renews when a third of
-    /// the lifetime is left, and `setup apply` when half is.
-    fn overdue_after(self) -> i64 {
-        self.not_after - ((self.not_after - self.not_before) / 4).min(WARNING_SECONDS_MAX)
-    }
-
-    /// Returns when warnings begin.
+    /// Returns when warnings begin, because an automatic renewal is overdue. By default, cert-manager
+    /// renews when a third of the lifetime is left, and `setup apply` when half is.
     pub fn warn_after(self) -> i64 {
-        self.overdue_after().min(self.not_after - WARNING_SECONDS_MIN)
+        self.not_after - ((self.not_after - self.not_before) / 4).min(WARNING_SECONDS_MAX)
     }
 }
 
@@ -132,9 +127,10 @@ impl ExpiringClients {
     pub fn record(&mut self, name: &str, lifetime: Lifetime, now: i64) {
         let is_due = if self.is_from_setup {
             // Members report their own certificates.
-            now > lifetime.warn_after() && !name.starts_with(SETUP_MEMBER_PREFIX)
+            now > lifetime.warn_after().min(lifetime.not_after - HANDOVER_SECONDS)
+                && !name.starts_with(SETUP_MEMBER_PREFIX)
         } else {
-            now > lifetime.overdue_after()
+            now > lifetime.warn_after()
         };
         let not_after = lifetime.not_after;
         if !is_due || self.by_name.get(name).is_some_and(|known| known.not_after < not_after) {
@@ -175,12 +171,21 @@ mod tests {
             (825, 29, true, 1),
             (90, 29, false, 0),
             (90, 22, false, 1),
-            (1, 1, true, 1),
+            (7, 3, true, 0),
+            (7, 1, true, 1),
             (1, 1, false, 0),
         ] {
             let mut clients = ExpiringClients { is_from_setup, ..ExpiringClients::default() };
             clients.record("web", lifetime(days, left), 0);
             assert_eq!(clients.list().len(), expected, "{left} of {days} days");
+        }
+    }
+
+    #[test]
+    fn no_lifetime_has_warnings_before_a_third_is_left() {
+        for days in [1, 7, 14, 30, 90, 825] {
+            let warn_after = lifetime(days, 0).warn_after();
+            assert!((-days * DAY_SECONDS / 3..0).contains(&warn_after), "{days} days");
         }
     }
 
