@@ -10,7 +10,7 @@ use callboard_client::{
 
 use super::{
     console::Console,
-    directory::{ClusterDir, Founding, Renewal, ValidityArgs, random_word},
+    directory::{ClusterDir, Founding, Owner, Renewal, ValidityArgs, random_word},
     files::resolved,
     member_files::CONFIG,
     names::{MemberAddress, normalized_host},
@@ -55,7 +55,7 @@ pub(super) fn run(args: &ClusterArgs, console: &mut Console<'_>) -> Result<(), C
         format!(
             "Wrote {}, with certificates that are valid for {} days:",
             args.dir.display(),
-            dir.validity_days(None)
+            dir.validity_days(&Owner::User(ROOT.to_owned()))
         ),
         "  cluster.toml: the members and their options; the only file to edit, or to put in git"
             .to_owned(),

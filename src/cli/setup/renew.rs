@@ -1,10 +1,12 @@
 //! `callboard setup renew`: issues new certificates for the members and users in a directory.
 
+use std::collections::BTreeMap;
+
 use callboard_client::error::CommandError;
 
 use super::{
     console::Console,
-    directory::{ClusterDir, DirectoryArgs, Renewal, ValidityArgs, user_dir},
+    directory::{ClusterDir, DirectoryArgs, Owner, Renewal, ValidityArgs, user_dir},
 };
 use crate::storage::mvcc::auth::ROOT;
 
@@ -49,12 +51,8 @@ pub(super) fn run(args: &RenewArgs, console: &mut Console<'_>) -> Result<(), Com
     checked.map_err(|error| error.with_hint("nothing was changed"))?;
     dir.save(console)?;
 
-    let (days, path) = (dir.validity_days(args.validity.days), dir.files.path.display());
-    console.print(format!("Wrote certificates that are valid for {days} days in {path}:"));
-    let member_names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
-    for (kind, names) in [("members", &member_names), ("users", &users)] {
-        console.print_all((!names.is_empty()).then(|| format!("  {kind}: {}", names.join(" "))));
-    }
+    let owners = members.iter().map(|member| Owner::Member(member.name.clone()));
+    print_renewed(&dir, owners.chain(users.iter().cloned().map(Owner::User)), console);
     if !members.is_empty() {
         console.print("\nInstall the members' certificates, which needs no restart:");
         console.print_all(dir.installation_commands(&members, console.environment));
@@ -66,4 +64,21 @@ pub(super) fn run(args: &RenewArgs, console: &mut Console<'_>) -> Result<(), Com
         ));
     }
     Ok(())
+}
+
+/// Lists the owners by the validity period of their new certificates.
+fn print_renewed(dir: &ClusterDir, owners: impl Iterator<Item = Owner>, console: &mut Console<'_>) {
+    let mut by_days = BTreeMap::<u32, BTreeMap<&str, Vec<String>>>::new();
+    for owner in owners {
+        let kind = if matches!(owner, Owner::User(_)) { "users" } else { "members" };
+        let by_kind = by_days.entry(dir.validity_days(&owner)).or_default();
+        by_kind.entry(kind).or_default().push(owner.name().to_owned());
+    }
+    let path = dir.files.path.display();
+    for (days, by_kind) in by_days.into_iter().rev() {
+        console.print(format!("Wrote certificates that are valid for {days} days in {path}:"));
+        for (kind, names) in by_kind {
+            console.print(format!("  {kind}: {}", names.join(" ")));
+        }
+    }
 }

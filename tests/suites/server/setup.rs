@@ -284,6 +284,36 @@ fn files_that_do_not_fit_together_are_not_written() {
 }
 
 #[test]
+fn renewals_keep_the_lifetime_and_a_short_one_is_healthy() {
+    let station = Workstation::new();
+    station
+        .ok("callboard setup cluster n1=$NET.26 --dir prod && callboard setup renew n1 --days 7");
+    let _member = station.serve("n1");
+    station.ok("callboard setup client web --read / --days 30");
+    station.eventually("callboard status");
+    let days = || {
+        ["n1/server.crt", "n1/peer.crt", "users/web/client.crt", "admin/client.crt"].map(|file| {
+            let CertificateSummary { not_before, not_after, .. } = station.certificate(file);
+            (not_after - not_before + 1) / 86_400
+        })
+    };
+    let report = station.ok("callboard setup renew");
+    assert!(report.contains("30 days in prod:\n  users: web\n"), "{report}");
+    assert_eq!(days(), [7, 7, 30, 825]);
+    station.ok(
+        "sed -i '1a days = 90' prod/cluster.toml; rm prod/*/*/client.crt prod/admin/client.crt",
+    );
+    station.ok("callboard setup apply --no-ssh");
+    assert_eq!(days(), [7, 7, 30, 90]);
+
+    // Both follow cluster.toml again.
+    station.ok("callboard setup renew n1 --days 90 && callboard setup revoke web --no-ssh");
+    station.ok("sed -i 's/^days = 90/days = 60/' prod/cluster.toml");
+    station.ok("callboard setup client web --read / && callboard setup renew n1");
+    assert_eq!(days(), [60, 60, 60, 90]);
+}
+
+#[test]
 fn two_founders_start_a_cluster_only_once() {
     let station = Workstation::new();
     station.ok("callboard setup cluster n1=$NET.31 n2=$NET.32 n3=$NET.33 --dir prod");

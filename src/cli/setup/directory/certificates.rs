@@ -13,14 +13,17 @@ use crate::{
     },
     clock::unix_seconds,
     storage::mvcc::auth::ROOT,
-    tls::{ca::DAYS_MAX, summary::CertificateSummary},
+    tls::{
+        ca::{APPLE_DAYS_MAX, DAYS_MAX},
+        summary::CertificateSummary,
+    },
 };
 
-/// The flag for the validity period of the certificates that one command issues.
+/// The flag for the validity period of certificates.
 #[derive(clap::Args)]
 pub struct ValidityArgs {
-    /// Validity of the new certificates [default: `days` in cluster.toml, or else 825, and for peer
-    /// certificates as long as their CA]
+    /// Validity of the new certificates and of their renewals [default: the last value, `days` in
+    /// cluster.toml, or else 825, and for peer certificates as long as their CA]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
     pub days: Option<u32>,
 }
@@ -30,7 +33,7 @@ pub struct ValidityArgs {
 pub enum Renewal {
     /// If it is due, or does not match the description.
     IfNeeded,
-    /// In any case. The validity period overrides that of the description.
+    /// In any case. The validity period overrides that of the description, also in later renewals.
     Now { days: Option<u32> },
 }
 
@@ -44,14 +47,21 @@ pub fn random_word() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
+fn owner_dir(owner: &Owner) -> String {
+    match owner {
+        Owner::User(name) => user_dir(name),
+        Owner::Member(name) | Owner::FormerMember(name) => name.clone(),
+    }
+}
+
 /// Returns the paths of an owner's trusted CAs, certificate and key.
 fn paths(owner: &Owner, port: Port) -> [String; 3] {
     let TlsFiles { ca, certificate, key, .. } = port.files();
-    let (dir, files) = match owner {
-        Owner::User(name) => (user_dir(name), ["ca.crt", "client.crt", "client.key"]),
-        Owner::Member(name) | Owner::FormerMember(name) => (name.clone(), [ca, certificate, key]),
+    let files = match owner {
+        Owner::User(_) => ["ca.crt", "client.crt", "client.key"],
+        Owner::Member(_) | Owner::FormerMember(_) => [ca, certificate, key],
     };
-    files.map(|file| format!("{dir}/{file}"))
+    files.map(|file| format!("{}/{file}", owner_dir(owner)))
 }
 
 impl ClusterDir {
@@ -67,10 +77,23 @@ impl ClusterDir {
         Ok([ROOT.to_owned()].into_iter().chain(names).collect())
     }
 
-    /// Returns for how many days a new certificate of the client CA is valid.
-    pub fn validity_days(&self, requested: Option<u32>) -> u32 {
-        self.authority(Port::Client)
-            .validity_days(&Owner::User(ROOT.to_owned()), requested.or(self.description.days()))
+    /// Returns for how many days an owner's next certificate from the client CA is valid.
+    pub fn validity_days(&self, owner: &Owner) -> u32 {
+        self.authority(Port::Client).validity_days(owner, self.chosen_days(owner))
+    }
+
+    /// Returns the validity period of an owner's certificates, unless it is the default.
+    fn chosen_days(&self, owner: &Owner) -> Option<u32> {
+        self.state.days.get(&owner_dir(owner)).copied().or(self.description.days())
+    }
+
+    /// Records `--days`. With the cluster's own period, the owner follows the description again.
+    fn choose_days(&mut self, owner: &Owner, days: u32) {
+        if days == self.description.days().unwrap_or(APPLE_DAYS_MAX) {
+            self.state.days.remove(&owner_dir(owner));
+        } else {
+            self.state.days.insert(owner_dir(owner), days);
+        }
     }
 
     pub fn password(&self, user: &str) -> Result<Option<String>, CommandError> {
@@ -154,10 +177,13 @@ impl ClusterDir {
                 return Ok(false);
             }
         }
-        let days = if let Renewal::Now { days } = renewal { days } else { None };
-        let (days, hosts) =
-            (days.or(self.description.days()), hosts.iter().cloned().collect::<Vec<_>>());
+        let requested = if let Renewal::Now { days } = renewal { days } else { None };
+        let days = requested.or(self.chosen_days(owner));
+        let hosts: Vec<_> = hosts.iter().cloned().collect();
         let pair = self.authority_mut(port).issue(owner, &hosts, days)?;
+        if let Some(days) = requested {
+            self.choose_days(owner, days);
+        }
         self.files.write(&key_path, &pair.key, PRIVATE);
         self.files.write(&path, &pair.certificate, PUBLIC);
         Ok(true)
@@ -200,6 +226,10 @@ impl ClusterDir {
         if let Owner::User(name) = owner {
             let password = self.password(name)?;
             self.state.revoked_passwords.entry(name.clone()).or_default().extend(password);
+        }
+        // `root` and the successor of a former member continue to exist.
+        if !matches!(owner, Owner::FormerMember(_)) && *owner != Owner::User(ROOT.to_owned()) {
+            self.state.days.remove(&owner_dir(owner));
         }
         let count =
             self.authorities.iter_mut().map(|it| it.revoke(owner)).sum::<Result<usize, _>>()?;

@@ -48,6 +48,9 @@ pub struct State {
     /// The replicas that the cluster no longer lists.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub former_replicas: BTreeSet<String>,
+    /// The validity periods from `--days`, by the subdirectory of the member or user.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub days: BTreeMap<String, u32>,
     /// Present until the cluster is established.
     pub founding: Option<Founding>,
     /// The members as the cluster has last listed them, or else the founders.
