@@ -15,6 +15,7 @@ mod previous;
 mod probe;
 mod procedure;
 mod refresh;
+mod side_effects;
 mod ssh;
 mod update;
 mod upgrade;
@@ -109,6 +110,7 @@ impl Rollout {
             reconciled = reconcile_users(policy, dir, &observation, console);
             inspections = visit.inspect_all(dir, observation.cluster(), console)?;
         }
+        side_effects::announce(policy, &inspections, console)?;
         visit.update_all(inspections, dir, observation.cluster(), console);
         let is_settled = dir.state.phase == Phase::Established && observation.cluster().is_some();
         if !is_settled && !policy.is_dry_run && !visit.ready.is_empty() {
