@@ -34,9 +34,10 @@ fn times(state: &State, revisions: &[i64]) -> Vec<RevisionTime> {
 /// Returns the last revision created at or before `time`. `None` if the history begins later.
 fn last_until(state: &State, time: i64) -> Option<RevisionTime> {
     // Members' clocks differ, so timestamps are not necessarily monotonic.
-    let records = state.history_from(Revision(0)).map(|record| (record, record.time.0 as i64));
-    let (record, time) = records.filter(|(_, made)| *made <= time).last()?;
-    Some(RevisionTime { revision: record.revision.0 as i64, time })
+    let records = state.history_from(Revision(0));
+    let stamps = records.map(|record| Stamp { revision: record.revision, time: record.time });
+    let readable = v3::compacted_stamp(state).into_iter().chain(stamps).map(revision_time);
+    readable.filter(|found| found.time <= time).last()
 }
 
 /// Returns the last compacted revision that the kept versions place at or before `time`. `untimed` is
@@ -118,7 +119,8 @@ mod tests {
         let found = |time| last_until(&state, time).map(|found| (found.revision, found.time));
         assert_eq!(found(1000), Some((5, 400)));
         assert_eq!(found(399), Some((4, 200)));
-        assert_eq!(found(199), None);
+        assert_eq!(found(199), Some((2, 100)));
+        assert_eq!(found(99), None);
         let revisions = times(&state, &[-1, 0, 2, 3, 5, 6]);
         let revisions: Vec<_> =
             revisions.iter().map(|found| (found.revision, found.time)).collect();

@@ -35,7 +35,7 @@ pub use outcome::{OpOutcome, TxnOutcome, V3Applied, V3ApplyOutcome, V3Outcome};
 pub use purged::{may_be_purged_at, uncompacted_purge};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
-pub use times::{AmbiguousTime, revision_at};
+pub use times::{AmbiguousTime, compacted_stamp, revision_at};
 pub(super) use txn::has_put;
 pub use txn::{read_txn, read_txn_cost, writes};
 pub use txn_reads::{RangeResults, check_txn_reads};

@@ -59,9 +59,16 @@ pub fn revision_at(
     let history = state.history_from(Revision(0));
     let recent = history.map(|it| Stamp { revision: it.revision, time: it.time });
     let recent = recent.take_while(is_in_time).last();
+    let recent = recent.or(compacted_stamp(state).filter(is_in_time));
     // After a restore, only the kept versions have times.
     let is_untimed = recent.is_some_and(|it| it.time.0 == 0);
     Ok(own.filter(|it| is_untimed && it.revision < state.compacted).or(own.max(recent)))
+}
+
+/// Returns the compacted revision, which can still be read, if its time is known.
+pub fn compacted_stamp(state: &State) -> Option<Stamp> {
+    let record = state.compacted_record().filter(|record| record.time.0 != 0)?;
+    Some(Stamp { revision: record.revision, time: record.time })
 }
 
 /// Returns the listed changes, and the last discarded change of each key.
@@ -90,6 +97,32 @@ mod tests {
             Term(1),
             Some(&Proposal { id, member, time, command }),
         );
+    }
+
+    #[test]
+    fn a_time_between_the_compaction_and_the_next_write_selects_the_compacted_revision() {
+        for tracked in ["/a", "/elsewhere"] {
+            let mut state = State::new(Vec::new());
+            let change = TrackingChange::Start { prefix: tracked.into(), versions: 1 };
+            apply(&mut state, 10, Command::Track { caller: None, change });
+            for (key, time) in [("/a", 100), ("/b", 200), ("/a", 300), ("/a", 400), ("/a", 500)] {
+                let put =
+                    V3Put { key: key.into(), value: format!("{time}").into(), ..<_>::default() };
+                apply(
+                    &mut state,
+                    time,
+                    Command::V3(V3Command { caller: None, op: V3Op::Put(put) }),
+                );
+            }
+            apply(&mut state, 600, Command::Compact { revision: Revision(3) });
+            let keys = Selection { key: "/a".into(), is_prefix: false };
+            let found = |time| {
+                let found = revision_at(&state, &keys, UnixNanos(time * PRINTED_NANOS));
+                found.unwrap().map(|stamp| stamp.revision.0)
+            };
+            assert_eq!([200, 299, 300].map(found), [3, 3, 4].map(Some), "{tracked}");
+            assert!(found(199) < Some(3), "{tracked}");
+        }
     }
 
     #[test]
