@@ -135,7 +135,8 @@ fn page_of_changes(state: &State, keys: &Selection, request: &ChangesRequest) ->
         compact_revision: state.compacted.0 as i64,
         ..ChangesResponse::default()
     };
-    if request.only_if_tracked && !keys.has_tracked_keys(state) {
+    // The client would otherwise read the history through etcd's API, which has the purged values.
+    if request.only_if_tracked && !keys.has_tracked_keys(state) && !keys.has_purged_keys(state) {
         return page;
     }
     let limit =

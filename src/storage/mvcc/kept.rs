@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     footprint::Footprint,
+    purges::Purges,
     record::{KeyRecord, KeySeparator},
 };
 use crate::{
@@ -155,6 +156,7 @@ pub struct KeptVersions {
     pub bytes_max: u64,
     /// The revision at the last purge. The history up to it may have the erased values.
     pub purged_at: Revision,
+    pub purges: Purges,
     /// Whether the limit discards the oldest change of the largest prefix, instead of all prefixes.
     pub discards_from_largest: bool,
     /// Sorted by prefix.
@@ -184,6 +186,7 @@ impl KeptVersions {
         KeptVersions {
             bytes_max,
             purged_at,
+            purges: Purges::new(purged_at),
             discards_from_largest: false,
             usage: vec![PrefixUsage::default(); prefixes.len()],
             discarded: 0,

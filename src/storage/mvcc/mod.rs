@@ -13,6 +13,7 @@ mod consistency;
 mod footprint;
 pub mod kept;
 mod membership;
+pub mod purges;
 pub mod reconfig;
 pub mod record;
 mod state;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{
     State,
     kept::{After, Before, ChangeId, KeptChange, KeptVersions, Stamp, TrackedPrefix},
+    purges::Purges,
     record::{Action, Change, DirBefore, DirRecord, KeyRecord, RevisionRecord},
     watch::{ancestors, is_tree_key},
 };
@@ -143,6 +144,10 @@ impl State {
                 kept.enforce_versions(prefix);
             }
             TrackingChange::Purge { key } => {
+                if kept.purged_at <= self.compacted {
+                    kept.purges = Purges::new(kept.purged_at); // the history has none of their values
+                }
+                kept.purges.add(key, self.revision);
                 kept.purged_at = self.revision;
                 count = kept.purge(key) + kept.count();
             }

@@ -46,6 +46,12 @@ impl Selection {
         let overlaps = |kept: &KeptVersions| kept.prefixes_for(&self.key).next().is_some();
         self.is_tracked(state) || (self.is_prefix && state.kept().is_some_and(overlaps))
     }
+
+    /// Returns whether the history is known to have purged values of any of the keys.
+    pub fn has_purged_keys(&self, state: &State) -> bool {
+        let purges = state.kept().into_iter().flat_map(|kept| kept.purges.starting_at(&self.key));
+        purges.take_while(|it| self.contains(&it.key)).any(|it| it.revision > state.compacted)
+    }
 }
 
 /// A change to a key.
@@ -88,13 +94,7 @@ pub fn list_changes<'a>(
             let later = permanent.is_none().then(|| in_history(state, keys, start, end));
             let changes = changes.rev().filter_map(|change| of_kept(state, kept, change));
             let changes = changes.chain(first.map(of_version)).filter(move |it| it.id < end);
-            Box::new(
-                later
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|it| unless_purged(state, it))
-                    .chain(changes),
-            )
+            Box::new(later.into_iter().flatten().chain(changes))
         }
         None if !keys.is_prefix => Box::new(in_history(state, keys, Revision(0), end)),
         _ if keys.is_tracked(state) => Box::new(merged(state, kept, keys, Revision(u64::MAX), end)),
@@ -104,11 +104,13 @@ pub fn list_changes<'a>(
 
 /// Removes the purged values from a change in the history.
 fn unless_purged<'a>(state: &State, mut change: ListedChange<'a>) -> Option<ListedChange<'a>> {
+    if uncompacted_purge(state).is_none() {
+        return Some(change);
+    }
     if matches!(&change.before, Before::Value(record) if may_be_purged(state, record)) {
         change.before = Before::Erased;
     }
-    let after = change.after.clone().filter(|_| uncompacted_purge(state).is_some());
-    let after = after.map(|(head, value)| KeyRecord::new(change.key, value, head));
+    let after = change.after.clone().map(|(head, value)| KeyRecord::new(change.key, value, head));
     (!after.is_some_and(|record| may_be_purged(state, &record))).then_some(change)
 }
 
@@ -124,7 +126,7 @@ fn in_history<'a>(
             Some(oldest) => oldest.before.as_ref()?,
             None => state.key(&keys.key)?,
         };
-        Some(of_version(record)).filter(|it| it.id.revision >= start && it.id < end)
+        unless_purged(state, of_version(record)).filter(|it| it.id.revision >= start && it.id < end)
     });
     merged(state, None, keys, start, end).chain(first.flatten())
 }
@@ -157,7 +159,7 @@ fn merged<'a>(
             let change = recent.next().map(|(id, record)| of_recent(record, id))?;
             let is_listed = keys.contains(change.key)
                 && kept.is_none_or(|kept| kept.prefix_of(change.key).is_none());
-            return Some(is_listed.then_some(change));
+            return Some(if is_listed { unless_purged(state, change) } else { None });
         }
         let change = older.next()?;
         Some(kept.filter(|_| keys.contains(&change.key)).and_then(|it| of_kept(state, it, change)))

@@ -1,8 +1,8 @@
 //! Recognizes the values that `track --purge` has erased, but that the history has until the next
 //! compaction.
 //!
-//! The state records only the revision of the last purge. Any value of a tracked key that was
-//! replaced by then, and that the key's versions lack, therefore counts as purged.
+//! If the member does not know the key of a purge, any value of a tracked key that was replaced by
+//! then, and that the key's versions lack, counts as purged.
 
 use super::RangeAtRevision;
 use crate::{
@@ -18,9 +18,11 @@ pub fn uncompacted_purge(state: &State) -> Option<Revision> {
 
 /// Returns whether a purge may have erased a version that was read from the history.
 pub fn may_be_purged(state: &State, version: &KeyRecord) -> bool {
-    let (Some(kept), Some(purge)) = (state.kept(), uncompacted_purge(state)) else { return false };
-    let key = version.key();
-    if version.mod_revision >= purge || kept.prefix_of(key).is_none() || state.expires(version) {
+    let (Some(kept), key) = (state.kept(), version.key()) else { return false };
+    let is_tracked = kept.prefix_of(key).is_some() && !state.expires(version);
+    let possible = is_tracked.then_some(kept.purges.unknown_until);
+    let purge = kept.purges.of_key(key).max(possible).unwrap_or_default();
+    if purge <= state.compacted || version.mod_revision >= purge {
         return false;
     }
     let has_value = |record: &KeyRecord| record.value() == version.value();

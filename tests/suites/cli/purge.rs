@@ -57,6 +57,41 @@ fn no_command_shows_or_restores_a_purged_value() {
 }
 
 #[test]
+fn a_purge_hides_all_earlier_values_of_its_key_and_no_others() {
+    let server = Server::start(&[]);
+    for line in [
+        "track /app/ --versions=1",
+        "track /former/",
+        &format!("put /app/token {SECRET} --ttl=1h"),
+        &format!("put /former/password {SECRET}"),
+        "put /app/mode first",
+        "put /app/mode second",
+        "put /app/mode third",
+        "put /app/token new --ttl=1h",
+        "put /former/password new",
+        "track --purge /app/token",
+        "track --purge /former/password",
+        "track /former/ --off",
+    ] {
+        succeed(&server, line);
+    }
+    for name in ["/app/token", "/former/password", "/former/"] {
+        for line in [
+            format!("diff {name} --rev=4"),
+            format!("revert {name} --to=4"),
+            format!("diff {name}"),
+        ] {
+            let output = run_line(&server, &line);
+            assert!(output.status == 1 && !output.stdout.contains(SECRET), "{line}: {output:?}");
+        }
+        let history = succeed(&server, &format!("history {name} -p")).stdout;
+        assert!(history.contains("new") && !history.contains(SECRET), "{history}");
+    }
+    // Only the history has this value.
+    assert!(succeed(&server, "revert /app/mode --to=4").stdout.contains("+first"));
+}
+
+#[test]
 fn defrag_removes_a_purged_value_from_all_files() {
     let flags = ["--wal-segment-bytes=1MiB", "--snapshot-count=10"];
     let mut members: [Server; 3] = start_cluster(&flags);

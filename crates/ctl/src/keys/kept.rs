@@ -31,7 +31,8 @@ pub fn revision_of(change: &KeyChange) -> i64 {
     change.kv.as_ref().map_or(0, |key_value| key_value.mod_revision)
 }
 
-/// Returns up to `limit` changes, or all if that is 0. There are none unless some key is tracked.
+/// Returns up to `limit` changes, or all if that is 0. There are none unless some key is tracked or
+/// has been purged.
 pub async fn changes(
     context: &Context,
     name: &Bytes,

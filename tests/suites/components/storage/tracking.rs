@@ -57,6 +57,23 @@ fn a_state_of_format_3_keeps_its_versions_in_format_4() {
 }
 
 #[test]
+fn a_purged_value_stays_hidden_in_a_state_from_a_snapshot() {
+    let mut state = State::new(Vec::new());
+    run(&mut state, "track /t/, put /t/a, set /t/a, purge /t/a");
+    let mut loader = codec::Loader::default();
+    codec::encode(&state, |record| loader.push(record)).unwrap();
+    let mut loaded = loader.finish().unwrap();
+    assert_eq!(codec::digest(&loaded), codec::digest(&state));
+    run(&mut loaded, "put /t/b, purge /t/b");
+    for state in [state, loaded] {
+        assert_eq!(
+            [2, 3].map(|at| v3::may_be_purged_at(&state, b"/t/a", Revision(at))),
+            [true, false]
+        );
+    }
+}
+
+#[test]
 fn corrupt_records_cause_no_panic() {
     let mut records = Vec::new();
     let Ok(()) = codec::encode(&tracked_state(), |record| {
