@@ -194,7 +194,8 @@ impl V2Cluster {
 
     async fn watch(&self, index: u64) -> Result<Response, V2Error> {
         let mut action = Action::new(Method::GET, keys_path("/"));
-        action.query = format!("recursive=true&wait=true&waitIndex={index}");
+        // With `nextEvent`, Callboard reveals a revision of several changes, whatever its options.
+        action.query = format!("recursive=true&wait=true&waitIndex={index}&nextEvent=0");
         action.is_watch = true;
         let response = self.send(&action, REQUEST_TIMEOUT).await?;
         if response.action.is_empty() {
@@ -303,8 +304,13 @@ impl V2Cluster {
         if action.is_watch && response.body().is_empty() {
             return Ok(Response::default());
         }
+        let is_partial = action.is_watch && has_next_event(response.body());
         let response = node::read_response(&response).map_err(no_response)?;
         self.note_index(response.index.max(response.node.modified_index), index_min)?;
+        if is_partial {
+            let message = format!("{}: several keys have changed at one index", self.name);
+            return Err(V2Error::Rejected { code: INDEX_CLEARED, message });
+        }
         Ok(response)
     }
 
@@ -342,6 +348,16 @@ impl V2Cluster {
         };
         V2Error::Rejected { code, message }
     }
+}
+
+/// Returns whether a watch response has only the first of the changes at its index.
+fn has_next_event(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Event {
+        next_event: Option<u64>,
+    }
+    serde_json::from_slice(body).is_ok_and(|event: Event| event.next_event.is_some())
 }
 
 fn keys_path(path: &str) -> String {

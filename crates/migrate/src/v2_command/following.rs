@@ -204,6 +204,9 @@ impl Migration<'_> {
         }
         self.raise_index(node.modified_index - 1, node.modified_index - 1).await?;
         self.reported.borrow_mut().insert(node.modified_index);
+        if is_deletion(change) {
+            self.copies.borrow_mut().remove(&node.key);
+        }
         if !self.applies_to_target(change).await? {
             return Ok(());
         }
@@ -359,13 +362,11 @@ impl Migration<'_> {
     ) -> Result<(), V2Error> {
         let target = self.read_target(&source).await?;
         let (may_overwrite, mut kept) = (self.may_overwrite.get(), 0);
+        self.copies.borrow_mut().update(&source, &target);
         let was_copy = |path: &str| {
-            let compared = self.compared.borrow();
-            let earlier = compared.as_ref().and_then(|tree| tree.nodes.get(path));
-            earlier.is_some_and(|node| {
-                node.value == target.nodes[path].value
-                    && is_changed(path, node, NodeDifference::Extra)
-            })
+            let node = &target.nodes[path];
+            self.copies.borrow().contains(path, node)
+                && is_changed(path, node, NodeDifference::Extra)
         };
         // etcd keeps a directory's index when its TTL is refreshed.
         let is_directory_refresh = |path: &str, node: &TreeNode, difference| {
@@ -390,6 +391,7 @@ impl Migration<'_> {
                 None if source.index > position && !is_hidden(path) => kept_path = path,
                 None if may_overwrite || (was_copy(path) && !kept_path.starts_with(path)) => {
                     ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
+                    self.copies.borrow_mut().remove(path);
                 }
                 Some(node)
                     if may_overwrite
@@ -518,7 +520,7 @@ impl Migration<'_> {
                 self.context.note(format_args!("warning: {path} is not copied: {error}"));
                 Ok(())
             }
-            result => result,
+            result => result.inspect(|()| self.copies.borrow_mut().add(path, node)),
         }
     }
 

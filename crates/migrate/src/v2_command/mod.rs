@@ -2,6 +2,7 @@
 //! each change.
 
 mod conflicts;
+mod copies;
 mod directories;
 mod exclusions;
 mod following;
@@ -23,7 +24,7 @@ use callboard_client::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-use self::{directories::SourcePaths, exclusions::Exclusions};
+use self::{copies::Copies, directories::SourcePaths, exclusions::Exclusions};
 use crate::{
     args::OldClusterArgs,
     cluster::V3Cluster,
@@ -85,6 +86,7 @@ struct Migration<'a> {
     /// has then been deleted by a client.
     has_copied_hidden: Cell<bool>,
     source_paths: RefCell<SourcePaths>,
+    copies: RefCell<Copies>,
     exclusions: Exclusions<'a>,
     /// The paths that the user has been warned about.
     warned_paths: RefCell<BTreeSet<String>>,
@@ -185,6 +187,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         hidden_lister: (args.reverse && connected.is_ok()).then_some(&new_v3),
         has_copied_hidden: Cell::new(false),
         source_paths: RefCell::default(),
+        copies: RefCell::default(),
         exclusions,
         warned_paths: RefCell::default(),
         cutover,
@@ -289,6 +292,7 @@ impl Migration<'_> {
             let stored_at = stored.map(|_| marker.modified_index);
             backlog = Box::pin(self.check_backlog(&source, position, stored_at)).await?;
         }
+        self.copies.borrow_mut().update(&source, &target);
         if self.is_reverse {
             self.source.put(MARKER, &[("value", REVERSED.as_bytes())]).await?;
         }

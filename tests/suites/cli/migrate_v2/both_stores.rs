@@ -37,6 +37,21 @@ fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
 }
 
 #[test]
+fn reverse_deletes_the_keys_of_a_range_but_not_those_of_etcd_clients() {
+    for flags in [&[][..], &["--v2-poll-first-event-only"]] {
+        let (old, new) = (etcd::start(&["--enable-v2=true"]), Server::start(flags));
+        v3(&new, &["put /app/a 1", "put /app/b 1", "put /other 1"]);
+        let _migration = start(&old.endpoint(), &new, &["--reverse"]);
+        expect(&old, "ls --sort /app", "/app/a\n/app/b\n");
+        v2(&old, "set /app/own 1");
+        v3(&new, &["put /app/b 2", "put /app/new/c 2", "put /app/z 2"]);
+        expect(&old, "get /app/z", "2\n");
+        v3(&new, &["del --prefix /app/"]);
+        expect(&old, "ls --sort /app", "/app/own\n");
+    }
+}
+
+#[test]
 fn reverse_does_not_publish_keys_that_require_a_login() {
     let (old, new) = switch_both_stores();
     v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
