@@ -94,14 +94,19 @@ const SERVE_OTHER_OPTIONS: &str = "`callboard serve --help` lists all options, i
     mailbox sizes, authentication and limits.";
 
 /// Commands of etcdctl v2 and of other tools, each with its equivalent.
-const SYNONYMS: [(&[&str], &str); 7] = [
+const SYNONYMS: [(&[&str], &str); 12] = [
     (&["set", "mk", "update", "create", "add", "write"], "put"),
     (&["rm", "rmdir", "delete", "remove", "unset"], "del"),
     (&["cat", "read", "show"], "get"),
     (&["list", "keys", "dir"], "ls"),
     (&["copy"], "cp"),
     (&["rename"], "mv"),
-    (&["cluster-health", "health"], "status"),
+    (&["cluster-health", "health", "info"], "status"),
+    (&["start", "server", "daemon", "agent", "up"], "serve"),
+    (&["undo", "rollback", "roll-back", "reset"], "revert"),
+    (&["versions", "blame", "changes"], "history"),
+    (&["init", "bootstrap", "install"], "setup"),
+    (&["login", "connect", "use"], "context"),
 ];
 
 /// Returns the definitions of all server and client commands.
@@ -257,5 +262,21 @@ mod tests {
         assert_eq!(most_similar("srve").as_deref(), Some("serve"));
         assert_eq!(most_similar("Memebr").as_deref(), Some("member"));
         assert_eq!(most_similar("xyz"), None);
+    }
+
+    #[test]
+    fn a_guessed_command_gets_the_one_for_its_task() {
+        for (guess, expected) in [
+            ("start", "did you mean serve?"),
+            ("undo", "did you mean revert?"),
+            ("Rollback", "did you mean revert?"),
+            ("stop", "SIGTERM"),
+            ("restart", "SIGTERM"),
+        ] {
+            let (status, _, error) = crate::cli::tests::run_with(&[guess]);
+            assert!(status == 2 && error.contains(expected), "{error}");
+        }
+        let all = all_commands();
+        assert!(SYNONYMS.iter().all(|(_, command)| all.find_subcommand(command).is_some()));
     }
 }

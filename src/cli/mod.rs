@@ -282,6 +282,10 @@ fn reject_command(name: &str) -> Option<String> {
     }
     let hint = match name {
         "grpc-proxy" => "gateway also forwards gRPC".to_owned(),
+        "stop" | "shutdown" | "restart" => {
+            "stop a member with SIGTERM or its service manager, and start it with `callboard serve`"
+                .to_owned()
+        }
         "mkdir" | "setdir" => "a folder exists as soon as you put a key in it".to_owned(),
         _ => match help::most_similar(name) {
             Some(similar) => format!("did you mean {similar}?"),

@@ -102,6 +102,9 @@ pub enum ConfigError {
     FlagSyntax { arg: String },
     #[error("{arg:?} is not a valid flag; expected --name=value or --name value")]
     StrayArgument { arg: String },
+    /// An argument follows `--config`, which takes none.
+    #[error("{arg:?} is not a valid flag, and --config has no effect; did you mean --config-file?")]
+    ObsoleteConfigFlag { arg: String },
     /// An argument or a variable is not valid UTF-8.
     #[error("{what}: not valid UTF-8: {shown:?}")]
     NotUtf8 {

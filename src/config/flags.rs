@@ -93,6 +93,9 @@ pub fn command() -> Command {
     command
 }
 
+/// A switch of etcd 0.4 that users mistake for `--config-file`.
+const OBSOLETE_CONFIG: &str = "config";
+
 fn argument(setting: &Setting, name: &'static str) -> Arg {
     let value_name = match setting.kind {
         Kind::Text => "TEXT",
@@ -161,7 +164,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<ParsedArgs, Con
     // Flags are checked even if a file replaces them: etcd parses the whole command line first.
     flags.raw.check_syntax()?;
     if let Some(arg) = stray {
-        return Err(ConfigError::StrayArgument { arg });
+        return Err(match flags.raw.get(OBSOLETE_CONFIG) {
+            Some(_) => ConfigError::ObsoleteConfigFlag { arg },
+            None => ConfigError::StrayArgument { arg },
+        });
     }
     if matches.get_flag(VERSION) {
         return Ok(ParsedArgs::Version);
@@ -235,7 +241,12 @@ fn config_error(error: clap::Error) -> ConfigError {
     let name = invalid.split(ends_name).next().unwrap_or_default().to_owned();
     // clap also suggests long names that merely have the same letters.
     let longer = context(ContextKind::SuggestedArg).map(dashless).filter(|it| it.contains(&name));
+    let longer = longer.filter(|it| by_name(it).is_none_or(|it| it.kind != Kind::Obsolete));
     let similar = match name.as_str() {
+        "c" | "f" | "cfg" | "file" => Some(CONFIG_FILE),
+        name if name.starts_with("conf") => {
+            nearest_name(name).filter(|it| it.starts_with("conf")).or(Some(CONFIG_FILE))
+        }
         "port" | "host" | "bind" | "listen" | "addr" | "address" => Some("listen-client-urls"),
         name => nearest_name(name).or(longer.as_deref()),
     };

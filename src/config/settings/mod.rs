@@ -319,7 +319,8 @@ pub fn by_name(name: &str) -> Option<&'static Setting> {
 pub fn nearest_name(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let prefixed = name.strip_prefix("etcd-").or_else(|| name.strip_prefix("callboard-"));
-    nearest(prefixed.unwrap_or(&name), SETTINGS.iter().flat_map(Setting::names))
+    let current = SETTINGS.iter().filter(|setting| setting.kind != Kind::Obsolete);
+    nearest(prefixed.unwrap_or(&name), current.flat_map(Setting::names))
 }
 
 /// Returns the most similar of `names`, if one is similar enough for a suggestion.

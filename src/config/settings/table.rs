@@ -504,7 +504,7 @@ options! {
         setting("cluster-active-size", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
         setting("cluster-remove-delay", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
         setting("cluster-sync-interval", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
-        setting("config", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
+        setting("config", Kind::Obsolete, "", "Obsolete.").ignored("the option for a configuration file is config-file");
         setting("force", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
         setting("max-result-buffer", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
         setting("max-retry-attempts", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);

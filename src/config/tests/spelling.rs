@@ -298,3 +298,13 @@ fn an_option_has_the_unit_that_its_help_names() {
         assert_eq!(setting.unit, named.map(|(_, unit)| unit), "{}", setting.name);
     }
 }
+
+#[test]
+fn a_guessed_flag_leads_to_the_configuration_file_and_never_to_an_obsolete_option() {
+    for (flag, status) in [("--conf", 2), ("-c", 2), ("--configuration", 2), ("--config", 1)] {
+        let (line, code) = rejected(&[flag, "a.toml"], &[]);
+        assert!(code == status && line.contains("did you mean --config-file?"), "{line}");
+    }
+    assert!(loaded(&["--config=a.toml"], &[]).notices.concat().contains("config-file"));
+    assert!(!rejected(&["--cluster-active-siz"], &[]).0.contains("did you mean"));
+}
