@@ -5,7 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use callboard_common::go_values::{parse_bool, parse_limit};
+use callboard_common::{
+    go_values::{parse_bool, parse_limit},
+    platform::is_in_unit,
+};
 
 use super::{
     env::Variables,
@@ -26,13 +29,12 @@ const RELATIVE_PATHS: &str = "config-relative-paths";
 pub struct ConfigSources(pub Vec<(&'static str, String)>);
 
 impl ConfigSources {
-    /// Adds the source `unit` if systemd runs this process as `etcd.service`, so that `doctor` names
-    /// that unit and its environment file.
+    /// Adds the source `unit`, which is `callboard` or `etcd` if systemd runs this process as that
+    /// service, and otherwise `none`. `doctor` then advises only commands that reach the member.
     #[must_use]
     pub fn with_unit(mut self) -> ConfigSources {
-        if callboard_common::platform::is_in_unit(None, "etcd") {
-            self.0.push(("unit", "etcd".to_owned()));
-        }
+        let unit = ["callboard", "etcd"].into_iter().find(|unit| is_in_unit(None, unit));
+        self.0.push(("unit", unit.unwrap_or("none").to_owned()));
         self
     }
 }

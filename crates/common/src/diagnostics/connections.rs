@@ -137,8 +137,9 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
                 "Check that a server is running at that address and that --endpoints is correct. \
                  {READ_LOG_FIRST}"
             ))
-            .on([], "journalctl -u callboard -n 20")
-            .on([], "systemctl restart callboard"),
+            .on([], "journalctl -u callboard -n 20  # if it runs as a service")
+            .on([], "systemctl restart callboard  # if it runs as a service")
+            .on([], "callboard serve FLAGS  # if it was started by hand, in the same directory"),
     }
 }
 

@@ -3,7 +3,8 @@
 use super::{
     Problem, Severity, count,
     events::{affected_members, describe, events, explained},
-    names, potential_leaders, service, uptime,
+    launcher::Launcher,
+    names, potential_leaders, uptime,
 };
 use crate::cluster::{ClusterState, MemberState};
 
@@ -97,7 +98,9 @@ pub fn open_files(state: &ClusterState) -> Vec<Problem> {
 pub(super) fn raise_open_file_limit(members: &[&MemberState]) -> String {
     let limits = members.iter().filter_map(|member| member.metrics.value("process_max_fds"));
     let limit = limits.map(|limit| 2.0 * limit).fold(OPEN_FILES, f64::max);
-    let service = service(members);
+    let Launcher::Unit(service) = Launcher::of(members.iter().copied()) else {
+        return format!("ulimit -n {limit} && callboard serve FLAGS  # restart it this way");
+    };
     let folder = format!("/etc/systemd/system/{service}.service.d");
     format!(
         "mkdir -p {folder} && printf '[Service]\\nLimitNOFILE={limit}\\n' > \

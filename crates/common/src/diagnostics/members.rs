@@ -1,8 +1,8 @@
 //! Member checks: liveness, connectivity and agreement.
 
 use super::{
-    Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count, names,
-    outdated_release, replicas, service, setup,
+    Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count,
+    launcher::Launcher, names, outdated_release, replicas, setup,
 };
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
@@ -58,8 +58,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
             "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md. {}",
             reasons(&down), connections::READ_LOG_FIRST
         ));
-        let unit = service(&state.members.iter().collect::<Vec<_>>());
-        let problem = problem.on(down.iter().copied(), format!("journalctl -u {unit} -n 20"));
+        let problem = problem.on(down.iter().copied(), Launcher::of(&state.members).log("-n 20"));
         return vec![problem.on(down, restart_command(state))];
     }
     if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {
@@ -134,7 +133,7 @@ fn change_client_url(problem: Problem, state: &ClusterState, member: &MemberStat
 
 /// A member that is down does not say how it is run, so this assumes that all are run alike.
 fn restart_command(state: &ClusterState) -> String {
-    format!("systemctl restart {}", service(&state.members.iter().collect::<Vec<_>>()))
+    Launcher::of(&state.members).restart()
 }
 
 /// Whether these members of an etcd cluster keep their clients waiting, as Callboard does until it
@@ -417,13 +416,12 @@ pub fn versions(state: &ClusterState) -> Vec<Problem> {
         .flat_map(|(_, older)| *older)
         .flat_map(|(_, m)| m.clone())
         .collect();
-    let service = service(&outdated);
     let problem = Problem::new(Severity::Advice, "versions", message).because(format!(
         "Finish the rolling upgrade: install {} on {}, restarting one member at a time",
         versions[versions.len() - 1].0,
         names(&outdated)
     ));
-    vec![problem.on(outdated, format!("systemctl restart {service}"))]
+    vec![problem.on_each(outdated, |member| Launcher::of([member]).restart())]
 }
 
 /// Returns the numeric components of a version, for sorting.

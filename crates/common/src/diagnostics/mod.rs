@@ -16,6 +16,7 @@ mod events;
 #[cfg(test)]
 mod health_tests;
 mod history;
+mod launcher;
 mod load;
 pub mod mailbox_sizes;
 mod members;
@@ -41,8 +42,8 @@ mod watchers;
 
 use serde::Serialize;
 
-use self::options::Activation;
 pub use self::watchers::REJECTION_CHECK;
+use self::{launcher::Launcher, options::Activation};
 use crate::cluster::{ClusterState, MemberState};
 
 /// A current or impending problem.
@@ -204,7 +205,7 @@ impl Problem {
         members: impl IntoIterator<Item = &'a MemberState>,
         arguments: &str,
     ) -> Problem {
-        self.on_each(members, |member| format!("journalctl -u {} {arguments}", service(&[member])))
+        self.on_each(members, |member| Launcher::of([member]).log(arguments))
     }
 
     /// Adds the commands that change an option on the given members.
@@ -228,8 +229,7 @@ impl Problem {
         if members.iter().any(|member| member.is_from_setup()) {
             return self.on([], setup::set_option(setting));
         }
-        let service = service(&members);
-        self.on_each(members, |member| options::change(member, service, setting, activation))
+        self.on_each(members, |member| options::change(member, setting, activation))
     }
 
     /// Adds each member's command. Members with the same command share a step.
@@ -253,12 +253,6 @@ impl Problem {
 /// Returns the members that can become the leader, if only after a promotion.
 fn potential_leaders(state: &ClusterState) -> impl Iterator<Item = &MemberState> {
     state.members.iter().filter(|member| !member.is_replica())
-}
-
-/// Returns the name of the members' systemd unit.
-fn service(members: &[&MemberState]) -> &'static str {
-    let is_etcd = |member: &&MemberState| !member.is_callboard() || options::has_etcd_unit(member);
-    if members.iter().any(is_etcd) { "etcd" } else { "callboard" }
 }
 
 /// Returns `n1`, `n1 and n2` or `n1, n2 and n3`.

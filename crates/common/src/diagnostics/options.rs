@@ -1,9 +1,7 @@
 //! The commands that show and change a member's options, in the form in which it is configured.
 
+use super::launcher::{Launcher, SOURCES, sources};
 use crate::cluster::MemberState;
-
-/// The metric that lists a member's configuration sources.
-const SOURCES: &str = "callboard_config_source_info";
 
 /// How a change to a configuration file is applied.
 #[derive(Clone, Copy)]
@@ -12,19 +10,9 @@ pub(super) enum Activation {
     Reload,
 }
 
-fn sources<'a>(member: &'a MemberState, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    let all = member.metrics.by_labels(SOURCES, ["source", "name"]);
-    all.filter(move |([source, _], _)| *source == kind).map(|([_, name], _)| name)
-}
-
 /// Whether the member reports how it is configured. etcd and release 0.2.0 do not.
 pub(super) fn has_sources(member: &MemberState) -> bool {
     member.metrics.value(SOURCES).is_some()
-}
-
-/// Whether the member runs as `etcd.service`, as it does after it has replaced etcd in place.
-pub(super) fn has_etcd_unit(member: &MemberState) -> bool {
-    sources(member, "unit").any(|unit| unit == "etcd")
 }
 
 fn uses_variables(member: &MemberState) -> bool {
@@ -38,20 +26,21 @@ fn file(member: &MemberState) -> Option<String> {
     Some(if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) })
 }
 
-/// Returns the command that sets an option. `service` is the name of the systemd unit.
+/// Returns the command that sets an option.
 pub(super) fn change(
     member: &MemberState,
-    service: &str,
     (option, value): (&str, &str),
     activation: Activation,
 ) -> String {
+    let launcher = Launcher::of([member]);
     if let Some(file) = file(member) {
-        let verb = match activation {
-            Activation::Restart => "restart",
-            Activation::Reload => "reload",
+        let activate = match (launcher, activation) {
+            (Launcher::Unit(unit), Activation::Restart) => format!("systemctl restart {unit}"),
+            (Launcher::Unit(unit), Activation::Reload) => format!("systemctl reload {unit}"),
+            (Launcher::Other, Activation::Restart) => "callboard serve FLAGS".to_owned(),
+            (Launcher::Other, Activation::Reload) => "kill -HUP $(cat DATA-DIR/lock)".to_owned(),
         };
-        let command =
-            format!("$EDITOR {file} && systemctl {verb} {service}  # set {option} to {value}");
+        let command = format!("$EDITOR {file} && {activate}  # set {option} to {value}");
         return match option.strip_prefix("mailbox-") {
             Some(key) => format!("{command} (under [mailbox], the key is {key})"),
             None => command,
@@ -65,20 +54,31 @@ pub(super) fn change(
     let preferred = format!("CALLBOARD_{name}"); // takes precedence if it is set
     let is_set = sources(member, "variable").any(|variable| variable == preferred);
     let variable = if is_set { preferred } else { format!("ETCD_{name}") };
-    format!("echo {variable}={value} >> /etc/default/{service} && systemctl restart {service}")
+    match launcher {
+        Launcher::Unit(unit) => {
+            format!("echo {variable}={value} >> /etc/default/{unit} && systemctl restart {unit}")
+        }
+        Launcher::Other => {
+            format!("{variable}={value} callboard serve FLAGS  # restart it this way")
+        }
+    }
 }
 
 /// Returns the command that shows the options whose names contain `word`.
 pub(super) fn show(member: &MemberState, word: &str) -> String {
-    match file(member) {
-        Some(file) if uses_variables(member) => {
-            format!("grep -i {word} {file} /etc/default/{}", super::service(&[member]))
+    match (file(member), Launcher::of([member])) {
+        (Some(file), Launcher::Unit(unit)) if uses_variables(member) => {
+            format!("grep -i {word} {file} /etc/default/{unit}")
         }
-        Some(file) => format!("grep -i {word} {file}"),
-        None if uses_variables(member) => {
-            format!("grep -i {word} /etc/default/{}", super::service(&[member]))
+        (None, Launcher::Unit(unit)) if uses_variables(member) => {
+            format!("grep -i {word} /etc/default/{unit}")
         }
-        None => format!("ps -o args= -C callboard | grep -i {word}"),
+        (file, Launcher::Other) if uses_variables(member) => {
+            let file = file.map(|file| format!(" - {file}")).unwrap_or_default();
+            format!("ps eww -o args= -C callboard | tr ' ' '\\n' | grep -i {word}{file}")
+        }
+        (Some(file), _) => format!("grep -i {word} {file}"),
+        (None, _) => format!("ps -o args= -C callboard | grep -i {word}"),
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
             };
             let page = places.iter().map(line).collect::<Vec<_>>().join("\n");
             let member = MemberState { metrics: Metrics::parse(&page), ..MemberState::default() };
-            let command = change(&member, "callboard", ("cors", "none"), Activation::Restart);
+            let command = change(&member, ("cors", "none"), Activation::Restart);
             assert_eq!(command, expected, "{places:?}");
         }
     }
@@ -119,7 +119,7 @@ mod tests {
     fn a_mailbox_is_also_named_as_in_its_table() {
         let metrics = Metrics::parse(&format!(r#"{SOURCES}{{name="/c.toml",source="file"}} 1"#));
         let member = MemberState { metrics, ..MemberState::default() };
-        let command = change(&member, "callboard", ("mailbox-store", "8"), Activation::Reload);
+        let command = change(&member, ("mailbox-store", "8"), Activation::Reload);
         assert!(command.ends_with("mailbox-store to 8 (under [mailbox], the key is store)"));
     }
 }

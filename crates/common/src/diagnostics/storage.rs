@@ -1,6 +1,6 @@
 //! Storage checks: alarms, quota, history and disks.
 
-use super::{Problem, Severity, count, names, potential_leaders, service};
+use super::{Problem, Severity, count, launcher::Launcher, names, potential_leaders};
 use crate::{
     capacity::capacity,
     cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics, Role},
@@ -256,7 +256,10 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     let problem = Problem::new(Severity::Error, "disk-full", message).because(
         "Writes, snapshots or joins fail until space is freed. It then recovers automatically",
     );
-    let command = format!("df -h /var/lib/{}", service(&members));
+    let command = match Launcher::of(members.iter().copied()) {
+        Launcher::Unit(unit) => format!("df -h /var/lib/{unit}"),
+        Launcher::Other => "df -h DATA-DIR".to_owned(),
+    };
     vec![problem.on(members, command)]
 }
 

@@ -159,7 +159,9 @@ fn unresponsive_members_are_reported_once() {
             state.other_endpoints.push(endpoint);
         },
         &["error: no member is responding: http://10.0.0.1:2379: Connection refused; \
-           journalctl -u callboard -n 20; systemctl restart callboard"],
+           journalctl -u callboard -n 20  # if it runs as a service; \
+           systemctl restart callboard  # if it runs as a service; \
+           callboard serve FLAGS  # if it was started by hand, in the same directory"],
     );
     check(
         |state| {
