@@ -56,7 +56,7 @@ fn the_poller_keeps_its_bound_and_looks_for_a_current_member() {
     ] {
         let request = member.next();
         let line = request.line();
-        assert!(line.ends_with(&format!("&tag={tag}&max_stale=24h")), "{line}");
+        assert!(line.ends_with(&format!("&etag={tag}&max_stale=24h")), "{line}");
         request.respond(status, body);
     }
 }

@@ -314,18 +314,25 @@ fn the_java_watcher_keeps_watching() {
 fn the_documented_folder_loop_prints_each_state() {
     require("curl");
     let server = Server::start(&[]);
-    let script = documented("tag=0\n").replace("127.0.0.1:2379", &server.endpoint());
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).current_dir(server.dir()).process_group(0);
-    let shell = Process::spawn_piped(&mut shell);
-    let next_key_count = || {
-        let folder: Value = serde_json::from_str(&shell.next_line(WAIT).unwrap()).unwrap();
-        folder["keys"].as_array().unwrap().len()
-    };
-    assert_eq!(next_key_count(), 0);
-    for (method, key, count) in [("PUT", "a", 1), ("PUT", "b", 2), ("DELETE", "a", 1)] {
-        send(&server, method, &format!("/kv/app/{key}"), "");
-        assert_eq!(next_key_count(), count);
+    for (target, folder, field) in [
+        ("/kv/app/?prefix&wait&values=text", "/kv/app", "keys"),
+        ("/services/web?wait", "/kv/services/web", "instances"),
+    ] {
+        let script = documented("tag=0\n").replace("127.0.0.1:2379", &server.endpoint());
+        let script = script.replace("/kv/app/?prefix&wait&values=text", target);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).current_dir(server.dir()).process_group(0);
+        let shell = Process::spawn_piped(&mut shell);
+        let next_count = || {
+            let list: Value = serde_json::from_str(&shell.next_line(WAIT).unwrap()).unwrap();
+            list[field].as_array().unwrap().len()
+        };
+        assert_eq!(next_count(), 0);
+        for (method, key, count) in [("PUT", "a", 1), ("PUT", "b", 2), ("DELETE", "a", 1)] {
+            let address = if method == "PUT" { "10.0.0.5:8080" } else { "" };
+            send(&server, method, &format!("{folder}/{key}"), address);
+            assert_eq!(next_count(), count, "{target}");
+        }
     }
 }
 
