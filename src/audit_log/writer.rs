@@ -62,6 +62,9 @@ impl AuditWriter {
         let mut stopped = false;
         while !stopped {
             let Ok(first) = commands.recv() else { break };
+            if let Err(error) = self.reopen_if_moved() {
+                self.rotation_has_failed(&error);
+            }
             let mut lines = 0;
             let mut next = Some(first);
             while let Some(command) = next {
@@ -166,10 +169,13 @@ impl AuditWriter {
         if self.len == 0 {
             return;
         }
-        let Err(error) = self.file.sync_data().and_then(|()| self.shift()) else {
-            self.rotation_failed = None;
-            return;
-        };
+        match self.file.sync_data().and_then(|()| self.shift()) {
+            Ok(()) => self.rotation_failed = None,
+            Err(error) => self.rotation_has_failed(&error),
+        }
+    }
+
+    fn rotation_has_failed(&mut self, error: &io::Error) {
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
         if self.rotation_failed.replace(wall_clock()).is_none() {
             let path = self.config.path.display();
@@ -177,12 +183,21 @@ impl AuditWriter {
         }
     }
 
+    /// Continues at the configured path if another program, such as logrotate, has moved or removed
+    /// the file. Returns whether it had.
+    fn reopen_if_moved(&mut self) -> io::Result<bool> {
+        if self.is_at_path()? {
+            return Ok(false);
+        }
+        self.file = open(&options(), &self.config.path)?;
+        (self.len, self.is_torn) = end_of(&self.file)?;
+        self.rotation_failed = None;
+        Ok(true)
+    }
+
     fn shift(&mut self) -> io::Result<()> {
-        if !self.is_at_path()? {
-            // The file was moved or removed, so there is nothing to rename.
-            self.file = open(&options(), &self.config.path)?;
-            (self.len, self.is_torn) = end_of(&self.file)?;
-            return Ok(());
+        if self.reopen_if_moved()? {
+            return Ok(()); // there is nothing to rename
         }
         // Create the new file first, so that nothing changes if that fails.
         let new = self.named("new");
@@ -308,20 +323,20 @@ mod tests {
         write(&mut writer, "aaaabbbbcc");
         assert_eq!(all(&writer), ["cc", "bbbb", "aaaa", ""]);
         fs::remove_file(&writer.config.path).unwrap();
-        write(&mut writer, "CCddd");
-        assert_eq!(all(&writer), ["ddd", "bbbb", "aaaa", ""], "the removed lines are lost");
+        write(&mut writer, "ddd");
+        assert_eq!(all(&writer), ["ddd", "bbbb", "aaaa", ""]);
         let moved = dir.path().join("moved");
         fs::rename(&writer.config.path, &moved).unwrap();
-        write(&mut writer, "dee");
+        write(&mut writer, "ee");
         assert_eq!(all(&writer), ["ee", "bbbb", "aaaa", ""]);
-        assert_eq!(letters(moved), "dddd");
+        assert_eq!(letters(moved), "ddd");
         write(&mut writer, "eef");
         assert_eq!(all(&writer), ["f", "eeee", "bbbb", "aaaa"]);
         // The file is replaced by a different one.
         let other = dir.path().join("other");
         fs::write(&other, "of another").unwrap();
         fs::rename(&other, &writer.config.path).unwrap();
-        write(&mut writer, "ffff");
+        write(&mut writer, "f");
         assert_eq!(all(&writer), ["of", "eeee", "bbbb", "aaaa"]);
         assert_eq!(errors(&writer), 0);
     }
