@@ -54,6 +54,21 @@ fn clients_keep_working_through_events() {
 }
 
 #[test]
+fn clients_get_the_events_of_large_changes_and_keep_leases_while_the_store_is_saturated() {
+    for program in ["bash", "curl", "node", "openssl"] {
+        programs::require(program);
+    }
+    let server = programs::path_in("CLIENTS_SERVER").unwrap_or_else(programs::callboard);
+    let status = script("large_changes.py")
+        .args((0..2 * PORTS_PER_CLUSTER).map(|_| free_addr().port().to_string()))
+        .env("CLIENTS_SERVER", programs::require_any(&[server]))
+        .env("CALLBOARD_PREVIOUS", programs::previous_release())
+        .env("HAPROXY", programs::require("haproxy"))
+        .status();
+    assert!(status.unwrap().success(), "see the output");
+}
+
+#[test]
 fn manual_matches_the_expectations() {
     assert!(script("manual.py").status().unwrap().success(), "a table is outdated; see the output");
 }
