@@ -44,7 +44,7 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RpcError> {
 }
 
 /// Checks a transaction. Each operation list is limited to `ops_max` entries, minus those of the
-/// enclosing transactions. Unlike in etcd, an outermost list of only [plain writes](plain_bytes) may
+/// enclosing transactions. Unlike in etcd, an outermost list of only [plain writes](plain_value_bytes) may
 /// have `plain_ops_max` entries.
 pub fn txn(request: &TxnRequest, ops_max: usize, plain_ops_max: usize) -> Result<(), RpcError> {
     operations(request, ops_max, plain_ops_max)?;
@@ -53,15 +53,13 @@ pub fn txn(request: &TxnRequest, ops_max: usize, plain_ops_max: usize) -> Result
     Ok(())
 }
 
-/// Returns the size of the keys and values of a list, if it has only plain writes. These cost one
+/// Returns the size of the values in a list, if it has only plain writes. These cost one
 /// lookup each, and neither copy nor return a stored value.
-pub fn plain_bytes(list: &[RequestOp]) -> Option<usize> {
+pub fn plain_value_bytes(list: &[RequestOp]) -> Option<usize> {
     let bytes = list.iter().map(|op| match op.request.as_ref()? {
-        Request::RequestPut(put) if !put.prev_kv && !put.ignore_value => {
-            Some(put.key.len() + put.value.len())
-        }
+        Request::RequestPut(put) if !put.prev_kv && !put.ignore_value => Some(put.value.len()),
         Request::RequestDeleteRange(delete) if !delete.prev_kv && delete.range_end.is_empty() => {
-            Some(delete.key.len())
+            Some(0)
         }
         _ => None,
     });
@@ -71,7 +69,7 @@ pub fn plain_bytes(list: &[RequestOp]) -> Option<usize> {
 fn operations(request: &TxnRequest, ops_max: usize, plain_ops_max: usize) -> Result<(), RpcError> {
     let counted_len = |list: &[RequestOp]| {
         let is_long = list.len() > ops_max && list.len() <= plain_ops_max;
-        if is_long && plain_bytes(list).is_some() { ops_max } else { list.len() }
+        if is_long && plain_value_bytes(list).is_some() { ops_max } else { list.len() }
     };
     let longest_list =
         request.compare.len().max(counted_len(&request.success)).max(counted_len(&request.failure));

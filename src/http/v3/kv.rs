@@ -198,12 +198,12 @@ pub fn txn_outcome(revision: Revision, outcome: V3Outcome) -> Result<TxnOutcome,
     Err(RpcError::with_text(Code::Unknown, text))
 }
 
-/// Returns the size that counts toward `--max-request-bytes`. A transaction takes a few more bytes
-/// for each key than a batch. They do not count if it is the copy of a batch, which must fit too.
+/// Returns the size that counts toward `--max-request-bytes`. A mirror's copy of a batch must fit
+/// although its keys may be longer, so only the values count. The transports limit the rest.
 fn txn_size(request: &TxnRequest, ops_max: usize) -> usize {
     let is_batch =
         request.success.len() > ops_max && request.compare.is_empty() && request.failure.is_empty();
-    let batch_bytes = is_batch.then(|| check::plain_bytes(&request.success)).flatten();
+    let batch_bytes = is_batch.then(|| check::plain_value_bytes(&request.success)).flatten();
     batch_bytes.unwrap_or_else(|| request.encoded_len())
 }
 

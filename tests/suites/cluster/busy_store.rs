@@ -46,6 +46,21 @@ fn renewals_count_through_members_whose_store_is_frozen() {
     assert_renewals_count(&ExpiringKey::create_all(frozen, 7), &frozen, &cluster[leader]);
 }
 
+#[test]
+fn a_heartbeat_of_the_put_command_counts_through_a_member_whose_store_is_frozen() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader_among(&[0, 1, 2]);
+    let (leader, follower) = (&cluster[leader], &cluster[(leader + 1) % 3]);
+    expect(follower, "put /web up --ttl=600s", "OK");
+    let _tracer = freeze_store(follower);
+    expect(leader, "put /other 1", "OK");
+    let endpoints = format!("--endpoints={}", follower.endpoint());
+    let arguments = ["put", "/web", "up", "--ttl=600s", "--command-timeout=60s", &endpoints];
+    let dir = tempfile::tempdir().unwrap();
+    let _command = Process::callboard(dir.path(), &arguments);
+    wait_for_metric(leader, "etcd_debugging_lease_renewed_total 1");
+}
+
 /// Nothing expires before the leader has handed over. Its successor must know of the v2 refreshes.
 #[test]
 fn renewals_count_while_the_store_of_the_leader_is_frozen() {

@@ -34,6 +34,8 @@ WATCHERS = PROGRAMS | {"etcdctl": [sys.executable, SUITE / "changes/etcdctl_watc
 # This watcher's connection breaks in the middle of a revision.
 INTERRUPTED = "npm-etcd3-interrupted"
 MIRROR = "make-mirror"
+# The mirror prepends this to the keys, which enlarges its transactions.
+COPY = "/mirrors/of-another-region"
 
 # In seconds. A write takes longer than an election timeout, for longer than the TTL.
 TTL = 15
@@ -104,13 +106,14 @@ class Site:
         urls += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
         self.spawn("copy", [self.server.path, "serve", "--name=copy", *urls])
         wait_until("the copy is up", lambda: self.copied_keys() is not None)
-        self.spawn(MIRROR, [*self.command(os.environ["ETCDCTL"]), MIRROR, f"--prefix={PREFIX}", copy])
+        prefixes = [f"--prefix={PREFIX}", f"--dest-prefix={COPY}{PREFIX}"]
+        self.spawn(MIRROR, [*self.command(os.environ["ETCDCTL"]), MIRROR, *prefixes, copy])
 
     def copied_keys(self):
         with closing(HTTPConnection("127.0.0.1", self.copy_port, timeout=15)) as connection:
-            status, body = request(connection, "POST", "/v3/kv/range", json.dumps(key_range(PREFIX)))
+            status, body = request(connection, "POST", "/v3/kv/range", json.dumps(key_range(COPY)))
         pairs = ([b64decode(kv[it]).decode() for it in ["key", "value"]] for kv in body.get("kvs", []))
-        return dict(pairs) if status == 200 else None
+        return {key.removeprefix(COPY): value for key, value in pairs} if status == 200 else None
 
     def callboard(self, *arguments, document=None):
         command = [*self.command(self.server.path), *arguments]

@@ -3,7 +3,12 @@
 //! The key gets a dedicated lease. Repeating the write with the same value and TTL is a heartbeat:
 //! it renews the lease, and creates no revision or event.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::{
+    convert::Infallible,
+    future::pending,
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
 
 use callboard_client::{
     context::Context,
@@ -29,6 +34,8 @@ use crate::keys::lease_session::renew_with_failover;
 
 /// How often to start over because a new lease expired before the key was written.
 const ATTEMPTS_MAX: usize = 3;
+/// How long a heartbeat waits for the current key before it renews the lease that the member knows.
+const SLOW_READ: Duration = Duration::from_millis(250);
 
 /// Writes `request`, whose lease is ignored, so that the key expires in `ttl` seconds.
 pub async fn put_with_ttl(
@@ -54,7 +61,11 @@ async fn try_put(
     ttl: i64,
 ) -> Result<PutResponse, CommandError> {
     let read = RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
-    let mut current = match context.call(read).await {
+    let current = tokio::select! {
+        current = context.call(read.clone()) => current,
+        never = Box::pin(renew_during_slow_read(context, read)) => match never {},
+    };
+    let mut current = match current {
         // Without read permission, every heartbeat is a new write.
         Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
             let lease = grant(context, &request.key, ttl).await?.id;
@@ -93,6 +104,18 @@ async fn try_put(
     }
     response.prev_kv = response.prev_kv.filter(|_| request.prev_kv);
     Ok(response)
+}
+
+/// Renews the key's lease without waiting for a busy member to catch up, which can take longer than
+/// the TTL. The heartbeat itself reports any error.
+async fn renew_during_slow_read(context: &Context, read: RangeRequest) -> Infallible {
+    tokio::time::sleep(SLOW_READ).await;
+    if let Ok(local) = context.call(RangeRequest { serializable: true, ..read }).await
+        && let Some(old) = local.kvs.first().filter(|old| is_key_lease(&old.key, old.lease))
+    {
+        _ = renew(context, old.lease).await;
+    }
+    pending().await
 }
 
 /// Grants a dedicated lease for `key` that expires when `lease` does, and returns its ID.

@@ -135,7 +135,7 @@ impl WatchStream {
         while !cursor.positions.is_empty() {
             // etcd's Go client joins fragments under the first one's header. npm's etcd3 resumes
             // after the latest header, so the next ones name the previous revision. The first two
-            // have one event each, and thus arrive together.
+            // have one event each, so that a connection is unlikely to break between them.
             let is_forced = delivery == Delivery::ForcedFragments;
             let (positions, len) = cursor.take(if is_forced && sent < 2 { 0 } else { bytes_max });
             if len == 0 {
