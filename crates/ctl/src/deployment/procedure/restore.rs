@@ -120,9 +120,11 @@ impl Procedure {
         restore.keys = keys;
         let (keys, is_canceled) = (&restore.keys, self.canceled.is_some());
         let has_change = keys.overwritten.is_empty();
+        // A later job may rely on this change although it has written only other keys of the file.
+        let is_latest = keys.differing.is_empty() && keys.newest <= *self.written.end();
         if keys.is_restored && (restore.is_uncertain || !has_change) {
             Course::Restored(None)
-        } else if has_change && (is_canceled || keys.newest_changed <= *self.written.end()) {
+        } else if has_change && (is_canceled || is_latest) {
             Course::Now(Step::Undo)
         } else if is_canceled {
             overwritten(keys)
@@ -151,9 +153,13 @@ impl Procedure {
                 && (!has_gap || now >= restore.began + ABSENCE_MAX);
         }
         if restore.keys.overwritten.is_empty() {
-            // Either a later job has restored this change, or it has written the same values.
+            // A later job has built on this change, restored it, or written the same values.
+            let is_built_on = restore.keys.newest_changed <= *self.written.end();
+            let is_open = restore.rejected_since.is_none() && now < self.follow_deadline(restore);
             return if is_accepted {
                 Course::Left("not reverted: the watchers have since accepted the values".to_owned())
+            } else if is_built_on && is_open {
+                Course::Again
             } else {
                 Course::Now(Step::Undo)
             };

@@ -8,6 +8,9 @@ use super::contract::{AppliedBy, Report};
 
 /// How long the watchers of a member take to return after its restart.
 const RETURN_TIME: Duration = Duration::from_secs(4);
+/// How long the watchers of a frozen member take to appear in a report. `run` and `render` give up on
+/// a call after 13 seconds, and a report is 3 seconds old if it has waited for that member.
+const MOVE_TIME: Duration = Duration::from_secs(16);
 
 /// What the reports say about a change that nobody rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,8 @@ pub struct Roster {
     awaits_newcomers: bool,
     /// Until when watchers that were there at the write may be missing from the reports.
     hidden_until: Option<Duration>,
+    /// For each watcher that was stopped without a verdict, until when its replacement is expected.
+    vacancies: Vec<Duration>,
     has_survey: bool,
     has_verdicts: bool,
 }
@@ -83,7 +88,7 @@ impl Roster {
         self.awaited = awaited.collect();
         // The watchers of a failed member move to the others. To wait for that member instead would
         // revert every change while it is down.
-        let moved = self.hidden_until.unwrap_or(now + ABSENCE_MAX);
+        let moved = self.hidden_until.unwrap_or(now + MOVE_TIME);
         self.hidden_until =
             if report.missing_members().is_empty() { returned(now, report) } else { Some(moved) };
         self.awaits_newcomers = self.awaited.is_empty() || self.hidden_until.is_some();
@@ -92,7 +97,7 @@ impl Roster {
 
     /// Whether a watcher may be running that the reports lack.
     pub fn may_lack_watchers(&self, now: Duration) -> bool {
-        self.hidden_until.is_some_and(|until| now < until)
+        self.hidden_until.iter().chain(&self.vacancies).any(|until| now < *until)
     }
 
     /// Records a report about the change.
@@ -112,9 +117,13 @@ impl Roster {
         if self.hidden_until.is_some() && report.missing_members().is_empty() {
             self.hidden_until = returned(now, report);
         }
+        self.vacancies.retain(|until| now < *until);
         for watcher in &named.stopped {
-            if !is_outdated(watcher, self.awaited.get(&identity(watcher))) {
-                self.awaits_newcomers |= self.awaited.remove(&identity(watcher)).is_some();
+            if !is_outdated(watcher, self.awaited.get(&identity(watcher)))
+                && let Some(stopped) = self.awaited.remove(&identity(watcher))
+            {
+                self.awaits_newcomers = true;
+                self.vacancies.extend((!stopped.has_applied()).then_some(now + ABSENCE_MAX));
             }
         }
         // The report lists those last that have applied the change.
@@ -130,7 +139,10 @@ impl Roster {
             let known = self.awaited.get(&identity(watcher));
             let is_awaited = known.is_some() || (is_open && is_there(watcher));
             if is_awaited && !is_outdated(watcher, known) {
-                self.awaited.insert(identity(watcher), Awaited::new(request, watcher));
+                let before = self.awaited.insert(identity(watcher), Awaited::new(request, watcher));
+                if before.is_none() && !self.vacancies.is_empty() {
+                    self.vacancies.remove(0);
+                }
             }
         }
         self.has_verdicts = true;

@@ -91,6 +91,13 @@ fn overwritten() -> Event {
     }))
 }
 
+/// The keys have the change, and a later one has written another key of the file.
+fn built_on() -> Event {
+    let Event::Inspected(Ok(keys)) = changed_at(5) else { unreachable!() };
+    let differing = vec![Bytes::from_static(b"/b")];
+    Event::Inspected(Ok(Inspection { newest: 6, differing, ..keys }))
+}
+
 /// The keys have their previous values.
 fn previous(is_untouched: bool) -> Event {
     let Event::Inspected(Ok(keys)) = overwritten() else { unreachable!() };
@@ -170,12 +177,13 @@ fn all_waits_for_those_that_were_there_and_have_not_left() {
             both,
             &[
                 (3, "a=applied b=pending -n2", WAIT),
-                (5, "a=applied b=stopped,absent:1 -n2", "inspect"),
+                (5, "a=applied b=stopped,absent:1 -n2", WAIT),
+                (15, "a=applied b=stopped,absent:11 -n2", "inspect"),
             ],
         ),
         ("busy", both, &[(1, "a=applied b=pending", WAIT), (20, both, "inspect")]),
-        ("stopped", both, &[(1, "a=applied b=stopped", "inspect")]),
-        ("needs one", both, &[(1, "a=stopped b=stopped", WAIT), (9, "c=applied", "inspect")]),
+        ("stopped", both, &[(1, "a=applied b=stopped", WAIT), (11, "a=applied", "inspect")]),
+        ("needs one", both, &[(1, "a=stopped b=stopped", WAIT), (11, "c=applied", "inspect")]),
         ("dies on the change", both, &[(25, "a=applied b=pending,absent:24", WAIT)]),
         ("dies after it", both, &[(2, "a=applied b=vanished,absent:1", "inspect")]),
         ("moves", both, &[(15, "a=applied -n2", WAIT), (16, "a=applied b=applied -n2", "inspect")]),
@@ -207,8 +215,9 @@ fn all_waits_for_those_that_were_there_and_have_not_left() {
             "a=applied -n2",
             &[
                 (1, "a=applied -n2", WAIT),
-                (11, "a=applied b=pending -n2", WAIT),
-                (12, "a=applied b=applied -n2", "inspect"),
+                (15, "a=applied -n2", WAIT),
+                (17, "a=applied b=pending -n2", WAIT),
+                (18, "a=applied b=applied -n2", "inspect"),
             ],
         ),
         (
@@ -401,7 +410,22 @@ fn a_write_without_a_response_is_traced() {
 fn a_failure_leads_back_to_the_previous_values() {
     let rejected = || (1, report("a=rejected"), "inspect");
     let canceled = || (1, Event::Reported(Err(outage())), "signal|inspect");
-    let cases: [(&str, Vec<Row>); 9] = [
+    let cases: [(&str, Vec<Row>); 11] = [
+        (
+            "a later job succeeds with this change and its own",
+            vec![
+                (1, report("a=applied"), "inspect"),
+                (1, built_on(), "inspect"),
+                (1, built_on(), FOLLOW),
+                (1, report("a=pending"), "inspect"),
+                (2, built_on(), FOLLOW),
+                (2, report("a=applied"), "failure|not reverted: the watchers have since accepted"),
+            ],
+        ),
+        (
+            "it is rejected together with a later one",
+            vec![rejected(), (1, built_on(), FOLLOW), (1, report("a=rejected"), "undo")],
+        ),
         (
             "canceled",
             vec![
