@@ -69,6 +69,18 @@ fn a_reload_that_fails_once_is_no_rejection() {
 }
 
 #[test]
+fn frequent_changes_do_not_postpone_the_rejection_of_a_reload() {
+    let server = start_server();
+    let _render = start_render(&server, "--reload=grep -q green out");
+    let changes = std::cell::Cell::new(0);
+    eventually(|| {
+        succeed(&server, &format!("put /app/color red{}", changes.replace(changes.get() + 1)));
+        let output = run_line(&server, "watchers /app/");
+        if output.stdout.contains("1 rejected") { Ok(()) } else { Err(output) }
+    });
+}
+
+#[test]
 fn an_edited_or_deleted_file_is_pending_and_stays_until_a_key_is_written() {
     let mut server = start_server();
     // The file may differ from the template's text, if the check has changed it.

@@ -275,3 +275,39 @@ fn an_unusable_lock_fails_at_startup() {
         }
     }
 }
+
+#[test]
+fn a_holder_that_has_stopped_a_change_goes_first_after_all_leases_have_expired() {
+    let mut fleet = Fleet::of_renders(1);
+    let queue = fleet.stop_at_bad_color();
+    for name in &queue {
+        fleet.instance(name).signal(Signal::STOP);
+    }
+    fleet.queue(0);
+    for name in queue.iter().rev() {
+        fleet.instance(name).signal(Signal::CONT);
+        // This round trip gives the waiting instances a head start.
+        succeed(&fleet.server, "get /app/color");
+    }
+    assert_eq!(fleet.queue(3)[0], queue[0]);
+    assert_eq!(fleet.tried("bad", 1), queue[..1]);
+}
+
+#[test]
+fn a_program_completes_its_first_trial_before_it_tries_a_change() {
+    let server = Server::start(&[]);
+    write_script(&server, "program", PROGRAM);
+    succeed(&server, "put /app/color green");
+    let line =
+        "run /app/ --restart --watcher=a --min-uptime=4s --rolling-lock=/locks -- ./program a";
+    let _run = running::start(&server, &line.split(' ').collect::<Vec<_>>());
+    let wait_for_journal = |expected: &str| {
+        eventually(|| {
+            let journal = fs::read_to_string(server.dir().join("journal")).unwrap_or_default();
+            if journal == expected { Ok(()) } else { Err(journal) }
+        });
+    };
+    wait_for_journal("a green\n");
+    succeed(&server, "put /app/color bad");
+    wait_for_journal("a green\na bad\na green\n");
+}

@@ -36,6 +36,8 @@ pub struct Reload<'a> {
     failures: u32,
     /// When an attempt must begin for its failure to be a rejection. `None` before the first attempt.
     grace_end: Option<Instant>,
+    /// Whether the last attempt has failed without being a rejection.
+    is_in_grace: bool,
 }
 
 impl<'a> Reload<'a> {
@@ -46,7 +48,16 @@ impl<'a> Reload<'a> {
         name.push(".reload-pending");
         let marker = file.with_file_name(name);
         let is_pending = marker.exists();
-        Reload { command, shell, file, marker, is_pending, failures: 0, grace_end: None }
+        Reload {
+            command,
+            shell,
+            file,
+            marker,
+            is_pending,
+            failures: 0,
+            grace_end: None,
+            is_in_grace: false,
+        }
     }
 
     /// Calls `write`, and makes a reload pending if it succeeds.
@@ -56,7 +67,10 @@ impl<'a> Reload<'a> {
         if written.is_ok() {
             self.is_pending = true;
             self.failures = 0;
-            self.grace_end = None;
+            // Frequent changes must not postpone a rejection forever.
+            if !self.is_in_grace {
+                self.grace_end = None;
+            }
         } else if is_marked {
             _ = fs::remove_file(&self.marker);
         }
@@ -69,15 +83,17 @@ impl<'a> Reload<'a> {
         let grace_end = *self.grace_end.get_or_insert(started + GRACE_PERIOD);
         if let Err(error) = self.shell.run(command).await {
             self.failures += 1;
+            self.is_in_grace = started < grace_end && !matches!(error, ProgramError::TimedOut(_));
             let name = self.file.display();
             let message = format!("{name} was written, but --reload failed: {error}");
             return Err(FailedReload {
                 error: CommandError::failure(message),
                 retry_delay: retry_delay(self.failures),
-                is_rejection: started >= grace_end || matches!(error, ProgramError::TimedOut(_)),
+                is_rejection: !self.is_in_grace,
             });
         }
         self.is_pending = false;
+        self.is_in_grace = false;
         _ = fs::remove_file(&self.marker);
         Ok(())
     }

@@ -149,6 +149,10 @@ impl Supervisor<'_> {
                 self.folder.accept();
                 Stage::Applied
             }
+            // Until its first trial has ended, the program has no good values to return to.
+            Latest::Due(_) if is_on_trial && self.good.is_none() && self.lock.is_enabled() => {
+                Stage::Unconfirmed
+            }
             Latest::Due(_) => Stage::Due { revision: self.folder.revision() },
             Latest::Invalid(reason) | Latest::Failed(_, reason) => {
                 self.folder.reject(reason);

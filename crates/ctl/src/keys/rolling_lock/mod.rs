@@ -67,6 +67,11 @@ impl<'a> RollingLock<'a> {
         }
     }
 
+    /// Whether the command has `--rolling-lock`.
+    pub fn is_enabled(&self) -> bool {
+        self.session.is_some()
+    }
+
     /// Fails if the lock's keys are among those that the command follows.
     pub fn check_not_watched(&self, watched: &[RangeRequest]) -> Result<(), CommandError> {
         let Some(QueueSession { name, .. }) = &self.session else { return Ok(()) };

@@ -46,6 +46,8 @@ pub struct QueueSession<'a> {
     holders_max: usize,
     is_wanted: watch::Sender<bool>,
     position: Cell<Position>,
+    /// Whether the instance has been a holder since it began to want the lock.
+    has_held: Cell<bool>,
     lease: Cell<Option<i64>>,
     /// The earliest time at which the lease may expire.
     deadline: Cell<Instant>,
@@ -69,6 +71,7 @@ impl<'a> QueueSession<'a> {
             holders_max,
             is_wanted: watch::Sender::new(false),
             position: Cell::new(Position::Outside),
+            has_held: Cell::new(false),
             lease: Cell::new(None),
             deadline: Cell::new(Instant::now()),
             problem: RefCell::default(),
@@ -90,6 +93,7 @@ impl<'a> QueueSession<'a> {
     /// Makes [`serve`](Self::serve) join or leave the queue.
     pub fn set_wanted(&self, is_wanted: bool) {
         self.position.set(if is_wanted { Position::Waiting } else { Position::Outside });
+        self.has_held.set(false);
         self.problem.take();
         self.is_wanted.send_replace(is_wanted);
     }
@@ -160,8 +164,14 @@ impl<'a> QueueSession<'a> {
                 self.deadline.set(started + TTL);
                 return Ok(lease);
             }
+            self.lease.set(None);
             self.move_to(Position::Waiting);
+            if !self.has_held.get() {
+                // If all instances were cut off, one that has stopped a rollout must return first.
+                sleep(TTL).await;
+            }
         }
+        let started = Instant::now();
         let request = LeaseGrantRequest { ttl: TTL.as_secs() as i64, id: 0 };
         let lease = client.call(request, limit).await?.id;
         self.lease.set(Some(lease));
@@ -204,6 +214,9 @@ impl<'a> QueueSession<'a> {
 
     fn move_to(&self, position: Position) {
         let before = self.position.replace(position);
+        if matches!(position, Position::Holding { .. }) {
+            self.has_held.set(true);
+        }
         if before != Position::Waiting && position == Position::Waiting {
             self.context.note(format_args!("lost the lock {}", shown(&self.name)));
         }
