@@ -104,7 +104,7 @@ impl Visit<'_> {
         result.map_err(|error| match self.replaced_package(host, dir) {
             Some(version) => error.with_hint(format!(
                 "to go back, run `callboard setup apply --only {} --package FILE` with the package \
-                 {version}",
+                 {version}, after you have removed the options that it lacks from cluster.toml",
                 host.member.name
             )),
             None => error,

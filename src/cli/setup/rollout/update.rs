@@ -247,6 +247,14 @@ impl Update<'_, '_, '_> {
             _ if change.action() == Action::Start && is_untouched => Action::Reload,
             _ => change.action(),
         };
+        // Another voter may have failed meanwhile, so that the quorum depends on this member.
+        if action == Action::Start
+            && !self.visit.policy.allow_downtime
+            && matches!(self.host.standing, Standing::Listed { .. })
+            && self.await_ready(Duration::ZERO)?.is_empty()
+        {
+            self.ask_other_voters()?;
+        }
         self.install(files, false, &plan, action)
     }
 
