@@ -51,8 +51,8 @@ pub fn mark_not_modified(api: &ApiContext, response: &mut ApiResponse) {
     }
 }
 
-/// Returns the end of an entity tag for a poll that accepts stale data: the revision of the client's
-/// copy. It keeps a stale member from replacing that copy with an older one, and is ignored otherwise.
+/// Returns the end of an entity tag for a poll with `max_stale`: the revision of the client's copy. It
+/// keeps a stale member from replacing that copy with an older one, and is ignored otherwise.
 pub fn tag_suffix(revision: Option<Revision>) -> String {
     revision.map(|revision| format!("@{revision}")).unwrap_or_default()
 }

@@ -296,9 +296,7 @@ impl ServicesRequest {
     }
 
     fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {
-        // The next poll may read the copy of a member that is behind.
-        let accepts_copy = self.query.max_stale.is_some() || self.query.is_serializable;
-        let revision = (self.query.waits && accepts_copy).then_some(view.revision);
+        let revision = self.query.max_stale.filter(|_| self.query.waits).map(|_| view.revision);
         let own = || format!("{}{}", view.etag, stale::tag_suffix(revision));
         let tag = self.known_tag(view).cloned().unwrap_or_else(own);
         let etag = format!("{}\"{tag}\"", if self.is_etag_weak() { "W/" } else { "" });

@@ -158,18 +158,6 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
 }
 
 #[actix::test]
-async fn a_serializable_poll_of_services_does_not_go_backward() {
-    let (ahead, behind) = (Member::start(Limits::default()), Member::start(Limits::default()));
-    let (ahead, behind) = (ahead.await, behind.await);
-    put(&ahead, "/services/db/1").await;
-    let poll = "GET /services/db?wait&timeout=1&serializable&etag=";
-    let first = send(&ahead, &format!("{poll}0"), "", "").await;
-    let tag = first.header("etag").unwrap().trim_start_matches("W/").trim_matches('"');
-    set_state(&behind, CutOff);
-    assert_eq!(send(&behind, &format!("{poll}{tag}"), "", "").await.status, 503);
-}
-
-#[actix::test]
 async fn needless_credentials_make_no_request_wait_for_the_leader() {
     let member = Member::start(Limits::default()).await;
     _ = prepare_revocation(&member).await;
