@@ -15,6 +15,7 @@ use crate::config::settings::by_name;
 /// examples of mistakes.
 const FOREIGN: &[&str] = &[
     "all-servers",
+    "callboard-restore",
     "cargo ",
     "etcd ",
     "etcdctl ",
@@ -24,6 +25,7 @@ const FOREIGN: &[&str] = &[
     "kubectl ",
     "patronictl ",
     "rustup ",
+    "sudo ",
     "systemctl ",
     "trap ",
     "member foo",

@@ -77,7 +77,7 @@ impl ApiContext {
         });
         tokio::select! {
             biased;
-            _ = falls_back => {}
+            () = falls_back => {}
             _ = self.wait_for_auth_state(Confirm::Briefly) => {}
         }
     }

@@ -167,7 +167,7 @@ impl Site {
             poll(WAIT, || (now() >= started + Duration::from_millis(millis)).then_some(()));
             match action {
                 Action::Start(index) => {
-                    jobs.push(self.start_job(round.seed, index, round.jobs[index]))
+                    jobs.push(self.start_job(round.seed, index, round.jobs[index]));
                 }
                 Action::Cancel(index, signal) => {
                     if jobs[index].exited().is_none() {

@@ -1,8 +1,8 @@
 //! Members that restart behind the proxy.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use test_support::cluster::Cluster;
+use test_support::{clock::now, cluster::Cluster};
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn a_watch_outlasts_rolling_restarts() {
         let holder = poll(TIMEOUT, || (0..3).find(|&n| watchers(&cluster[n]) == 1));
         let holder = holder.expect("the watch is open on a member");
         // A watch that keeps ending within a second is given up.
-        let opened = Instant::now();
+        let opened = now();
         poll(TIMEOUT, || (opened.elapsed() > Duration::from_millis(1200)).then_some(()));
         cluster.member(holder).terminate();
         cluster.member(holder).restart();
