@@ -25,17 +25,18 @@ pub fn lower_priority() {
 /// The allocator does that by itself only on threads that allocate often. Any other keeps a page of up
 /// to 4 MiB for each size that its buffers have had, above all for those that another thread has freed.
 pub fn release_pages() {
-    crate::memory::return_freed_memory(false);
+    // Only a forced collection visits the pages that were full.
+    crate::memory::return_freed_memory(true);
 }
 
-/// Runs `job` on the blocking pool, and then [releases the pages](release_pages) of its thread. Regular
-/// jobs keep the threads of a pool alive, so they and the jobs with large results need this.
+/// Runs `job` on the blocking pool, and then releases most [empty pages](release_pages) of its thread.
+/// Regular jobs keep the threads of a pool alive, so they and the jobs with large results need this.
 pub fn spawn_blocking<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     tokio::task::spawn_blocking(move || {
         let result = job();
-        release_pages();
+        crate::memory::return_freed_memory(false); // the next job may need the rest right away
         result
     })
 }
