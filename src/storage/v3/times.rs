@@ -149,7 +149,7 @@ mod tests {
                 ("/a", 99, Ok(Some(1))),
                 ("/a", 100, Ok(Some(2))),
                 ("/a", 250, Ok(Some(4))),
-                ("/a", 300, Ok(Some(5))),
+                ("/a", 300, Ok(Some(if is_compacted { 6 } else { 5 }))),
                 ("/b", 901, Ok(Some(6))),
                 ("/b", 900, Err((3, 6))),
                 ("/b", 250, Err((3, 6))),
