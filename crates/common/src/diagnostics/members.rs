@@ -128,6 +128,11 @@ fn change_client_url(problem: Problem, state: &ClusterState, member: &MemberStat
     if state.is_from_setup() {
         return problem.on([], setup::set_client_url(member, &example));
     }
+    if Launcher::of(&state.members) == Launcher::Other {
+        // A member that is unreachable does not say how it is run.
+        let command = format!("callboard serve --advertise-client-urls={example} OTHER-FLAGS");
+        return problem.on([member], command + "  # restart it this way");
+    }
     problem.setting([member], "advertise-client-urls", example)
 }
 

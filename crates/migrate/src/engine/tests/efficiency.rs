@@ -70,7 +70,7 @@ fn range_delete_leaves_room_for_the_position() {
 #[test]
 fn revision_with_many_operations_stores_its_position() {
     let mut world = quiet(true);
-    world.model(1).has_nesting = true;
+    (0..2).for_each(|side| world.model(side).has_nesting = true);
     let keys: Vec<_> = (0..9).rev().map(|number| format!("many{number}")).collect();
     world.put(0, &keys, 0);
     replicate_once(&mut world);
