@@ -192,10 +192,14 @@ impl RaftDriver {
         }
         self.publish_fingerprints();
         self.publish_disk();
-        if self.stopping.is_some() && self.engine.is_settled() {
+        if self.stopping.is_some() {
+            // Without a quorum, the proposals never settle, and the commit index matters most.
+            let is_settled = self.engine.is_settled();
             self.engine.flush();
             self.carry_out(output);
-            _ = self.stopping.take().map(|reply| reply.send(())); // the receiver may be dropped
+            if let Some(reply) = self.stopping.take_if(|_| is_settled) {
+                _ = reply.send(()); // the receiver may be dropped
+            }
         }
     }
 
