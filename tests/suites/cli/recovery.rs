@@ -3,9 +3,10 @@
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt as _,
+    time::Duration,
 };
 
-use test_support::{process::Process, server::Server};
+use test_support::{clock::poll, process::Process, server::Server};
 
 use crate::{
     harness::{eventually, output_of, run, run_line, succeed, write_script},
@@ -75,8 +76,8 @@ fn frequent_changes_do_not_postpone_the_rejection_of_a_reload() {
     let changes = std::cell::Cell::new(0);
     eventually(|| {
         succeed(&server, &format!("put /app/color red{}", changes.replace(changes.get() + 1)));
-        let output = run_line(&server, "watchers /app/");
-        if output.stdout.contains("1 rejected") { Ok(()) } else { Err(output) }
+        let rejection = || run_line(&server, "watchers /app/").stdout.find("1 rejected");
+        poll(Duration::from_secs(1), rejection).ok_or("no rejection")
     });
 }
 
