@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::State;
@@ -60,6 +61,20 @@ fn assert_only_member_with_all_data(cluster: &Cluster) {
     for n in 0..30 {
         assert_eq!(cluster.get(1, &format!("/k{n}")), Some(n.to_string()), "/k{n}");
     }
+}
+
+#[test]
+fn a_member_that_stops_with_a_pending_write_keeps_those_that_it_has_acknowledged() {
+    let mut cluster = Cluster::start(3, &["--heartbeat-interval=300", "--election-timeout=1500"]);
+    let follower = (cluster.leader() + 1) % 3;
+    cluster.put(follower, "/k", "last");
+    (0..3).filter(|&n| n != follower).for_each(|n| cluster.member(n).kill());
+    let mut client = cluster.client(follower).timeout(Duration::from_millis(50));
+    assert!(!client.put("/pending", &[("value", "x")]).is_ok_and(|it| it.status() < 300));
+    cluster.member(follower).terminate();
+    cluster.member(follower).spawn_with(FORCE);
+    cluster.member(follower).wait_ready();
+    assert_eq!(cluster.get(follower, "/k").as_deref(), Some("last"));
 }
 
 /// After a graceful shutdown, a member has every acknowledged write, including the last one.
