@@ -5,13 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::State;
 use callboard::storage::recovery;
 use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
+use rustix::process::Signal;
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE, has_started, value_of},
@@ -68,10 +68,18 @@ fn a_member_that_stops_with_a_pending_write_keeps_those_that_it_has_acknowledged
     let mut cluster = Cluster::start(3, &["--heartbeat-interval=300", "--election-timeout=1500"]);
     let follower = (cluster.leader() + 1) % 3;
     cluster.put(follower, "/k", "last");
-    (0..3).filter(|&n| n != follower).for_each(|n| cluster.member(n).kill());
-    let mut client = cluster.client(follower).timeout(Duration::from_millis(50));
-    assert!(!client.put("/pending", &[("value", "x")]).is_ok_and(|it| it.status() < 300));
+    let others = [(follower + 1) % 3, (follower + 2) % 3];
+    for n in others {
+        cluster[n].signal(Signal::STOP);
+    }
+    // The proposal outlives its request, for which the shutdown would wait.
+    let put = Request::new("POST", "/v3/kv/put").header("Grpc-Timeout", "50m");
+    let response = cluster.client(follower).send(&put.body(r#"{"key": "eA=="}"#)).unwrap();
+    assert_ne!(response.status(), 200);
     cluster.member(follower).terminate();
+    for n in others {
+        cluster.member(n).kill();
+    }
     cluster.member(follower).spawn_with(FORCE);
     cluster.member(follower).wait_ready();
     assert_eq!(cluster.get(follower, "/k").as_deref(), Some("last"));

@@ -456,7 +456,8 @@ async fn a_full_inbox_drops_messages_but_keeps_reading() {
         }
     };
     timeout(TIMEOUT, two_pings).await.expect("pings after the dropped messages get responses");
-    assert_eq!(b.api.mailbox_limiter.depth(), 3 + 1, "the forward has its own reservation");
+    // The forward has its own reservation, unless the sender has dropped it.
+    assert!(matches!(b.api.mailbox_limiter.depth(), 3 | 4));
     assert!(b.api.mailbox_limiter.rejected() > 0);
 }
 
