@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// The watchers that must apply a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppliedBy {
-    /// Any that many.
+    /// That many watchers, whichever they are.
     Count(usize),
     /// Those that are there at the write and do not leave, and at least one.
     All,
