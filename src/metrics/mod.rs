@@ -1,7 +1,7 @@
 //! The process's counters and histograms, using etcd's metric names where they exist.
 //!
 //! Each counter is a field, which avoids label lookups on hot paths. Values available in the
-//! published state are not duplicated here; `http/scrape.rs` adds them to `/metrics`.
+//! published state are not duplicated here; `http/scrape/` adds them to `/metrics`.
 //! docs/metrics.md describes each metric.
 
 mod adder;
