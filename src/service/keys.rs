@@ -1,4 +1,4 @@
-//! Reads and writes of keys, for `/kv` and the v3 RPCs.
+//! Writes, and reads of a single key, for `/kv` and the v3 RPCs.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use super::{
     admission::AdmissionError,
     caller::RequestContext,
     error::RequestError,
-    quota,
+    quota, sizes,
 };
 use crate::{
-    command::{Command, KeyRange, V3Command, V3Op},
+    command::{Command, KeyRange, V3Command, V3DeleteRange, V3Op},
     storage::{
         apply::Applied,
         mvcc::{Member, State, record::KeyRecord},
@@ -25,6 +25,16 @@ use crate::{
 pub(crate) enum KeyError {
     #[error("a learner serves only serializable reads")]
     Learner,
+    #[error("a key is empty or missing")]
+    EmptyKey,
+    #[error("a batch changes a key twice")]
+    DuplicateKey,
+    #[error("a batch has too many keys")]
+    TooManyKeys,
+    #[error("a key cannot both keep its lease and get another")]
+    LeaseProvided,
+    #[error("the TTL exceeds the maximum")]
+    TtlTooLarge,
     #[error(transparent)]
     Access(#[from] AccessError),
     #[error(transparent)]
@@ -42,6 +52,16 @@ pub(crate) struct FoundKey {
     pub revision: Revision,
     /// `None` if the key does not exist.
     pub record: Option<KeyRecord>,
+}
+
+/// The result of a deletion.
+#[derive(Debug)]
+pub(crate) struct Deletion {
+    /// The revision of the store afterwards.
+    pub revision: Revision,
+    pub count: u64,
+    /// The deleted keys, if they were requested.
+    pub previous: Vec<KeyRecord>,
 }
 
 impl ApiContext {
@@ -92,6 +112,28 @@ impl ApiContext {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
             other => unreachable!("a v3 command was applied as {other:?}"),
         }
+    }
+
+    /// Deletes a key or a range of keys.
+    pub(crate) async fn delete_range(
+        &self,
+        caller: &RequestContext,
+        connection: ConnectionId,
+        delete: V3DeleteRange,
+    ) -> Result<Deletion, KeyError> {
+        let keys = sizes::bytes(&delete.keys.key) + sizes::bytes(&delete.keys.range_end);
+        self.check_size(keys + sizes::number(delete.prev_kv))?;
+        match self.write(caller, connection, V3Op::DeleteRange(delete)).await? {
+            (revision, V3Outcome::DeleteRange(count, previous)) => {
+                Ok(Deletion { revision, count, previous })
+            }
+            (_, other) => unreachable!("a deletion was applied as {other:?}"),
+        }
+    }
+
+    /// Checks `--max-request-bytes`.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), RequestError> {
+        if bytes > self.settings.max_request_bytes { Err(RequestError::TooLarge) } else { Ok(()) }
     }
 
     /// Returns the published state, unless it is known to have diverged from the other members'.

@@ -7,19 +7,20 @@ use callboard_common::activity::encode_key;
 
 use super::{
     RestError, RestRequest,
-    keys::{revision_of, set_revision},
+    keys::set_revision,
     listing::{push_base64, push_key_value, push_ttl},
 };
 use crate::{
     http::{
         json,
         response::{self, ApiResponse},
-        v3::pb::{KeyValue, etcdserverpb::ResponseHeader},
+        v3::pb::Fields,
     },
     storage::{
         mvcc::auth::KeySpan,
         v3::{FolderEntry, count_keys, list_folder, search_keys},
     },
+    types::Revision,
 };
 
 /// The header with the authenticated user's name. A browser that presents a client certificate has
@@ -46,8 +47,9 @@ impl RestRequest {
         let span = KeySpan::of_prefix(&self.key);
         let (folder, after) = (self.key.clone(), self.params.after.clone());
         let limit = self.params.limit as usize;
-        let result = self.rpcs.read_part(
+        let result = self.api.read_part(
             &self.caller,
+            self.api.connection(),
             &span,
             self.params.serializable,
             |state, readable| count_keys(state, readable, &self.key).min(limit),
@@ -56,14 +58,14 @@ impl RestRequest {
                 (count_keys(state, readable, &folder), page)
             },
         );
-        let ((keys, page), header) = result.await?;
+        let ((keys, page), revision) = result.await?;
         let leases = page.entries.iter().filter_map(|entry| match entry {
             FolderEntry::Key(record) => Some(record.lease.0),
             FolderEntry::Folder { .. } => None,
         });
         let ttls = self.remaining_ttls(leases).await?;
 
-        let mut body = Self::begin(&header);
+        let mut body = Self::begin(revision);
         body.extend_from_slice(format!(r#","keys":{keys},"entries":["#).as_bytes());
         for (at, entry) in page.entries.into_iter().enumerate() {
             body.extend_from_slice(if at > 0 { b",{" } else { b"{" });
@@ -75,8 +77,7 @@ impl RestRequest {
                     );
                 }
                 FolderEntry::Key(record) => {
-                    let record = KeyValue::Stored(record);
-                    let fields = record.fields();
+                    let fields = Fields::of(&record);
                     let size = fields.value.len();
                     push_key_value(&mut body, &fields, None);
                     body.extend_from_slice(format!(r#","size":{size}"#).as_bytes());
@@ -89,7 +90,7 @@ impl RestRequest {
             }
             body.push(b'}');
         }
-        let mut response = self.finish(body, &header, page.next_after, "folders");
+        let mut response = self.finish(body, revision, page.next_after, "folders");
         if let Ok(Some(user)) = self.api.user_of(&self.caller) {
             response::set_header(&mut response, &USER, encode_key(user.as_bytes()).into());
         }
@@ -110,28 +111,29 @@ impl RestRequest {
         let after = self.params.after.clone();
         let limit = self.params.limit as usize;
         let span = KeySpan::of_prefix(&self.key);
-        let result = self.rpcs.read_part(
+        let result = self.api.read_part(
             &self.caller,
+            self.api.connection(),
             &span,
             self.params.serializable,
             |state, readable| count_keys(state, readable, &self.key),
             move |state, readable| search_keys(state, readable, &text, after.as_deref(), limit),
         );
-        let (page, header) = result.await?;
+        let (page, revision) = result.await?;
 
-        let mut body = Self::begin(&header);
+        let mut body = Self::begin(revision);
         body.extend_from_slice(br#","keys":["#);
         for (at, record) in page.entries.into_iter().enumerate() {
             body.extend_from_slice(if at > 0 { b",{" } else { b"{" });
-            push_key_value(&mut body, &KeyValue::Stored(record).fields(), None);
+            push_key_value(&mut body, &Fields::of(&record), None);
             body.push(b'}');
         }
-        Ok(self.finish(body, &header, page.next_after, &query))
+        Ok(self.finish(body, revision, page.next_after, &query))
     }
 
-    fn begin(header: &ResponseHeader) -> Vec<u8> {
+    fn begin(revision: Revision) -> Vec<u8> {
         let mut body = br#"{"revision":"#.to_vec();
-        json::push_i64(&mut body, header.revision);
+        json::push_u64(&mut body, revision.0);
         body
     }
 
@@ -140,7 +142,7 @@ impl RestRequest {
     fn finish(
         &self,
         mut body: Vec<u8>,
-        header: &ResponseHeader,
+        revision: Revision,
         next_after: Option<Bytes>,
         query: &str,
     ) -> ApiResponse {
@@ -156,7 +158,7 @@ impl RestRequest {
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision(&mut response, revision_of(Some(header)));
+        set_revision(&mut response, revision);
         response
     }
 }

@@ -28,18 +28,19 @@ use super::{
     params::ValueFormat,
 };
 use crate::{
+    command::{KeyRange, V3Range},
     http::{
         json,
         response::{self, ApiBody, ApiResponse},
         v3::{
-            ResponseStream,
+            ResponseStream, RpcHandlers,
             error::RpcError,
             methods::EncodedMessages,
             pb::{
                 Event,
                 etcdserverpb::{
-                    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-                    WatchResponse, watch_request::RequestUnion,
+                    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+                    watch_request::RequestUnion,
                 },
             },
         },
@@ -136,14 +137,12 @@ impl RestRequest {
             return Ok(false);
         }
         // This member may just be lagging; check with a linearizable read.
-        let (key, range_end) = self.range();
-        let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+        let query = V3Range { keys: self.key_range(), count_only: true, ..V3Range::default() };
         // If the read is rejected, as on a learner, the client can still wait for the revision.
-        let range = pin!(self.rpcs.range(&self.caller, request).map(|range| Ok(range.ok())));
+        let range = pin!(self.read_range(query, false).map(|range| Ok(range.ok())));
         let range = self.poll.read(&self.api, self.max_stale(), range).await?;
-        let header = range.and_then(|range| range.message.header);
         Ok(self.caller.stale_age().is_none()
-            && header.is_some_and(|header| revision > header.revision))
+            && range.is_some_and(|range| revision > range.revision.0 as i64))
     }
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further
@@ -154,7 +153,7 @@ impl RestRequest {
         list: bool,
         mut encode: impl FnMut(&WatchResponse) -> Bytes + 'static,
     ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RpcError> {
-        let (key, range_end) = self.range();
+        let KeyRange { key, range_end } = self.key_range();
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -175,7 +174,8 @@ impl RestRequest {
             None if response.compact_revision > 0 => Err(RpcError::Compacted),
             None => Ok(encode(response)),
         };
-        let responses = self.rpcs.watch(&self.caller, Box::pin(requests), encode, None)?;
+        let rpcs = RpcHandlers::new(self.api.clone());
+        let responses = rpcs.watch(&self.caller, Box::pin(requests), encode, None)?;
         Ok((responses, sender))
     }
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     command::KeyRange,
-    http::{context::ConnectionContext, stale, v3::pb::KeyValue},
+    http::{context::ConnectionContext, stale, v3::pb::Fields},
     memory::SHORT_BYTES,
     service::{
         feed::RECORDS_MAX,
@@ -199,11 +199,7 @@ impl SharedFolder {
                 return Err(TooLarge);
             }
             json.extend_from_slice(if keys > 0 { b",{" } else { b"{" });
-            push_key_value(
-                &mut json,
-                &KeyValue::Stored(record.clone()).fields(),
-                self.query.values,
-            );
+            push_key_value(&mut json, &Fields::of(record), self.query.values);
             json.push(b'}');
             (modified, keys) = (record.mod_revision.0.max(modified), keys + 1);
         }

@@ -1,21 +1,21 @@
 //! `GET ?history`: the changes to a key or prefix, newest first and in pages.
 
+use std::convert::identity;
+
 use actix_http::StatusCode;
 use callboard_common::activity::encode_key;
 
 use super::{
-    RestError, RestRequest,
-    keys::{self, set_revision},
-    listing::push_key_value,
-    params::ValueFormat,
+    RestError, RestRequest, keys::set_revision, listing::push_key_value, params::ValueFormat,
 };
-use crate::http::{
-    json,
-    response::{self, ApiResponse},
-    v3::pb::{
-        KeyValue,
-        callboardpb::{ChangesRequest, KeyChange},
+use crate::{
+    http::{
+        json,
+        response::{self, ApiResponse},
+        v3::pb::Fields,
     },
+    service::changes::{ChangePage, ChangeQuery, KeyChange},
+    storage::v3::Selection,
 };
 
 impl RestRequest {
@@ -33,25 +33,20 @@ impl RestRequest {
         ])?;
         self.reject_conditions()?;
         let values = self.params.value_format()?;
-        let (before_revision, before_position) = self.params.before.unwrap_or_default();
-        let request = ChangesRequest {
-            key: self.key.clone(),
-            prefix: self.params.prefix,
+        let query = ChangeQuery {
+            keys: Selection { key: self.key.clone(), is_prefix: self.params.prefix },
             limit: self.params.limit,
-            before_revision,
-            before_position,
-            serializable: self.params.serializable,
-            ..ChangesRequest::default()
+            before: self.params.before.unwrap_or_default(),
+            wants_previous: false,
+            only_if_tracked: false,
         };
-        self.api.reject_learner()?;
-        let page = self.rpcs.changes(&self.caller, request).await?.message;
-        self.api
-            .budgets
-            .read_responses
-            .wait_for_room(self.api.connection(), prost::Message::encoded_len(&page))
-            .await;
-        let revision = page.header.map_or(0, |header| header.revision);
-        let tracked = page.tracked;
+        let (api, serializable) = (&self.api, self.params.serializable);
+        api.reject_learner()?;
+        let read = api.read_changes(&self.caller, api.connection(), query, serializable, identity);
+        let page = read.await?.message;
+        let len = page.changes.iter().map(KeyChange::size).sum();
+        api.budgets.read_responses.wait_for_room(api.connection(), len).await;
+        let ChangePage { revision, is_tracked: tracked, .. } = page;
         let mut body =
             format!(r#"{{"revision":{revision},"tracked":{tracked},"changes":["#).into_bytes();
         for (at, change) in page.changes.iter().enumerate() {
@@ -61,12 +56,12 @@ impl RestRequest {
             push_change(&mut body, change, values);
         }
         body.push(b']');
-        if let Some(last) = page.changes.last().filter(|_| page.more) {
+        if let Some(last) = page.changes.last().filter(|_| page.has_more) {
             body.extend_from_slice(format!(r#","next":"{}""#, self.older_changes(last)).as_bytes());
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision(&mut response, keys::revision_of(page.header.as_ref()));
+        set_revision(&mut response, revision);
         Ok(response)
     }
 
@@ -78,7 +73,7 @@ impl RestRequest {
             self.base_path,
             encode_key(&self.key),
             flag(self.params.prefix, "&prefix"),
-            revision_of(last),
+            last.head.mod_revision,
             last.position,
             self.params.limit,
             flag(self.params.keys_only, "&keys_only"),
@@ -87,14 +82,12 @@ impl RestRequest {
     }
 }
 
-fn revision_of(change: &KeyChange) -> i64 {
-    change.kv.as_ref().map_or(0, |key| key.fields().mod_revision)
-}
-
 fn push_change(out: &mut Vec<u8>, change: &KeyChange, values: Option<ValueFormat>) {
-    out.extend_from_slice(format!(r#"{{"revision":{},"time":"#, revision_of(change)).as_bytes());
-    match jiff::Timestamp::from_nanosecond(change.time.into()) {
-        Ok(time) if change.time != 0 => json::push_string(out, format!("{time:.6}").as_bytes()),
+    out.extend_from_slice(
+        format!(r#"{{"revision":{},"time":"#, change.head.mod_revision).as_bytes(),
+    );
+    match jiff::Timestamp::from_nanosecond(change.time.0.into()) {
+        Ok(time) if change.time.0 != 0 => json::push_string(out, format!("{time:.6}").as_bytes()),
         _ => out.extend_from_slice(b"null"),
     }
     out.extend_from_slice(br#","user":"#);
@@ -102,13 +95,12 @@ fn push_change(out: &mut Vec<u8>, change: &KeyChange, values: Option<ValueFormat
         "" => out.extend_from_slice(b"null"),
         user => json::push_string(out, user.as_bytes()),
     }
-    out.extend_from_slice(if change.deleted {
+    out.extend_from_slice(if change.is_deletion {
         br#","type":"delete","#
     } else {
         br#","type":"put","#
     });
-    if let Some(key) = change.kv.as_ref().map(KeyValue::fields) {
-        push_key_value(out, &key, values.filter(|_| !change.deleted));
-    }
+    let fields = Fields::new(&change.key, &change.head, &change.value);
+    push_key_value(out, &fields, values.filter(|_| !change.is_deletion));
     out.push(b'}');
 }

@@ -12,14 +12,7 @@ use crate::{
     http::{
         long_poll::REVISION,
         response::{self, ApiResponse},
-        v3::{
-            error::RpcError,
-            pb::{
-                KeyValue,
-                etcdserverpb::{RangeRequest, ResponseHeader},
-            },
-            txn_outcome,
-        },
+        v3::{error::RpcError, txn_outcome},
     },
     service::keys::FoundKey,
     storage::{
@@ -80,14 +73,10 @@ impl RestRequest {
 
     /// Reads the key at an earlier revision, which can take as long as a list.
     async fn read_past_key(&self, revision: i64) -> Result<FoundKey, RpcError> {
-        let (key, serializable) = (self.key.clone(), self.params.serializable);
-        let request = RangeRequest { key, revision, serializable, ..RangeRequest::default() };
-        let mut range = self.rpcs.range(&self.caller, request).await?.message;
-        let record = range.kvs.pop().map(|found| match found {
-            KeyValue::Stored(record) => record,
-            other => unreachable!("a range has returned {other:?}"),
-        });
-        Ok(FoundKey { revision: revision_of(range.header.as_ref()), record })
+        let query =
+            V3Range { keys: KeyRange::one(self.key.clone()), revision, ..V3Range::default() };
+        let mut range = self.read_range(query, self.params.serializable).await?;
+        Ok(FoundKey { revision: range.revision, record: range.keys.pop() })
     }
 
     /// Builds the response to a read of the key.
@@ -325,9 +314,4 @@ pub(super) fn set_etag(response: &mut ApiResponse, tag: impl std::fmt::Display) 
 /// Sets the header with the store's revision at the time of the response.
 pub(super) fn set_revision(response: &mut ApiResponse, revision: Revision) {
     response::set_number(response, &REVISION, revision.0);
-}
-
-/// Returns the store's revision according to the response of an RPC.
-pub(super) fn revision_of(header: Option<&ResponseHeader>) -> Revision {
-    Revision(header.map_or(0, |header| header.revision) as u64)
 }

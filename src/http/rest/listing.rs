@@ -7,18 +7,16 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use callboard_common::activity::encode_key;
 
-use super::{
-    RestError, RestRequest,
-    keys::{revision_of, set_revision},
-    params::ValueFormat,
-};
-use crate::http::{
-    json,
-    response::{self, ApiResponse},
-    v3::pb::{
-        Fields, KeyValue,
-        etcdserverpb::{DeleteRangeRequest, RangeRequest},
+use super::{RestError, RestRequest, keys::set_revision, params::ValueFormat};
+use crate::{
+    command::{V3DeleteRange, V3Range},
+    http::{
+        json,
+        response::{self, ApiResponse},
+        v3::pb::Fields,
     },
+    service::{keys::Deletion, sizes},
+    storage::mvcc::record::KeyRecord,
 };
 
 /// A page ends once it reaches this size, even if the client's limit allows more keys.
@@ -42,40 +40,39 @@ impl RestRequest {
         ])?;
         let values = self.params.value_format()?;
         self.reject_conditions()?;
-        let (mut key, range_end) = self.range();
+        let mut keys = self.key_range();
         if let Some(after) = &self.params.after {
             let first_key: Bytes = after.iter().copied().chain([0]).collect();
-            key = key.max(first_key);
+            keys.key = keys.key.max(first_key);
         }
-        let request = RangeRequest {
-            key,
-            range_end,
+        let query = V3Range {
+            keys,
             limit: self.params.limit,
             revision: self.params.rev,
-            serializable: self.params.serializable,
             keys_only: self.params.keys_only,
-            ..RangeRequest::default()
+            ..V3Range::default()
         };
-        let range = self.rpcs.range(&self.caller, request).await?.message;
-        let now = range.header.as_ref().map_or(0, |header| header.revision);
-        let revision = if self.params.rev > 0 { self.params.rev } else { now };
+        let range = self.read_range(query, self.params.serializable).await?;
+        let revision = if self.params.rev > 0 { self.params.rev } else { range.revision.0 as i64 };
 
-        let ttls = self.remaining_ttls(range.kvs.iter().map(|key| key.fields().lease)).await?;
+        let ttls = self.remaining_ttls(range.keys.iter().map(|record| record.lease.0)).await?;
 
-        let len = range.kvs.iter().map(prost::Message::encoded_len).sum();
+        let size = |record: &KeyRecord| {
+            sizes::version(record.key(), record, if range.keys_only { &[] } else { record.value() })
+        };
+        let len = range.keys.iter().map(size).sum();
         self.api.budgets.read_responses.wait_for_room(self.api.connection(), len).await;
         let mut body = br#"{"revision":"#.to_vec();
         json::push_i64(&mut body, revision);
         body.extend_from_slice(br#","keys":["#);
         let mut written = 0;
-        for key_value in &range.kvs {
+        for record in &range.keys {
             if written > 0 {
                 body.push(b',');
             }
             body.push(b'{');
-            let fields = key_value.fields();
-            push_key_value(&mut body, &fields, values);
-            push_ttl(&mut body, &ttls, fields.lease);
+            push_key_value(&mut body, &Fields::of(record), values);
+            push_ttl(&mut body, &ttls, record.lease.0);
             body.push(b'}');
             written += 1;
             if body.len() >= PAGE_BYTES_MAX {
@@ -83,8 +80,8 @@ impl RestRequest {
             }
         }
         body.push(b']');
-        if (range.more || written < range.kvs.len())
-            && let Some(last) = range.kvs[..written].last()
+        if (range.more || written < range.keys.len())
+            && let Some(last) = range.keys[..written].last()
         {
             // The URL needs no JSON escaping, so shell scripts can extract it with sed.
             body.extend_from_slice(br#","next":""#);
@@ -93,11 +90,11 @@ impl RestRequest {
         }
         body.extend_from_slice(b"}\n");
         let mut response = response::json(StatusCode::OK, self.track_response(body));
-        set_revision(&mut response, revision_of(range.header.as_ref()));
+        set_revision(&mut response, range.revision);
         Ok(response)
     }
 
-    fn next_page(&self, last: &KeyValue, revision: i64) -> String {
+    fn next_page(&self, last: &KeyRecord, revision: i64) -> String {
         let (key, after) = (encode_key(&self.key), encode_key(last.key()));
         let limit = self.params.limit;
         let base = &self.base_path;
@@ -129,13 +126,12 @@ impl RestRequest {
     pub(super) async fn delete_all(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix"])?;
         self.reject_conditions()?;
-        let (key, range_end) = self.range();
-        let request = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
-        let deleted = self.rpcs.delete_range(&self.caller, request).await?;
-        let revision = deleted.header.as_ref().map_or(0, |header| header.revision);
-        let body = format!("{{\"revision\":{revision},\"deleted\":{}}}\n", deleted.deleted);
+        let delete = V3DeleteRange { keys: self.key_range(), prev_kv: false };
+        let Deletion { revision, count, .. } =
+            self.api.delete_range(&self.caller, self.api.connection(), delete).await?;
+        let body = format!("{{\"revision\":{revision},\"deleted\":{count}}}\n");
         let mut response = response::json(StatusCode::OK, body);
-        set_revision(&mut response, revision_of(deleted.header.as_ref()));
+        set_revision(&mut response, revision);
         Ok(response)
     }
 

@@ -5,10 +5,9 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes. Single keys go through
-//! [`crate::service::keys`], and lists through the v3 RPCs.
+//! streams changes. [`patch`] changes several keys atomically, and [`history`] lists past changes.
 
-use std::pin::pin;
+use std::{convert::identity, pin::pin};
 
 use actix_web::{
     HttpRequest, HttpResponse,
@@ -32,13 +31,14 @@ use super::{
     response::{self, ApiResponse},
     routing::{path_tail, strip_scope},
     stale,
-    v3::{RpcHandlers, error::RpcError, pb::etcdserverpb::RangeRequest},
+    v3::error::RpcError,
 };
 use crate::{
     audit_log::AuditedOperation,
-    command::prefix_range_end,
+    command::{KeyRange, V3Range, prefix_range_end},
     metrics::V2RequestKind,
     service::{activity::confirmation::Confirmation, caller::RequestContext, staleness::MaxStale},
+    storage::v3::RangeOutcome,
 };
 
 pub mod browse;
@@ -76,7 +76,6 @@ pub fn is_key(path: &[u8]) -> bool {
 /// A parsed request, with the context common to all handlers.
 struct RestRequest {
     api: ConnectionContext,
-    rpcs: RpcHandlers,
     folders: SharedFolders,
     caller: RequestContext,
     key: Bytes,
@@ -192,7 +191,6 @@ fn parse_request(
         .map_err(|error| RestError::bad(error.to_string()))?;
     Ok(Box::new(RestRequest {
         api: api.clone(),
-        rpcs: RpcHandlers::new(api.clone()),
         folders: request.app_data().cloned().expect("`routes` has added them"),
         caller: RequestContext::default(),
         key: key.into(),
@@ -272,13 +270,8 @@ impl RestRequest {
     async fn watch_folder_key(self: Box<Self>) -> Result<ApiResponse, RestError> {
         const HINT: &str = "this watches only the key itself, which does not exist; add the \
                             parameter prefix to watch the keys that start with it";
-        let request = RangeRequest {
-            key: self.key.clone(),
-            count_only: true,
-            serializable: true,
-            ..RangeRequest::default()
-        };
-        if self.rpcs.range(&self.caller, request).await.is_ok_and(|it| it.message.count > 0) {
+        let query = V3Range { keys: self.key_range(), count_only: true, ..V3Range::default() };
+        if self.read_range(query, true).await.is_ok_and(|range| range.count > 0) {
             return self.read().await;
         }
         let mut response = self.read().await?;
@@ -321,16 +314,25 @@ impl RestRequest {
         self.api.budgets.read_responses.track(self.api.connection(), body.into())
     }
 
-    /// Returns the start and end of the range selected by the key and the `prefix` parameter.
-    fn range(&self) -> (Bytes, Bytes) {
+    /// Returns the range selected by the key and the `prefix` parameter.
+    fn key_range(&self) -> KeyRange {
         const NUL: Bytes = Bytes::from_static(&[0]);
         if !self.params.prefix {
-            return (self.key.clone(), Bytes::new());
+            return KeyRange::one(self.key.clone());
         }
         if self.key.is_empty() {
-            return (NUL, NUL); // all keys
+            return KeyRange { key: NUL, range_end: NUL }; // all keys
         }
-        (self.key.clone(), prefix_range_end(&self.key).into())
+        KeyRange { key: self.key.clone(), range_end: prefix_range_end(&self.key).into() }
+    }
+
+    async fn read_range(
+        &self,
+        query: V3Range,
+        serializable: bool,
+    ) -> Result<RangeOutcome, RpcError> {
+        let (api, caller) = (&self.api, &self.caller);
+        Ok(api.read_range(caller, api.connection(), query, serializable, identity).await?.message)
     }
 }
 

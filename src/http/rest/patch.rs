@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use super::{
     RestError, RestRequest,
-    keys::{revision_of, set_revision},
+    keys::set_revision,
     patch_body::{self, KeyPatch},
 };
 use crate::{
@@ -19,10 +19,11 @@ use crate::{
         body::{BodyError, RequestBody},
         gateway,
         response::{self, ApiResponse},
-        v3::{
-            error::RpcError,
-            pb::callboardpb::{KeyConflict, KeyWrite, WriteKeysRequest},
-        },
+    },
+    service::{
+        batch::{KeyConflict, KeyWrite},
+        error::RequestError,
+        keys::KeyError,
     },
 };
 
@@ -48,7 +49,7 @@ impl RestRequest {
             Err(BodyError::TooLarge) => return Err(self.change_too_large()),
             body => body?,
         };
-        let patches = patch_body::parse(&body, self.rpcs.batch_keys_max())?;
+        let patches = patch_body::parse(&body, self.api.batch_keys_max())?;
         // Each key repeats the folder, so the keys can be much larger than the body.
         if self.key.len().saturating_mul(patches.len()) > settings.max_request_bytes {
             return Err(self.change_too_large());
@@ -70,32 +71,26 @@ impl RestRequest {
                 &key,
                 b"",
             ));
-            writes.push(KeyWrite {
-                key,
-                delete: value.is_none(),
-                value: value.unwrap_or_default().into(),
-                conditional: mod_revision.is_some(),
-                mod_revision: mod_revision.unwrap_or_default(),
-                ..KeyWrite::default()
-            });
+            let value = value.map(Bytes::from);
+            writes.push(KeyWrite { key, value, mod_revision, ..KeyWrite::default() });
         }
-        let txn = match self.rpcs.write_keys(&self.caller, WriteKeysRequest { writes }).await {
-            Err(RpcError::RequestTooLarge) => return Err(self.change_too_large()),
-            txn => txn?,
+        let batch = match self.api.write_keys(&self.caller, self.api.connection(), writes).await {
+            Err(KeyError::Request(RequestError::TooLarge)) => return Err(self.change_too_large()),
+            batch => batch?,
         };
-        let mut response = if txn.succeeded {
+        let revision = batch.revision;
+        let mut response = if batch.succeeded {
             for ids in old_leases.chunks(REVOCATIONS_MAX) {
                 join_all(ids.iter().map(|&id| self.revoke_if_unused(Some(id)))).await;
             }
-            let revision = txn.header.map_or(0, |header| header.revision);
             let mut response =
                 response::json(StatusCode::OK, format!("{{\"revision\":{revision}}}\n"));
             response.extensions_mut().insert(PatchedKeys(audited));
             response
         } else {
-            response::error_text(StatusCode::PRECONDITION_FAILED, conflicts(&txn.conflicts))
+            response::error_text(StatusCode::PRECONDITION_FAILED, conflicts(&batch.conflicts))
         };
-        set_revision(&mut response, revision_of(txn.header.as_ref()));
+        set_revision(&mut response, revision);
         Ok(response)
     }
 

@@ -4,6 +4,7 @@
 use std::{net::SocketAddr, pin::pin, rc::Rc, sync::Once};
 
 use actix_http::{StatusCode, header};
+use futures_util::TryFutureExt as _;
 use smallvec::smallvec;
 
 use super::{
@@ -15,12 +16,12 @@ use super::{
 };
 use crate::{
     actors::mailbox::pacing,
-    command::KeyRange,
+    command::{KeyRange, V3Range},
     http::{
         long_poll::{self, PollPermit, REVISION},
         response::{self, ApiResponse},
         stale,
-        v3::{error::RpcError, pb::etcdserverpb::RangeRequest},
+        v3::error::RpcError,
     },
     metrics::GaugeGuard,
     service::{
@@ -62,11 +63,6 @@ impl RestRequest {
         }
     }
 
-    fn key_range(&self) -> KeyRange {
-        let (key, range_end) = self.range();
-        KeyRange { key, range_end }
-    }
-
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
     fn register(&self, start: Revision) -> WatcherGuard {
         let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
@@ -83,21 +79,18 @@ impl RestRequest {
     /// needs no history, so a client of quiet keys can continue although other keys have caused a
     /// compaction.
     async fn unchanged_until(&self, since: i64) -> Result<Option<i64>, RpcError> {
-        let (key, range_end) = self.range();
-        let request = RangeRequest {
-            key,
-            range_end,
+        let query = V3Range {
+            keys: self.key_range(),
             min_mod_revision: since + 1,
             limit: 1,
             keys_only: true,
-            serializable: true,
-            ..RangeRequest::default()
+            ..V3Range::default()
         };
-        let modified = self.rpcs.range(&self.caller, request).await?.message;
+        let modified = self.read_range(query, true).await?;
         let state = self.api.published.state.load();
         let is_unchanged =
-            modified.kvs.is_empty() && !state.may_have_deletions_after(Revision(since as u64));
-        Ok(modified.header.filter(|_| is_unchanged).map(|header| header.revision))
+            modified.keys.is_empty() && !state.may_have_deletions_after(Revision(since as u64));
+        Ok(is_unchanged.then_some(modified.revision.0 as i64))
     }
 
     /// Authorizes a poll. It may outlive its token, so later checks use the user instead.
@@ -273,10 +266,10 @@ impl RestRequest {
     /// Returns the revision of a linearizable read, at the pace of a herd.
     async fn current_revision(&self) -> Result<Revision, RpcError> {
         let span = KeySpan::of_prefix(&self.key);
-        let read = pin!(self.rpcs.read_part(&self.caller, &span, false, |_, _| 0, |_, _| ()));
-        let ((), header) = self.poll.read(&self.api, self.max_stale(), read).await?;
+        let read = self.api.read_revision(&self.caller, self.api.connection(), &span, false);
+        let revision = self.poll.read(&self.api, self.max_stale(), pin!(read.err_into())).await?;
         pacing::wait_for_slice().await;
-        Ok(Revision(header.revision as u64))
+        Ok(revision)
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 use actix_http::StatusCode;
 use bytes::Bytes;
 use callboard_common::lease_id::{is_key_lease, key_lease_id};
-use futures_util::future::OptionFuture;
+use futures_util::{TryFutureExt as _, future::OptionFuture};
 
 use super::{
     RestError, RestRequest,
@@ -26,13 +26,10 @@ use crate::{
     http::{
         availability,
         response::{self, ApiResponse},
-        v3::{
-            error::{Code, RpcError},
-            pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest},
-        },
+        v3::error::{Code, RpcError},
     },
-    service::access::Confirm,
-    storage::mvcc::State,
+    service::{access::Confirm, keys::KeyError},
+    storage::{mvcc::State, v3::V3Error},
     types::{LeaseId, Revision},
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
@@ -86,7 +83,7 @@ impl RestRequest {
             self.authorize_put(&key, 0).map(|()| may_read)
         };
         let may_read = self.api.confirm_denial(Confirm::Always, authorize).await?;
-        let ttl = ttl.max(self.rpcs.ttl_min());
+        let ttl = ttl.max(self.api.ttl_min());
         let mut put = TtlPut { key, value, ttl, may_read, granted: None };
         let mut attempts = 0;
         let outcome = loop {
@@ -200,7 +197,7 @@ impl RestRequest {
 
     /// Renews a lease. Returns false if it has expired.
     async fn renew(&self, lease: i64) -> Result<bool, RpcError> {
-        let states = self.rpcs.lease_states(vec![LeaseRequest::Renew(LeaseId(lease))]).await?;
+        let states = self.api.lease_states(vec![LeaseRequest::Renew(LeaseId(lease))]).await?;
         Ok(matches!(states[..], [LeaseState::Active { .. }]))
     }
 
@@ -213,11 +210,11 @@ impl RestRequest {
         }
         loop {
             let id = key_lease_id(&put.key, rand::random());
-            let request = LeaseGrantRequest { ttl: put.ttl, id };
-            match self.rpcs.lease_grant(&self.caller, request).await {
+            let (caller, connection) = (&self.caller, self.api.connection());
+            match self.api.grant_lease(caller, connection, Some(LeaseId(id)), put.ttl).await {
                 Ok(_) => return Ok(*put.granted.insert(id)),
-                Err(RpcError::LeaseExists) => {}
-                Err(error) => return Err(error),
+                Err(KeyError::Store(V3Error::LeaseExists)) => {}
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -237,7 +234,8 @@ impl RestRequest {
         };
         if is_unused {
             // Boxed because this path is rare and would enlarge the future of every write.
-            _ = Box::pin(self.rpcs.lease_revoke(&self.caller, LeaseRevokeRequest { id })).await;
+            _ = Box::pin(self.api.revoke_lease(&self.caller, self.api.connection(), LeaseId(id)))
+                .await;
         }
     }
 
@@ -268,7 +266,7 @@ impl RestRequest {
         }
         for ids in on_leader.chunks(LEASE_REQUESTS_MAX) {
             let requests = ids.iter().copied().map(LeaseRequest::TimeToLive).collect();
-            let states = pin!(self.rpcs.lease_states(requests));
+            let states = pin!(self.api.lease_states(requests).map_err(RpcError::from));
             for (id, state) in ids.iter().zip(availability::read(&self.api, false, states).await?) {
                 if let LeaseState::Active { left, .. } = state {
                     ttls.insert(id.0, left);

@@ -13,7 +13,7 @@ use actix_web::{
     web::{self, ServiceConfig},
 };
 use callboard_common::services::DRAINS_NAME;
-use futures_util::future::OptionFuture;
+use futures_util::{TryFutureExt as _, future::OptionFuture};
 
 use self::{
     query::{Format, ServicesQuery},
@@ -28,7 +28,7 @@ use super::{
     rest::{HttpCaller, RestError},
     routing::path_tail,
     stale,
-    v3::{RpcHandlers, error::RpcError},
+    v3::error::RpcError,
 };
 use crate::{
     actors::mailbox::pacing,
@@ -118,17 +118,15 @@ struct ServicesRequest {
 impl ServicesRequest {
     async fn authorize(&mut self) -> Result<(), RpcError> {
         let (api, query) = (&self.api, &self.query);
-        // This read has no result. It performs the same checks as any other, and waits for the read
-        // index.
-        let (rpcs, keys) = (RpcHandlers::new(api.clone()), &self.keys[0]);
         // Only the leader can tell whether a client's later revision was lost in a restore.
         let known = query.known_etags.iter().filter_map(|tag| stale::split_tag(tag).1);
         let known = known.chain(query.since.map(Revision)).max().filter(|_| query.waits);
         let is_serializable =
             query.is_serializable && known <= Some(api.published.state.load().revision);
-        let read = rpcs.read_part(&self.caller, keys, is_serializable, |_, _| 0, |_, _| ());
+        let read =
+            api.read_revision(&self.caller, api.connection(), &self.keys[0], is_serializable);
         let max_stale = self.caller.max_stale.as_deref();
-        self.poll.read(api, max_stale, pin!(read)).await?;
+        self.poll.read(api, max_stale, pin!(read.err_into())).await?;
         if let Some(max_stale) = max_stale.filter(|_| is_serializable) {
             max_stale.check(api)?;
         }

@@ -254,6 +254,11 @@ impl From<KeyError> for RpcError {
     fn from(error: KeyError) -> RpcError {
         match error {
             KeyError::Learner => RpcError::NotSupportedForLearner,
+            KeyError::EmptyKey => RpcError::EmptyKey,
+            KeyError::DuplicateKey => RpcError::DuplicateKey,
+            KeyError::TooManyKeys => RpcError::TooManyOps,
+            KeyError::LeaseProvided => RpcError::LeaseProvided,
+            KeyError::TtlTooLarge => RpcError::LeaseTtlTooLarge,
             KeyError::Access(error) => error.into(),
             KeyError::Admission(error) => error.into(),
             KeyError::Request(error) => error.into(),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::{
     RpcHandlers,
     error::RpcError,
-    offload::WithPermit,
     pb::{
         callboardpb::{ExpiringDirectoriesRequest, ExpiringDirectoriesResponse},
         etcdserverpb::ResponseHeader,
@@ -13,7 +12,7 @@ use super::{
 };
 use crate::{
     command::KeyRange,
-    service::caller::RequestContext,
+    service::{caller::RequestContext, reads::WithPermit},
     storage::{mvcc::State, v2_tree::expiry::expiring_directories, v3::V3Error},
     types::Revision,
 };
@@ -27,9 +26,7 @@ impl RpcHandlers {
     ) -> Result<WithPermit<ExpiringDirectoriesResponse>, RpcError> {
         let ExpiringDirectoriesRequest { key, range_end, revision } = request;
         let keys = KeyRange { key, range_end };
-        let authorize = |keys: &KeyRange| -> Result<(), RpcError> {
-            Ok(self.api.authorize_read(caller, keys)?)
-        };
+        let authorize = |keys: &KeyRange| self.api.authorize_read(caller, keys);
         authorize(&keys)?;
         self.api.read_index().await?;
         let wanted = (revision > 0).then_some(Revision(revision as u64));
@@ -51,6 +48,6 @@ impl RpcHandlers {
                 paths: expiring_directories(state, keys, wanted).into_iter().collect(),
             })
         };
-        self.run_read(caller, keys, authorize, cost, read).await
+        Ok(self.api.run_read(caller, self.api.connection(), keys, authorize, cost, read).await?)
     }
 }

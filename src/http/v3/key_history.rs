@@ -10,34 +10,30 @@ use prost::Message as _;
 use super::{
     RpcHandlers,
     error::{Code, RpcError},
-    offload::{INLINE_WORK_MAX, WithPermit},
+    kv::header_at,
     pb::{
         KeyValue, KeyValueMessage,
         callboardpb::{
             ChangesRequest, ChangesResponse, DifferencesRequest, DifferencesResponse, KeyChange,
             KeyDifference, PurgedKeysRequest, PurgedKeysResponse,
         },
-        etcdserverpb::ResponseHeader,
     },
 };
 use crate::{
     command::KeyRange,
-    service::{access::Confirm, caller::RequestContext},
+    service::{
+        access::Confirm,
+        caller::RequestContext,
+        changes::{self, ChangePage, ChangeQuery, LIMIT_DEFAULT, PAGE_BYTES, page_cost},
+        reads::WithPermit,
+    },
     storage::{
-        mvcc::{
-            State,
-            kept::{Before, ChangeId, KeptVersions},
-            record::KeyHead,
-        },
-        v3::{self, Comparison, Difference, ListedChange, Selection, UnknownState, V3Error},
+        mvcc::State,
+        v3::{self, Comparison, Difference, Selection, UnknownState, V3Error},
     },
     types::Revision,
 };
 
-const LIMIT_DEFAULT: usize = 1000;
-const LIMIT_MAX: usize = 10_000;
-/// A page ends with the item that takes it to this size.
-const PAGE_BYTES: usize = 1 << 20;
 /// The maximum number of keys that an error names.
 const NAMED_MAX: usize = 20;
 
@@ -48,17 +44,19 @@ impl RpcHandlers {
         caller: &RequestContext,
         request: ChangesRequest,
     ) -> Result<WithPermit<ChangesResponse>, RpcError> {
-        let keys = selection(request.key.clone(), request.prefix)?;
-        if !request.serializable {
-            self.api.wait_until_readable(caller).await?;
-        }
-        let header = self.header(Revision(0));
-        let read = move |state: &Arc<State>, keys: &Selection, (): &()| {
-            let page = page_of_changes(state, keys, &request);
-            Ok(ChangesResponse { header: at_revision(header, state), ..page })
+        let query = ChangeQuery {
+            keys: Selection { key: request.key, is_prefix: request.prefix },
+            limit: request.limit,
+            before: (request.before_revision, request.before_position),
+            wants_previous: request.prev_kv,
+            only_if_tracked: request.only_if_tracked,
         };
-        let authorize = |keys: &Selection| Ok(self.api.authorize_read(caller, &keys.range())?);
-        self.run_read(caller, keys, authorize, |state, _, ()| cost(state), read).await
+        let (serializable, connection) = (request.serializable, self.api.connection());
+        let respond = |page: ChangePage| (page.revision, changes_response(page));
+        let WithPermit { message: (revision, response), permit } =
+            self.api.read_changes(caller, connection, query, serializable, respond).await?;
+        let message = ChangesResponse { header: self.header(revision), ..response };
+        Ok(WithPermit { message, permit })
     }
 
     /// Compares tracked keys at two revisions, which may have been compacted.
@@ -78,11 +76,13 @@ impl RpcHandlers {
             }
             let page = page_of_differences(state, keys, revisions, &request);
             Ok(page
-                .map(|page| DifferencesResponse { header: at_revision(header, state), ..page })
+                .map(|page| DifferencesResponse { header: header_at(header, state), ..page })
                 .map_err(|cause| explain(cause, keys, revisions[0].min(revisions[1]))))
         };
-        let authorize = |keys: &Selection| Ok(self.api.authorize_read(caller, &keys.range())?);
-        let page = self.run_read(caller, keys, authorize, |state, _, ()| cost(state), read).await?;
+        let authorize = |keys: &Selection| self.api.authorize_read(caller, &keys.range());
+        let cost = |state: &State, _: &Selection, (): &()| page_cost(state);
+        let page =
+            self.api.run_read(caller, self.api.connection(), keys, authorize, cost, read).await?;
         Ok(WithPermit { message: page.message?, permit: page.permit })
     }
 
@@ -119,71 +119,34 @@ pub(super) fn selection(key: Bytes, is_prefix: bool) -> Result<Selection, RpcErr
     Ok(Selection { key, is_prefix })
 }
 
-/// A page may scan all revisions and versions, but holds only a few.
-fn cost(state: &State) -> usize {
-    let scanned = state.history_len() + state.kept().map_or(0, KeptVersions::count);
-    if scanned <= INLINE_WORK_MAX { scanned } else { PAGE_BYTES / size_of::<KeyValue>() }
-}
-
-fn at_revision(header: Option<ResponseHeader>, state: &State) -> Option<ResponseHeader> {
-    header.map(|it| ResponseHeader { revision: state.revision.0 as i64, ..it })
-}
-
-fn page_of_changes(state: &State, keys: &Selection, request: &ChangesRequest) -> ChangesResponse {
-    let mut page = ChangesResponse {
-        tracked: keys.is_tracked(state),
-        compact_revision: state.compacted.0 as i64,
-        ..ChangesResponse::default()
-    };
-    // The client would otherwise read the history through etcd's API, which has the purged values.
-    if request.only_if_tracked && !keys.has_tracked_keys(state) && !keys.has_purged_keys(state) {
-        return page;
+/// Returns a response without a header.
+fn changes_response(page: ChangePage) -> ChangesResponse {
+    ChangesResponse {
+        header: None,
+        changes: page.changes.into_iter().map(key_change).collect(),
+        more: page.has_more,
+        tracked: page.is_tracked,
+        compact_revision: page.compacted.0 as i64,
     }
-    let limit =
-        if request.limit > 0 { LIMIT_MAX.min(request.limit as usize) } else { LIMIT_DEFAULT };
-    let end = ChangeId {
-        revision: Revision(if request.before_revision > 0 {
-            request.before_revision as u64
-        } else {
-            u64::MAX
-        }),
-        position: request.before_position.clamp(0, u32::MAX.into()) as u32,
-    };
-    let mut bytes = 0;
-    for change in v3::list_changes(state, keys, end) {
-        if page.changes.len() == limit || bytes >= PAGE_BYTES {
-            page.more = true;
-            break;
-        }
-        let change = key_change(change, request.prev_kv);
-        bytes += change.encoded_len();
-        page.changes.push(change);
-    }
-    page
 }
 
-fn key_change(change: ListedChange<'_>, has_prev_kv: bool) -> KeyChange {
-    let deleted = change.after.is_none();
-    let (KeyHead { create_revision, version, lease, .. }, value) = change.after.unwrap_or_default();
+fn key_change(change: changes::KeyChange) -> KeyChange {
     let kv = KeyValueMessage {
-        key: Bytes::copy_from_slice(change.key),
-        create_revision: create_revision.0 as i64,
-        mod_revision: change.id.revision.0 as i64,
-        version: version as i64,
-        value: Bytes::copy_from_slice(value),
-        lease: lease.0,
+        key: change.key,
+        create_revision: change.head.create_revision.0 as i64,
+        mod_revision: change.head.mod_revision.0 as i64,
+        version: change.head.version as i64,
+        value: change.value,
+        lease: change.head.lease.0,
     };
     KeyChange {
         kv: Some(KeyValue::Decoded(Box::new(kv))),
-        deleted,
-        position: change.id.position.into(),
+        deleted: change.is_deletion,
+        position: change.position.into(),
         time: change.time.0 as i64,
-        user: change.user.unwrap_or_default().to_owned(),
-        prev_kv_unknown: matches!(change.before, Before::Expiring | Before::Erased),
-        prev_kv: match change.before {
-            Before::Value(record) if has_prev_kv => Some(KeyValue::Stored(record)),
-            _ => None,
-        },
+        user: change.user,
+        prev_kv: change.previous.map(KeyValue::Stored),
+        prev_kv_unknown: change.is_previous_unknown,
     }
 }
 
@@ -249,4 +212,39 @@ fn explain(cause: UnknownState, keys: &Selection, revision: Revision) -> RpcErro
     let name = encode_key(&keys.key);
     let message = format!("{name} is not completely known at revision {revision}: {reason}");
     RpcError::with_text(Code::OutOfRange, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        storage::mvcc::record::{KeyHead, KeyRecord},
+        types::{LeaseId, UnixNanos},
+    };
+
+    #[test]
+    fn a_change_has_the_size_of_its_message() {
+        for (len, number) in [(0, 0), (1, 1), (127, 127), (128, 128), (20_000, u32::MAX)] {
+            let (text, is_set) = ("x".repeat(len), number % 2 == 1);
+            let head = KeyHead {
+                create_revision: Revision(number.into()),
+                mod_revision: Revision(u64::from(number) + 1),
+                version: number.into(),
+                lease: LeaseId(-i64::from(number)),
+                ..KeyHead::default()
+            };
+            let change = changes::KeyChange {
+                key: "/a".into(),
+                value: text.clone().into(),
+                is_deletion: is_set,
+                position: number,
+                time: UnixNanos(u64::from(number) << 28),
+                previous: is_set.then(|| KeyRecord::new(b"/a", text.as_bytes(), head.clone())),
+                is_previous_unknown: !is_set,
+                user: text,
+                head,
+            };
+            assert_eq!(change.size(), key_change(change).encoded_len(), "{len}");
+        }
+    }
 }

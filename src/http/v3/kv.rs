@@ -9,7 +9,6 @@ use super::{
     RpcHandlers, check,
     convert::{self, range_response, txn_response},
     error::{Code, RpcError},
-    offload::{INLINE_WORK_MAX, WithPermit},
     pb::{
         KeyValue,
         etcdserverpb::{
@@ -20,11 +19,15 @@ use super::{
     },
 };
 use crate::{
-    command::{V3Op, V3Range, V3Txn},
-    service::{access::Confirm, caller::RequestContext},
+    command::{V3Op, V3Txn},
+    service::{
+        access::Confirm,
+        caller::RequestContext,
+        reads::{INLINE_WORK_MAX, WithPermit},
+    },
     storage::{
-        mvcc::{State, auth::KeySpan},
-        v3::{self, TxnOutcome, V3Outcome},
+        mvcc::State,
+        v3::{self, RangeOutcome, TxnOutcome, V3Outcome},
     },
     types::Revision,
 };
@@ -37,51 +40,14 @@ impl RpcHandlers {
         request: RangeRequest,
     ) -> Result<WithPermit<RangeResponse>, RpcError> {
         check::range(&request)?;
-        self.api.monitoring.metrics.mvcc_ranges.inc();
-        let serializable = request.serializable;
+        let (serializable, connection) = (request.serializable, self.api.connection());
         let query = convert::range(request);
-        let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
-        if !serializable {
-            self.api.prepare_read(caller, &query.keys).await?;
-        }
-        let (pages, header) = (&self.api.page_cache, self.header(Revision(0)));
-        let cost = |state: &State, query: &V3Range, (): &()| pages.range_cost(state, query);
-        let pages = (query.limit > 0).then(|| Arc::clone(pages));
-        let read = move |state: &Arc<State>, query: &V3Range, (): &()| {
-            let range =
-                pages.map_or_else(|| v3::range(state, query), |pages| pages.range(state, query));
-            Ok(range_response(header_at(header, state), range?))
-        };
-        match self.run_read(caller, query, authorize, cost, read).await {
-            // A member that is current may have that revision.
-            Err(RpcError::FutureRevision) if caller.stale_age().is_some() => {
-                Err(RpcError::NoLeader)
-            }
-            result => result,
-        }
-    }
-
-    /// Runs `read` on the current state, restricted to the part of `keys` that the caller may read.
-    /// `cost` estimates the number of keys visited.
-    pub async fn read_part<T: Send + 'static>(
-        &self,
-        caller: &RequestContext,
-        keys: &KeySpan,
-        serializable: bool,
-        cost: impl FnOnce(&State, &[KeySpan]) -> usize,
-        read: impl FnOnce(&State, &[KeySpan]) -> T + Send + 'static,
-    ) -> Result<(T, ResponseHeader), RpcError> {
-        let authorize = |(): &()| Ok(self.api.readable_part(caller, keys)?);
-        if !serializable {
-            self.api.reject_learner()?;
-            self.api.wait_until_readable(caller).await?;
-        }
-        let header = self.header(Revision(0));
-        let cost = |state: &State, (): &(), readable: &Vec<KeySpan>| cost(state, readable);
-        let read = move |state: &Arc<State>, (): &(), readable: &Vec<KeySpan>| {
-            Ok((read(state, readable), header_at(header, state).unwrap_or_default()))
-        };
-        Ok(self.run_read(caller, (), authorize, cost, read).await?.message)
+        // A linearizable read may wait for an election, so the header gets its term afterwards.
+        let respond = |range: RangeOutcome| (range.revision, range_response(None, range));
+        let WithPermit { message: (revision, response), permit } =
+            self.api.read_range(caller, connection, query, serializable, respond).await?;
+        let message = RangeResponse { header: self.header(revision), ..response };
+        Ok(WithPermit { message, permit })
     }
 
     /// Writes a key.
@@ -91,7 +57,7 @@ impl RpcHandlers {
         request: PutRequest,
     ) -> Result<PutResponse, RpcError> {
         check::put(&request)?;
-        self.check_size(request.encoded_len())?;
+        self.api.check_size(request.encoded_len())?;
         let (revision, outcome) = self.change(caller, V3Op::Put(convert::put(request))).await?;
         let V3Outcome::Put(prev) = outcome else { unreachable!("the outcome of a put") };
         Ok(PutResponse { header: self.header(revision), prev_kv: prev.map(KeyValue::Stored) })
@@ -104,16 +70,12 @@ impl RpcHandlers {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, RpcError> {
         check::delete_range(&request)?;
-        self.check_size(request.encoded_len())?;
-        let op = V3Op::DeleteRange(convert::delete_range(request));
-        let (revision, outcome) = self.change(caller, op).await?;
-        let V3Outcome::DeleteRange(deleted, prev) = outcome else {
-            unreachable!("the outcome of a deletion")
-        };
+        let delete = convert::delete_range(request);
+        let deletion = self.api.delete_range(caller, self.api.connection(), delete).await?;
         Ok(DeleteRangeResponse {
-            header: self.header(revision),
-            deleted: deleted as i64,
-            prev_kvs: prev.into_iter().map(KeyValue::Stored).collect(),
+            header: self.header(deletion.revision),
+            deleted: deletion.count as i64,
+            prev_kvs: deletion.previous.into_iter().map(KeyValue::Stored).collect(),
         })
     }
 
@@ -131,7 +93,7 @@ impl RpcHandlers {
         let txn = convert::txn(request)?;
         let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
         if v3::writes(&txn) {
-            self.check_size(size)?;
+            self.api.check_size(size)?;
             // A caller that accepts stale reads has not been checked for this yet.
             if caller.requires_leader && self.api.published.raft.leader().is_none() {
                 return Err(RpcError::NoLeader);
@@ -149,7 +111,7 @@ impl RpcHandlers {
                 permit,
             });
         }
-        let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);
+        let authorize = |txn: &V3Txn| self.api.authorize_txn(caller, txn);
         if !serializable {
             self.api.wait_until_readable(caller).await?;
         }
@@ -158,7 +120,7 @@ impl RpcHandlers {
         let read = move |state: &Arc<State>, txn: &V3Txn, (): &()| {
             Ok(txn_response(header_at(header, state), v3::read_txn(state, txn)?))
         };
-        self.run_read(caller, txn, authorize, cost, read).await
+        Ok(self.api.run_read(caller, self.api.connection(), txn, authorize, cost, read).await?)
     }
 
     /// Compacts the history up to a revision.
@@ -170,15 +132,6 @@ impl RpcHandlers {
         let op = V3Op::Compact { revision: request.revision };
         let (revision, _) = self.change(caller, op).await?;
         Ok(CompactionResponse { header: self.header(revision) })
-    }
-
-    /// Checks `--max-request-bytes`.
-    pub(super) fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
-        if bytes > self.api.settings.max_request_bytes {
-            Err(RpcError::RequestTooLarge)
-        } else {
-            Ok(())
-        }
     }
 }
 

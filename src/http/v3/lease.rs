@@ -1,27 +1,16 @@
 //! The Lease service.
-//!
-//! Grants and revocations are log entries. Only the leader knows a lease's remaining TTL, so this
-//! member forwards renewals and queries to it through [`crate::actors::lease_keeper`].
 
 use std::{
-    future::poll_fn,
     rc::Rc,
-    sync::{
-        Arc, LazyLock,
-        atomic::{AtomicI64, Ordering},
-    },
+    sync::Arc,
     task::{Poll, ready},
-    time::Duration,
 };
 
-use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
-use smallvec::SmallVec;
-use tokio::time::{Instant, timeout_at};
+use futures_util::{Stream, StreamExt as _, stream};
 
 use super::{
     RequestStream, ResponseStream, RpcHandlers,
     error::RpcError,
-    offload::WithPermit,
     pb::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
         LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -29,34 +18,23 @@ use super::{
     },
 };
 use crate::{
-    actors::{
-        lease_keeper::{LeaderLeaseRequest, LeaseRequestError},
-        mailbox::{MailboxError, ReplyReceiver},
-        store::ListLeaseExpiries,
-    },
-    command::V3Op,
+    actors::store::ListLeaseExpiries,
     service::{
         access::Confirm,
         auth::{Credential, VerifiedUser},
         caller::RequestContext,
         jobs::JOBS,
-        limits::RequestClass,
+        reads::WithPermit,
     },
     storage::mvcc::State,
     types::LeaseId,
     wire::{LeaseRequest, LeaseState},
 };
 
-/// Maximum TTL in seconds, as in etcd.
-const TTL_MAX: i64 = 9_000_000_000;
-/// Maximum number of retries with another random ID after a collision, which is very rare.
-const ID_RETRIES_MAX: usize = 8;
 /// Maximum number of keep-alives from one stream sent to the leader in a single batch.
 const BATCH_MAX: usize = 256;
 /// Maximum number of batches of one stream that wait for the leader's response.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// The delay before another attempt to reach the leader, as in etcd.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl RpcHandlers {
     /// Grants a lease. If the request has no ID, an unused one is chosen.
@@ -65,25 +43,10 @@ impl RpcHandlers {
         caller: &RequestContext,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, RpcError> {
-        if request.ttl > TTL_MAX {
-            return Err(RpcError::LeaseTtlTooLarge);
-        }
-        let ttl = request.ttl.max(self.ttl_min());
-        let mut retries = 0;
-        loop {
-            let id = if request.id == 0 { next_id() } else { request.id };
-            let op = V3Op::LeaseGrant { id: LeaseId(id), ttl: ttl as u64 };
-            match self.change(caller, op).await {
-                Ok((revision, _)) => {
-                    let (header, error) = (self.header(revision), String::new());
-                    return Ok(LeaseGrantResponse { header, id, ttl, error });
-                }
-                Err(RpcError::LeaseExists) if request.id == 0 && retries < ID_RETRIES_MAX => {
-                    retries += 1;
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        let id = (request.id != 0).then_some(LeaseId(request.id));
+        let lease = self.api.grant_lease(caller, self.api.connection(), id, request.ttl).await?;
+        let (header, error) = (self.header(lease.revision), String::new());
+        Ok(LeaseGrantResponse { header, id: lease.id.0, ttl: lease.ttl, error })
     }
 
     /// Revokes a lease and deletes its keys.
@@ -92,8 +55,8 @@ impl RpcHandlers {
         caller: &RequestContext,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, RpcError> {
-        let (revision, _) =
-            self.change(caller, V3Op::LeaseRevoke { id: LeaseId(request.id) }).await?;
+        let (connection, id) = (self.api.connection(), LeaseId(request.id));
+        let revision = self.api.revoke_lease(caller, connection, id).await?;
         Ok(LeaseRevokeResponse { header: self.header(revision) })
     }
 
@@ -113,9 +76,7 @@ impl RpcHandlers {
             header: self.header_now(),
             ..LeaseTimeToLiveResponse::default()
         };
-        let permit = self.api.limits.acquire_scoped(RequestClass::Leases)?;
-        let states = self.request_from_leader(vec![LeaseRequest::TimeToLive(id)], false).await?;
-        drop(permit);
+        let states = self.api.lease_states(vec![LeaseRequest::TimeToLive(id)]).await?;
         let [LeaseState::Active { granted, left }] = states[..] else { return Ok(response.into()) };
         let mut permit = None;
         if request.keys {
@@ -124,7 +85,10 @@ impl RpcHandlers {
             let read = move |state: &Arc<State>, (): &(), (): &()| {
                 Ok((state.revision, state.lease(id).map(|lease| state.keys_deleted_with(lease))))
             };
-            let found = self.run_read(caller, (), |()| Ok(()), cost, read).await?;
+            let found = self
+                .api
+                .run_read(caller, self.api.connection(), (), |()| Ok(()), cost, read)
+                .await?;
             let (revision, keys) = found.message;
             response.header = self.header(revision);
             let Some(keys) = keys else { return Ok(response.into()) }; // it has since expired
@@ -169,93 +133,6 @@ impl RpcHandlers {
         });
         Ok(Box::pin(until_error(batches.buffered(BATCHES_IN_FLIGHT_MAX).flatten())))
     }
-
-    /// Renews or queries leases on the leader. The caller must have authorized the requests.
-    pub async fn lease_states(
-        &self,
-        requests: Vec<LeaseRequest>,
-    ) -> Result<Vec<LeaseState>, RpcError> {
-        let _permit = self.api.limits.acquire_scoped(RequestClass::Leases)?;
-        self.request_from_leader(requests, false).await
-    }
-
-    /// Sends lease requests to the leader, retrying until it responds or the request times out.
-    /// With `retry_when_full`, also retries after "too many requests".
-    ///
-    /// A message to or from the leader may be lost silently, which looks the same as a busy Store.
-    /// Earlier attempts therefore stay open, and the first response to any of them counts.
-    async fn request_from_leader(
-        &self,
-        lease_requests: Vec<LeaseRequest>,
-        retry_when_full: bool,
-    ) -> Result<Vec<LeaseState>, RpcError> {
-        let (api, started) = (&self.api, Instant::now());
-        let deadline = started + api.settings.request_timeout;
-        let mut attempts = Attempts::new();
-        // The term in which this member was the leader at the last attempt.
-        let mut own_term = None;
-        let mut now = started;
-        while now < deadline {
-            // The leader loses none of its own requests.
-            let term = api.published.leader_term();
-            if attempts.is_empty() || term.is_none() || term != own_term {
-                attempts.push(api.leases.send_exempt(LeaderLeaseRequest(lease_requests.clone()))?);
-                own_term = term;
-            }
-            // Keep-alives are frequent, so a single timer covers the attempt and the whole request.
-            let mut next = deadline.min(now + api.settings.election_timeout);
-            while let Ok(reply) = timeout_at(next, first_reply(&mut attempts)).await {
-                match reply.map_err(|_| RpcError::Stopped)? {
-                    Ok(states) => return Ok(states),
-                    Err(LeaseRequestError::TooMany) if !retry_when_full && attempts.is_empty() => {
-                        return Err(RpcError::TooManyRequests);
-                    }
-                    Err(LeaseRequestError::TooMany | LeaseRequestError::NoLeader) => {
-                        own_term = None;
-                        next = next.min(Instant::now() + RETRY_DELAY);
-                    }
-                }
-            }
-            now = Instant::now();
-        }
-        if api.published.raft.leader().is_none() {
-            return Err(RpcError::NoLeader);
-        }
-        Err(api.timed_out(started).into())
-    }
-
-    /// Returns the minimum TTL in seconds, which is long enough to outlast an election.
-    pub fn ttl_min(&self) -> i64 {
-        let election = self.api.settings.election_timeout;
-        (election * 3 / 2).as_millis().div_ceil(1000) as i64
-    }
-}
-
-type LeaderReply = Result<Vec<LeaseState>, LeaseRequestError>;
-/// The unanswered attempts of one request to the leader.
-type Attempts = SmallVec<[ReplyReceiver<LeaderReply>; 1]>;
-
-/// Waits for the reply to any attempt, and removes that attempt. Never completes if there is none.
-async fn first_reply(attempts: &mut Attempts) -> Result<LeaderReply, MailboxError> {
-    poll_fn(|context| {
-        for at in 0..attempts.len() {
-            if let Poll::Ready(reply) = attempts[at].poll_unpin(context) {
-                attempts.remove(at);
-                return Poll::Ready(reply);
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Generates an ID for a lease that has none. As in etcd, IDs increase, so leases that expire at
-/// the same time are listed in grant order. v2 lease IDs are above this range.
-fn next_id() -> i64 {
-    /// Starts at a random value, because a member does not know which IDs other members choose.
-    static NEXT: LazyLock<AtomicI64> =
-        LazyLock::new(|| AtomicI64::new(rand::random_range(1..1 << 61)));
-    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Ends a stream with its first error.
@@ -316,6 +193,6 @@ impl KeepAlive {
         }
         let lease_requests = leases.iter().map(|&id| LeaseRequest::Renew(LeaseId(id))).collect();
         // The stream already holds a permit and bounds its batches; an election must not terminate it.
-        self.rpcs.request_from_leader(lease_requests, true).await
+        Ok(api.request_from_leader(lease_requests, true).await?)
     }
 }

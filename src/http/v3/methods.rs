@@ -10,7 +10,7 @@ use super::{
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
     error::{Code, RpcError},
-    offload::{self, HandlerOutput as _, WithPermit},
+    offload::{self, HandlerOutput as _},
     pb::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
         v3electionpb::LeaderRequest,
@@ -24,6 +24,7 @@ use crate::{
     service::{
         caller::RequestContext,
         limits::{Permit, RequestClass},
+        reads::WithPermit,
     },
 };
 

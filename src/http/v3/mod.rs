@@ -1,9 +1,8 @@
 //! The v3 API: the implementation of each RPC, from etcd's request message to its response message.
 //!
 //! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`])
-//! and the JSON gateway both go through it; the plain HTTP API calls [`RpcHandlers`] for lists. This
-//! module sends messages to actors and reads the published state. It knows of
-//! a connection only what the budgets need.
+//! and the JSON gateway both go through it. What an RPC has in common with another API is in
+//! [`crate::service`]. This module knows of a connection only what the budgets need.
 
 use std::pin::Pin;
 

@@ -1,7 +1,7 @@
-//! Offloads expensive work to the blocking pool: reads of many keys or of old revisions, and the
-//! encoding of large responses. Cheap work runs inline, because switching threads would cost more.
+//! Encodes responses. A large one is encoded on the blocking pool, and a small one inline, because
+//! switching threads would cost more.
 
-use std::{any::Any, mem, sync::Arc};
+use std::{any::Any, mem};
 
 use super::{
     RpcHandlers,
@@ -19,31 +19,16 @@ use crate::{
     },
     memory::BudgetPermit,
     service::{
-        access::Confirm,
         caller::RequestContext,
         jobs::{JOBS, run_with},
+        reads::{INLINE_WORK_MAX, RESULT_KEY_BYTES, WithPermit},
     },
-    storage::{mvcc::State, v3::V3Error},
 };
 
-/// A read of at most this many keys and revisions runs inline.
-pub const INLINE_WORK_MAX: usize = 400;
 /// A response of at most this many bytes is encoded inline.
 const INLINE_BYTES_MAX: usize = 1 << 18;
 
-/// The result of a read and, for an expensive read, its permit, which lasts until the response is
-/// encoded.
-#[derive(Debug)]
-pub struct WithPermit<M> {
-    pub message: M,
-    pub(super) permit: Option<BudgetPermit>,
-}
-
-impl<M> From<M> for WithPermit<M> {
-    fn from(message: M) -> WithPermit<M> {
-        WithPermit { message, permit: None }
-    }
-}
+const _: () = assert!(size_of::<KeyValue>() <= RESULT_KEY_BYTES);
 
 /// The return value of an RPC handler: a message, optionally with a permit.
 pub trait HandlerOutput: Sized {
@@ -84,44 +69,10 @@ impl RpcHandlers {
         keys: usize,
     ) -> Result<BudgetPermit, RpcError> {
         // The encoding may take twice as much, but that would never fit in the budget's reserve.
-        let bytes = keys.saturating_mul(size_of::<KeyValue>()).saturating_add(WHOLE_BYTES_MAX / 2);
+        let bytes = keys.saturating_mul(RESULT_KEY_BYTES).saturating_add(WHOLE_BYTES_MAX / 2);
         let mut permit = large_read_permit(&self.api, caller, bytes).await?;
         permit.finish(bytes);
         Ok(permit)
-    }
-
-    /// Runs `read` on the current state: inline, or with a permit on the blocking pool if
-    /// `cost` exceeds [`INLINE_WORK_MAX`]. `authorize` is called just before, and its result is
-    /// passed to the others, as is `query`.
-    pub(super) async fn run_read<Q: Send + 'static, A: Send + 'static, T: Send + 'static>(
-        &self,
-        caller: &RequestContext,
-        query: Q,
-        authorize: impl Fn(&Q) -> Result<A, RpcError>,
-        cost: impl FnOnce(&State, &Q, &A) -> usize,
-        read: impl FnOnce(&Arc<State>, &Q, &A) -> Result<T, V3Error> + Send + 'static,
-    ) -> Result<WithPermit<T>, RpcError> {
-        let work = {
-            let granted =
-                self.api.confirm_denial(Confirm::IfPossible, || authorize(&query)).await?;
-            let state = self.api.sound_state()?;
-            let work = cost(&state, &query, &granted);
-            if work <= INLINE_WORK_MAX {
-                return Ok(read(&state, &query, &granted)?.into());
-            }
-            work
-        };
-        // Boxed so that it does not enlarge the future of an inline read.
-        Box::pin(async move {
-            let bytes = work.saturating_mul(size_of::<KeyValue>());
-            let permit = large_read_permit(&self.api, caller, bytes).await?;
-            // A waiting read holds no state, which would keep compacted versions in memory.
-            let (granted, state) = (authorize(&query)?, self.api.sound_state()?);
-            let (message, permit) =
-                run_with(permit, move || read(&state, &query, &granted)).await?;
-            Ok(WithPermit { message: message?, permit: Some(permit) })
-        })
-        .await
     }
 }
 

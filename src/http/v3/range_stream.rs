@@ -54,7 +54,7 @@ impl RpcHandlers {
         if v3::has_filters(&query) {
             return Err(FILTERS_UNSUPPORTED);
         }
-        let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
+        let authorize = |query: &V3Range| self.api.authorize_read(caller, &query.keys);
         if !serializable {
             self.api.wait_until_readable(caller).await?;
         }
@@ -68,7 +68,15 @@ impl RpcHandlers {
         };
         let user = self.api.require_watch(caller, &query.keys, Confirm::IfPossible).await?;
         let authorization = self.api.stream_authorization(user, Access::Read(query.keys.clone()));
-        let cursor = self.run_read(caller, query, authorize, revisions_back, begin).await?.message;
+        let read = self.api.run_read(
+            caller,
+            self.api.connection(),
+            query,
+            authorize,
+            revisions_back,
+            begin,
+        );
+        let cursor = read.await?.message;
         Ok(Box::pin(stream::unfold(Some((authorization, cursor)), |cursor| async {
             let (authorization, mut cursor) = cursor?;
             if cursor.sent > 0 {

@@ -70,7 +70,7 @@ impl RpcHandlers {
     ) -> Result<TrackResponse, RpcError> {
         self.require_current_root(caller).await?;
         let caller = self.api.authorize(caller, &V3Op::Compact { revision: 0 })?;
-        self.check_size(request.key.len())?;
+        self.api.check_size(request.key.len())?;
         let command = self.tracking_command(caller, request)?;
         let versions_max = match command {
             Command::Track { change: TrackingChange::Start { versions, .. }, .. } => {

@@ -42,7 +42,7 @@ const IMPORTS: [(&str, &str); 26] = [
     ("startup", "types command storage wire identity"),
     ("startup::network", "types storage wire startup clock identity net tls config"),
     ("actors", "memory types freshness command storage published wire clock identity metrics telemetry tls"),
-    ("service", "memory types freshness command storage published actors clock identity metrics audit_log telemetry tls config"),
+    ("service", "memory types freshness command storage published wire actors clock identity metrics audit_log telemetry tls config"),
     ("http", "memory types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
     ("proxy", "memory types published http service clock metrics net systemd tls config"),
     ("node", "memory backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),

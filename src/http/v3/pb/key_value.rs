@@ -11,7 +11,10 @@ use prost::{
 };
 use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
-use crate::{storage::mvcc::record::KeyRecord, types::Revision};
+use crate::{
+    storage::mvcc::record::{KeyHead, KeyRecord},
+    types::Revision,
+};
 
 /// A key with its value and revisions.
 #[derive(Clone, Debug)]
@@ -53,21 +56,28 @@ pub struct Fields<'a> {
     pub lease: i64,
 }
 
+impl<'a> Fields<'a> {
+    pub fn new(key: &'a [u8], head: &KeyHead, value: &'a [u8]) -> Fields<'a> {
+        Fields {
+            key,
+            create_revision: head.create_revision.0 as i64,
+            mod_revision: head.mod_revision.0 as i64,
+            version: head.version as i64,
+            value,
+            lease: head.lease.0,
+        }
+    }
+
+    pub fn of(record: &'a KeyRecord) -> Fields<'a> {
+        Fields::new(record.key(), record, record.value())
+    }
+}
+
 impl KeyValue {
     pub fn fields(&self) -> Fields<'_> {
-        let stored = |record: &'_ KeyRecord| {
-            let (create, modified) =
-                (record.create_revision.0 as i64, record.mod_revision.0 as i64);
-            (create, modified, record.version as i64, record.lease.0)
-        };
         match self {
-            KeyValue::Stored(record) | KeyValue::KeyOnly(record) => {
-                let (create_revision, mod_revision, version, lease) = stored(record);
-                let with_value = matches!(self, KeyValue::Stored(_));
-                let value = if with_value { record.value() } else { &[] };
-                let key = record.key();
-                Fields { key, create_revision, mod_revision, version, value, lease }
-            }
+            KeyValue::Stored(record) => Fields::of(record),
+            KeyValue::KeyOnly(record) => Fields::new(record.key(), record, &[]),
             KeyValue::Deleted(record, revision) => Fields {
                 key: record.key(),
                 create_revision: 0,
