@@ -2,7 +2,7 @@
 //! actors.
 //!
 //! Dependencies point one way: `types`, `command` ← `storage`, `wire` ← engines ← actors ←
-//! `service` ← `http` ← `node` ← `cli`. ARCHITECTURE.md describes the modules.
+//! `service` ← `http` ← `node` ← `setup` ← `cli`. ARCHITECTURE.md describes the modules.
 
 pub mod actors;
 mod audit_log;
@@ -21,11 +21,13 @@ mod node;
 mod proxy;
 pub mod published;
 pub mod service;
+mod setup;
 pub mod startup;
 pub mod storage;
 mod systemd;
 mod telemetry;
 pub mod types;
+mod unit_environment;
 pub mod wire;
 
 #[doc(inline)]

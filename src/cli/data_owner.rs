@@ -1,5 +1,5 @@
-//! Tells whether a data directory belongs to a member or a proxy, whether it holds a store, and
-//! whether another user has left files in it.
+//! Tells whether a data directory belongs to a member or a proxy, and whether another user has
+//! left files in it.
 
 use std::{
     fs,
@@ -34,14 +34,6 @@ impl DataOwner {
             (true, true) => DataOwner::Both,
         }
     }
-}
-
-/// Whether a data directory or a WAL directory has a snapshot or a WAL of Callboard or etcd.
-pub(super) fn holds_store(dir: &Path) -> bool {
-    let dirs = ["", "member/snap", "member/wal"].into_iter().map(|name| dir.join(name));
-    let mut files = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
-    dir.join("member/snap/db").exists()
-        || files.any(|file| file.path().extension().is_some_and(|it| it == "snap" || it == "wal"))
 }
 
 /// Returns the end of an error message if the member cannot use some of its files because they

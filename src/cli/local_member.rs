@@ -10,8 +10,8 @@ use std::{
 use callboard_client::{local_data::LocalDataError, saved_contexts::SavedContext};
 use callboard_common::tls::{CertificateDefect, FileSetting, Purpose, check_own_certificate};
 
-use super::unit_environment::{assignments, inputs};
 use crate::config::{self, Config, PACKAGED_FILE, Url};
+use crate::unit_environment::{assignments, inputs};
 
 const ENVIRONMENT_FILE: &str = "/etc/default/callboard";
 const WORKING_DIRECTORY: &str = "/var/lib/callboard";

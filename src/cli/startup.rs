@@ -6,12 +6,12 @@ use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::data_owner::{DataOwner, holds_store};
+use super::data_owner::DataOwner;
 use super::{StdStreams, panics, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
 use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, UnusedFile};
-use crate::node;
+use crate::node::{self, holds_store};
 use crate::telemetry::{self, Telemetry};
 
 /// How long a new member waits for its own host name to resolve, as in etcd.

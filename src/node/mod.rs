@@ -34,6 +34,7 @@ mod root_password;
 mod runtime;
 mod signals;
 mod stop;
+mod store_files;
 mod threads;
 mod timed_disk;
 mod wiring;
@@ -42,6 +43,7 @@ use std::{pin::pin, time::Duration};
 
 use futures_util::FutureExt as _;
 
+pub use self::store_files::holds_store;
 use self::{member::RunningMember, stop::StopReason};
 use crate::{
     actors::proposal::ProposeError,

@@ -22,7 +22,7 @@ const LINES_MAX: usize = 600;
 /// module needs a row. A submodule with a row counts as a separate module, also for its parent.
 /// `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 26] = [
+const IMPORTS: [(&str, &str); 28] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
@@ -34,6 +34,7 @@ const IMPORTS: [(&str, &str); 26] = [
     ("systemd", ""),
     ("config", "tls"),
     ("telemetry", "config"),
+    ("unit_environment", "config"),
     ("storage", "types command identity"),
     ("backup_target", "types storage"),
     ("memory", "types storage tls"),
@@ -46,6 +47,7 @@ const IMPORTS: [(&str, &str); 26] = [
     ("http", "memory types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
     ("proxy", "memory types published http service clock metrics net systemd tls config"),
     ("node", "memory backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
+    ("setup", "command storage backup_target startup::network node clock identity unit_environment tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),
@@ -80,7 +82,7 @@ fn is_pure(path: &str) -> bool {
     match top_module(path) {
         Some("types" | "command" | "wire" | "freshness") => true,
         Some("startup") => !path.starts_with("src/startup/network/"),
-        Some("cli") => path.starts_with("src/cli/setup/rollout/procedure/"),
+        Some("setup") => path.starts_with("src/setup/rollout/procedure/"),
         Some("storage") => !path.starts_with("src/storage/disk/"),
         Some("actors" | "memory" | "service") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
@@ -265,13 +267,16 @@ fn check_imports(file: &File) -> Vec<Violation> {
     paths.filter_map(violation).collect()
 }
 
-/// Only `src/cli/` imports the client crates, and the crates under `crates/` do not import the
-/// server.
+/// Only `src/cli/` imports the client crates, except that `setup` and `unit_environment` may use
+/// `callboard_client`. The crates under `crates/` do not import the server.
 fn check_crate_imports(file: &File) -> Vec<Violation> {
     if modules::module_path(file).is_none() {
         return Vec::new();
     }
-    let client_crates = ["callboard_client", "callboard_ctl", "callboard_migrate"];
+    let client_crates: &[&str] = match top_module(&file.path) {
+        Some("setup" | "unit_environment") => &["callboard_ctl", "callboard_migrate"],
+        _ => &["callboard_client", "callboard_ctl", "callboard_migrate"],
+    };
     let may_use_client =
         ["src/cli/", "crates/ctl/", "crates/migrate/"].iter().any(|dir| file.path.starts_with(dir));
     let may_use_server = file.path.starts_with("src/");
@@ -469,11 +474,14 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 29] = [
+    let cases: [(Rule, &str, &str, usize); 32] = [
         (check_platform, "src/x.rs", "fn f() {\n    read(\"/proc/uptime\");\n}", 2),
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
         (check_crate_imports, "src/http/x.rs", "use callboard_client::rpc;", 1),
+        (check_crate_imports, "src/setup/x.rs", "use callboard_ctl::run;", 1),
+        (check_imports, "src/setup/x.rs", "use crate::cli::StdStreams;", 1),
+        (check_purity, "src/setup/rollout/procedure/mod.rs", "use std::fs;", 1),
         (check_crate_imports, "crates/common/src/x.rs", "use callboard_ctl as ctl;", 1),
         (check_crate_imports, "crates/ctl/src/x.rs", "use callboard::storage;", 1),
         (check_imports, "src/storage/x.rs", "use crate::{types::Index as _, http};", 1),
@@ -530,6 +538,7 @@ fn each_rule_finds_violations() {
         (check_imports, "src/startup/network/x.rs", "use crate::{config, startup::Ask};"),
         (check_imports, "src/cli/x.rs", "use crate::node;"),
         (check_crate_imports, "src/cli/x.rs", "use callboard_ctl::run;"),
+        (check_crate_imports, "src/setup/x.rs", "use callboard_client::rpc;"),
         (check_crate_imports, "src/http/x.rs", "use callboard_common::cluster;"),
         (
             check_crate_imports,
