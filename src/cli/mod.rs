@@ -22,6 +22,7 @@ mod proxy;
 mod restore;
 mod revert_adoption;
 mod serve;
+mod setup;
 mod snapshot_input;
 mod startup;
 
@@ -36,7 +37,6 @@ use clap::error::ErrorKind;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 
 use crate::config::{ETCD_VERSION, ExitStatus, flags};
-use crate::setup;
 
 /// The version that `etcdctl` and `etcdutl` report. Scripts choose their flags and columns by it,
 /// so it is the release whose output they reproduce.
@@ -193,9 +193,7 @@ fn run_tool(
     };
     panics::report_failed_entry();
     let result = match tool {
-        Tool::Setup(args) => {
-            setup::run(args, &environment.iter().cloned().collect(), streams.out).map(|()| 0)
-        }
+        Tool::Setup(args) => setup::run(args, &environment.iter().cloned().collect(), streams),
         Tool::Cert(args) => cert::run(args, streams),
         Tool::CheckDataDir(args) => check_data_dir::run(&args, streams),
         Tool::Restore(args) => restore::run(&args, streams),

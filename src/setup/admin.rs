@@ -7,25 +7,14 @@ use callboard_client::{
 use super::{
     connection::Connection,
     console::Console,
-    credentials::{CredentialArgs, PreparedUser},
+    credentials::{NewUser, PreparedUser},
     files::resolved,
 };
 use crate::storage::mvcc::auth::ROOT;
 
-/// Create a named administrator, with a certificate and a password
-///
-/// The user has the role root, appears under its own name in the audit log, and can be revoked alone.
-#[derive(clap::Args)]
-#[command(after_help = "Example:\n  callboard setup admin alice")]
-pub(super) struct AdminArgs {
-    /// The name of the user
-    name: String,
-    #[command(flatten)]
-    credentials: CredentialArgs,
-}
-
-pub(super) fn run(args: &AdminArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut user = PreparedUser::prepare(&args.name, &args.credentials, console)?;
+/// Creates an administrator, or updates one that exists.
+pub fn create_admin(new: &NewUser, console: &mut Console<'_>) -> Result<(), CommandError> {
+    let mut user = PreparedUser::prepare(new, console)?;
     // Only `setup client` writes this file.
     if user.is_repeated && user.dir.files.has(&format!("users/{}/etag", user.name)) {
         return Err(CommandError::failure(format!(

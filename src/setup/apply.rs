@@ -1,65 +1,40 @@
 //! `callboard setup apply`: brings the hosts up to date with the cluster's directory.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use callboard_client::error::CommandError;
 
 use super::{
     console::{Console, listed},
-    directory::{ClusterDir, DirectoryArgs},
-    rollout::{Package, Rollout, RolloutArgs},
+    directory::{ClusterDir, DirectorySelector},
+    rollout::{Package, Rollout, RolloutOptions},
 };
 
-/// Bring the hosts up to date with cluster.toml, through ssh
-///
-/// The command renews the certificates that are due, checks all hosts, and then reloads or restarts
-/// one member at a time. If a change harms a member, that member goes back to its previous options,
-/// and the others keep theirs. If the command cannot finish a host, it exits with status 1, and you
-/// can repeat it.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  callboard setup apply --dry-run
-  callboard setup apply
-  callboard setup apply --package callboard_0.9.0_amd64.deb")]
-pub(super) struct ApplyArgs {
-    /// Show the differences and run the checks, but change nothing
-    #[arg(long, conflicts_with = "no_ssh")]
-    dry_run: bool,
-    /// Install only certificates and revocations, and start or restart nothing. Meant for a timer
-    #[arg(long, conflicts_with_all = ["no_ssh", "allow_downtime"])]
-    certificates_only: bool,
-    /// Install this .deb or .rpm together with the options, on each host that does not have it
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_ssh", "certificates_only"])]
-    package: Option<PathBuf>,
-    /// Update only these members. May be repeated
-    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "no_ssh")]
-    only: Vec<String>,
-    #[command(flatten)]
-    rollout: RolloutArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &ApplyArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
-    let only = selected_members(&args.only, &dir)?;
-    let package = args.package.as_deref().map(Package::read).transpose()?;
-    let mut rollout = Rollout::new(&args.rollout.ssh, !args.rollout.no_ssh)?;
+/// Updates the hosts, and installs `package` on those that lack it. The names in the policy's
+/// `only` are as the user has typed them.
+pub fn apply_directory(
+    directory: &DirectorySelector,
+    mut options: RolloutOptions,
+    package: Option<&Path>,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(directory, console.environment)?;
+    options.policy.only = selected_members(&options.policy.only, &dir)?;
+    let package = package.map(Package::read).transpose()?;
+    let mut rollout = Rollout::new(options)?;
     rollout.package = package;
-    rollout.policy.is_dry_run = args.dry_run;
-    rollout.policy.is_certificates_only = args.certificates_only;
-    rollout.policy.only.clone_from(&only);
     rollout.run(&mut dir, console)?;
-    let members = if only.is_empty() {
+    let policy = &rollout.policy;
+    let members = if policy.only.is_empty() {
         "All members".to_owned()
     } else {
-        format!("The selected members ({})", listed(only))
+        format!("The selected members ({})", listed(&policy.only))
     };
-    if args.dry_run {
+    if policy.is_dry_run {
         console.print("Nothing was changed.");
-    } else if args.certificates_only {
+    } else if policy.is_certificates_only {
         console.print(format!("{members} have current certificates, and are ready."));
-    } else if !args.rollout.no_ssh {
+    } else if rollout.hosts.is_some() {
         console.print(format!("{members} are up to date and ready."));
     }
     Ok(())

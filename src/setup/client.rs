@@ -21,44 +21,28 @@ use callboard_common::percent::encode_path;
 use super::{
     connection::Connection,
     console::Console,
-    credentials::{CredentialArgs, PreparedUser, unless_exists},
+    credentials::{NewUser, PreparedUser, unless_exists},
     directory::user_dir,
     files::{PUBLIC, quoted},
 };
 use crate::command::prefix_range_end;
 
-/// Create an application's user, with a role, a certificate and a password
-///
-/// The application can log in with either. Repeating the command keeps the credentials, and adds
-/// the permissions.
-#[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("access").required(true).multiple(true))]
-#[command(after_help = "Examples:
-  callboard setup client web --read /app/
-  callboard setup client deploy --write /app/ --read /shared/")]
-pub(super) struct ClientArgs {
-    /// The name of the user and of its role
-    name: String,
-    /// Allow reading and watching the keys that start with PREFIX. May be repeated
-    #[arg(long, value_name = "PREFIX", group = "access")]
-    read: Vec<String>,
-    /// Allow writing them too. May be repeated
-    #[arg(long, value_name = "PREFIX", group = "access")]
-    write: Vec<String>,
-    #[command(flatten)]
-    credentials: CredentialArgs,
-}
-
-pub(super) fn run(args: &ClientArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut grants = grants(args)?;
-    let mut prepared = PreparedUser::prepare(&args.name, &args.credentials, console)?;
+/// Creates an application's user, or updates one that exists. `read` and `write` are prefixes.
+pub fn create_client(
+    new: &NewUser,
+    read: &[String],
+    write: &[String],
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let mut grants = grants(read, write)?;
+    let mut prepared = PreparedUser::prepare(new, console)?;
     let (name, user_dir) = (prepared.name.clone(), user_dir(&prepared.name));
     keep_write_access(&prepared.root, &name, &mut grants)?;
     create_role(&prepared.root, &name, &grants)?;
     prepared.dir.files.write(&format!("{user_dir}/etag"), "\"0\"\n", PUBLIC);
     prepared.create(&name, console)?;
 
-    let prefix = args.read.iter().chain(&args.write).next().map_or("", |prefix| prefix.trim());
+    let prefix = read.iter().chain(write).next().map_or("", |prefix| prefix.trim());
     let user = Connection::new(&prepared.dir, &name, &[prepared.root.endpoint().to_owned()])?;
     let (key, range_end) = (prefix.to_owned().into(), prefix_range_end(prefix.as_bytes()).into());
     user.call(RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() })?;
@@ -87,9 +71,12 @@ pub(super) fn run(args: &ClientArgs, console: &mut Console<'_>) -> Result<(), Co
 }
 
 /// Returns the access to each prefix.
-fn grants(args: &ClientArgs) -> Result<BTreeMap<&str, Type>, CommandError> {
-    let read = args.read.iter().map(|prefix| (prefix.trim(), Type::Read));
-    let write = args.write.iter().map(|prefix| (prefix.trim(), Type::Readwrite));
+fn grants<'a>(
+    read: &'a [String],
+    write: &'a [String],
+) -> Result<BTreeMap<&'a str, Type>, CommandError> {
+    let read = read.iter().map(|prefix| (prefix.trim(), Type::Read));
+    let write = write.iter().map(|prefix| (prefix.trim(), Type::Readwrite));
     let grants: BTreeMap<&str, Type> = read.chain(write).collect();
     for prefix in grants.keys() {
         let reason = match *prefix {

@@ -10,51 +10,41 @@ use callboard_client::{
 
 use super::{
     console::Console,
-    directory::{ClusterDir, Founding, Owner, Renewal, ValidityArgs, random_word},
+    directory::{ClusterDir, Founding, Owner, Renewal, random_word},
     files::resolved,
     member_files::CONFIG,
     names::{MemberAddress, normalized_host},
 };
 use crate::{config::Config, storage::mvcc::auth::ROOT};
 
-/// Write the CAs, certificates and configuration files of a new cluster
-///
-/// The cluster has TLS and authentication from its first request. The command contacts no host. It
-/// saves an administrator's context under the name of the directory.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod
-  callboard setup cluster n1=db.example.com --dir staging")]
-pub(super) struct ClusterArgs {
-    /// Each member's name, and the IP address or host name of its host
-    #[arg(value_name = "NAME=HOST", required = true)]
-    members: Vec<String>,
-    /// The directory to create. It holds the CAs' keys, so keep it private
-    #[arg(long)]
-    dir: PathBuf,
-    /// Further names for every member's certificate, such as that of a load balancer
-    #[arg(long, value_name = "HOST", value_delimiter = ',')]
-    names: Vec<String>,
-    #[command(flatten)]
-    validity: ValidityArgs,
+/// The parameters of a new cluster.
+pub struct NewCluster {
+    /// The founders, each as `NAME=HOST`.
+    pub members: Vec<String>,
+    pub dir: PathBuf,
+    /// Further names for every member's certificate.
+    pub names: Vec<String>,
+    /// The validity period of the certificates, if it is not the default.
+    pub days: Option<u32>,
 }
 
-pub(super) fn run(args: &ClusterArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+/// Writes the directory of a new cluster, and prints the next steps.
+pub fn create_cluster(new: &NewCluster, console: &mut Console<'_>) -> Result<(), CommandError> {
     let environment = console.environment;
-    let founders = MemberAddress::parse_founders(&args.members)?;
+    let founders = MemberAddress::parse_founders(&new.members)?;
     let contexts = ContextFiles::find(environment);
     let saved = contexts.as_ref().map(ContextFiles::load).transpose()?.unwrap_or_default();
-    let name = context_name(&args.dir, &saved)?;
+    let name = context_name(&new.dir, &saved)?;
 
-    let mut dir = ClusterDir::create(&args.dir)?;
-    describe(&mut dir, &founders, args)?;
+    let mut dir = ClusterDir::create(&new.dir)?;
+    describe(&mut dir, &founders, new)?;
     dir.save(console)?;
 
     let names: Vec<String> = founders.iter().map(|it| format!("{}/", it.name)).collect();
     let mut report = vec![
         format!(
             "Wrote {}, with certificates that are valid for {} days:",
-            args.dir.display(),
+            new.dir.display(),
             dir.validity_days(&Owner::User(ROOT.to_owned()))
         ),
         "  cluster.toml: the members and their options; the only file to edit, or to put in git"
@@ -110,12 +100,12 @@ fn context_name(dir: &Path, saved: &SavedContexts) -> Result<String, CommandErro
 fn describe(
     dir: &mut ClusterDir,
     founders: &[MemberAddress],
-    args: &ClusterArgs,
+    new: &NewCluster,
 ) -> Result<(), CommandError> {
-    if let Some(days) = args.validity.days {
+    if let Some(days) = new.days {
         dir.description.set_days(days);
     }
-    for name in &args.names {
+    for name in &new.names {
         dir.description.add_name(None, &normalized_host(name));
     }
     for founder in founders {

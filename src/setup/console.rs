@@ -5,7 +5,7 @@ use std::{fmt::Display, io::Write};
 use callboard_client::{error::CommandError, settings::Environment};
 
 /// Prints a command's report as the command proceeds.
-pub(super) struct Console<'a> {
+pub struct Console<'a> {
     pub environment: &'a Environment,
     pub out: &'a mut dyn Write,
 }

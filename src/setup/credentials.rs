@@ -15,22 +15,20 @@ use callboard_client::{
 use super::{
     connection::Connection,
     console::{Console, listed},
-    directory::{ClusterDir, DirectoryArgs, Owner, Phase, Renewal, ValidityArgs, user_dir},
+    directory::{ClusterDir, DirectorySelector, Owner, Phase, Renewal, user_dir},
     member_files::Port,
     names::parse_name,
 };
 use crate::storage::mvcc::auth::{GUEST, ROOT};
 
-/// The flags of the commands that create a user.
-#[derive(clap::Args)]
-pub(super) struct CredentialArgs {
-    /// Use the credentials in the directory for a user that the cluster has lost, as in a restore
-    #[arg(long)]
-    keep_credentials: bool,
-    #[command(flatten)]
-    validity: ValidityArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
+/// The parameters of the commands that create a user.
+pub struct NewUser {
+    pub name: String,
+    /// Whether a user that the cluster has lost gets the credentials in the directory.
+    pub keeps_credentials: bool,
+    /// The validity period of the certificate, if it is not the default.
+    pub days: Option<u32>,
+    pub directory: DirectorySelector,
 }
 
 /// A user that has its files, and may not be in the cluster yet.
@@ -47,27 +45,23 @@ pub(super) struct PreparedUser {
 
 impl PreparedUser {
     /// Writes the user's files. They come first, so that an interrupted run can be repeated.
-    pub fn prepare(
-        name: &str,
-        args: &CredentialArgs,
-        console: &mut Console<'_>,
-    ) -> Result<PreparedUser, CommandError> {
-        let name = parse_name(name)?;
+    pub fn prepare(new: &NewUser, console: &mut Console<'_>) -> Result<PreparedUser, CommandError> {
+        let name = parse_name(&new.name)?;
         if [ROOT, GUEST].contains(&name.as_str()) {
             let message = format!("the role {name} has a special meaning; choose another name");
             return Err(CommandError::input(message));
         }
-        let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+        let mut dir = ClusterDir::find(&new.directory, console.environment)?;
         let root = Connection::new(&dir, ROOT, &dir.endpoints(console.environment))?;
         let exists = root.first_call(AuthUserListRequest {})?.users.contains(&name);
         let was_issued = dir.authority(Port::Client).has_issued_to(&Owner::User(name.clone()));
         let is_valid =
-            exists || args.keep_credentials || dir.state.unfinished_users.contains(&name);
+            exists || new.keeps_credentials || dir.state.unfinished_users.contains(&name);
         let (kept, has_files) = (dir.password(&name)?, dir.users()?.contains(&name));
         let is_repeated = is_valid && (kept.is_some() || (exists && has_files));
         let mut warnings = Vec::new();
         let password = if is_repeated {
-            if let days @ Some(_) = args.validity.days {
+            if let days @ Some(_) = new.days {
                 dir.refresh_user(&name, Renewal::Now { days });
                 dir.check(|subdir| subdir == user_dir(&name))?;
                 warnings.push("Renewed its certificate because of --days.".to_owned());
@@ -83,7 +77,7 @@ impl PreparedUser {
                         "choose another name, or run `callboard {kind} delete {name}`"
                     )));
             }
-            if args.keep_credentials {
+            if new.keeps_credentials {
                 return Err(CommandError::failure(format!(
                     "the directory has no credentials of {name} to keep"
                 )));
@@ -110,7 +104,7 @@ impl PreparedUser {
             }));
             warnings.extend(dir.unrecorded_warning(Port::Client));
             dir.state.unfinished_users.insert(name.clone());
-            Some(dir.write_user(&name, args.validity.days)?)
+            Some(dir.write_user(&name, new.days)?)
         };
         if dir.state.phase < Phase::Founded || (was_issued && !is_repeated) {
             dir.state.phase = dir.state.phase.max(Phase::Founded);

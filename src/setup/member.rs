@@ -18,55 +18,40 @@ use callboard_client::{
 use super::{
     connection::Connection,
     console::{Console, listed},
-    directory::{ClusterDir, DirectoryArgs, Renewal, ValidityArgs},
+    directory::{ClusterDir, DirectorySelector, Renewal},
     member_files::CONFIG,
     names::MemberAddress,
     running_cluster::{RunningCluster, is_replica},
 };
 use crate::storage::mvcc::auth::ROOT;
 
-/// Add a member or a replica to a running cluster, and write its directory
-///
-/// A member joins as a learner, and gets its vote once it has caught up. Repeating the command adds
-/// nothing twice.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  callboard setup member n4=10.0.0.4
-  callboard setup member r1=10.1.0.1 --replica")]
-pub(super) struct MemberArgs {
-    /// The member's name, and the IP address or host name of its host
-    #[arg(value_name = "NAME=HOST")]
-    member: String,
-    /// Add a replica, which serves clients and never votes
-    #[arg(long)]
-    replica: bool,
-    #[command(flatten)]
-    validity: ValidityArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let new = MemberAddress::parse(&args.member)?;
-    let (name, role) = (&new.name, if args.replica { "replica" } else { "member" });
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+/// Adds the member at `address`, which is `NAME=HOST`. Its certificates are valid for `days`.
+pub fn add_member(
+    directory: &DirectorySelector,
+    address: &str,
+    wants_replica: bool,
+    days: Option<u32>,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let new = MemberAddress::parse(address)?;
+    let (name, role) = (&new.name, if wants_replica { "replica" } else { "member" });
+    let mut dir = ClusterDir::find(directory, console.environment)?;
     let mut cluster = RunningCluster::require(&mut dir, console.environment)?;
     let earlier = dir.state.members.get(name).map(|it| it.peer_urls.clone()).unwrap_or_default();
     let was_described = dir.description.member(name).is_some();
-    let may_be_running = args.replica
+    let may_be_running = wants_replica
         && dir.state.former_replicas.contains(name)
         && dir.description.members().contains(&new);
     dir.place_member(&new);
     let peer_urls = dir.peer_urls(&new);
     let existing =
-        find_existing(&cluster.members, name, &peer_urls, &earlier, args.replica)?.map(|it| it.id);
+        find_existing(&cluster.members, name, &peer_urls, &earlier, wants_replica)?.map(|it| it.id);
 
     // The files are prepared first, so that a mistake in them adds no member.
     let is_new = existing.is_none() || !dir.state.members.contains_key(name);
     if is_new {
         dir.begin_member(&new);
     }
-    let days = args.validity.days;
     let renewal = if is_new || days.is_some() { Renewal::Now { days } } else { Renewal::IfNeeded };
     dir.refresh_members(std::slice::from_ref(&new), renewal);
     dir.check(|subdir| subdir == name)?;
@@ -75,7 +60,7 @@ pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), Co
     } else {
         let id;
         (id, cluster.members) =
-            add(&Connection::new(&dir, ROOT, &cluster.endpoints)?, peer_urls, args.replica)?;
+            add(&Connection::new(&dir, ROOT, &cluster.endpoints)?, peer_urls, wants_replica)?;
         console.print(format!("Added the {role} {name} ({id:x}) to the cluster {:x}.", cluster.id));
     }
     cluster.record(&mut dir);
@@ -99,7 +84,7 @@ pub(super) fn run(args: &MemberArgs, console: &mut Console<'_>) -> Result<(), Co
         ));
     }
     let voters = cluster.members.iter().filter(|member| !is_replica(member)).count();
-    if !args.replica && voters.is_multiple_of(2) {
+    if !wants_replica && voters.is_multiple_of(2) {
         let fewer = voters - 1;
         console.print(format!(
             "Then add another: {voters} members tolerate no more failures than {fewer} would."

@@ -22,16 +22,14 @@ pub(super) const VERSIONS: &str = "versions";
 pub(super) const ENVIRONMENT: &str = "environment";
 
 /// One of a member's two ports. Each has a CA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Port {
-    /// The CA of the client port, and of the users' certificates
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
     Client,
-    /// The CA of the connections between members
     Peer,
 }
 
 /// The names of a port's TLS files.
-pub(super) struct TlsFiles {
+pub struct TlsFiles {
     pub ca: &'static str,
     pub key: &'static str,
     pub certificate: &'static str,

@@ -6,29 +6,20 @@ use callboard_client::error::CommandError;
 
 use super::{
     console::Console,
-    directory::{ClusterDir, DirectoryArgs, Owner, Renewal, ValidityArgs, user_dir},
+    directory::{ClusterDir, DirectorySelector, Owner, Renewal, user_dir},
 };
 use crate::storage::mvcc::auth::ROOT;
 
-/// Renew the certificates of members and users now
-///
-/// The command contacts no host. The earlier certificates stay valid until they expire.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:\n  callboard setup renew\n  callboard setup renew web --days 90")]
-pub(super) struct RenewArgs {
-    /// The members and users to renew [default: all]
-    #[arg(value_name = "NAME", value_delimiter = ',')]
-    names: Vec<String>,
-    #[command(flatten)]
-    validity: ValidityArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &RenewArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+/// Renews the certificates of the named members and users, or of all if `names` is empty.
+pub fn renew_certificates(
+    directory: &DirectorySelector,
+    names: &[String],
+    days: Option<u32>,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(directory, console.environment)?;
     let (mut members, mut users) = (dir.members_with_files(), dir.users()?);
-    let names: Vec<_> = args.names.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
+    let names: Vec<_> = names.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
     let is_known =
         |name: &str| members.iter().map(|it| &it.name).chain(&users).any(|it| it == name);
     if let Some(name) = names.iter().find(|name| !is_known(name)) {
@@ -41,7 +32,7 @@ pub(super) fn run(args: &RenewArgs, console: &mut Console<'_>) -> Result<(), Com
     members.retain(|member| is_selected(&member.name));
     users.retain(|name| is_selected(name));
 
-    let renewal = Renewal::Now { days: args.validity.days };
+    let renewal = Renewal::Now { days };
     dir.refresh_members(&members, renewal);
     for name in &users {
         dir.refresh_user(name, renewal);

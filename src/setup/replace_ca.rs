@@ -6,63 +6,47 @@ use callboard_client::{error::CommandError, input::ask_yes_or_no};
 
 use super::{
     console::{Console, listed},
-    directory::{ClusterDir, DirectoryArgs, ReplacementStep},
+    directory::{ClusterDir, DirectorySelector, ReplacementStep},
     logins,
     member_files::Port,
-    rollout::{Rollout, RolloutArgs},
+    rollout::{Rollout, RolloutOptions},
 };
 
-/// Replace a CA and all of its certificates, without an outage
-///
-/// For the client CA, the command pauses so that you can give the applications their new files, and
-/// --finish then retires the old CA. If the command fails, repeat it.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  callboard setup replace-ca peer
-  callboard setup replace-ca client
-  callboard setup replace-ca client --finish")]
-pub(super) struct ReplaceCaArgs {
-    /// The CA to replace
-    #[arg(ignore_case = true)]
-    ca: Port,
-    /// Retire the old client CA, after naming the users that still log in with it. They lose their
-    /// access
-    #[arg(long)]
-    finish: bool,
-    #[command(flatten)]
-    rollout: RolloutArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &ReplaceCaArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
+/// Begins or continues the replacement of a port's CA. `finishes` retires the old client CA.
+pub fn replace_authority(
+    directory: &DirectorySelector,
+    options: RolloutOptions,
+    port: Port,
+    finishes: bool,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
     use ReplacementStep::Users;
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
-    let (port, name) = (args.ca, args.ca.name());
+    let mut dir = ClusterDir::find(directory, console.environment)?;
+    let name = port.name();
     if dir.is_taking_over() {
         return Err(CommandError::failure("the takeover of the cluster is unfinished")
             .with_hint("repeat `callboard setup take-over`"));
     }
     let first = dir.authority(port).replacement();
-    if args.finish && first < Some(Users) {
+    if finishes && first < Some(Users) {
         return Err(CommandError::failure(format!(
             "no replacement of the {name} CA is waiting to be finished"
         ))
         .with_hint("to begin or continue one, run the command without --finish"));
     }
-    if args.finish && first == Some(Users) && warn_of_old_logins(&dir, console) {
+    if finishes && first == Some(Users) && warn_of_old_logins(&dir, console) {
         // A script proceeds, because the old CA's key may have leaked.
         let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
         if is_interactive && !ask_yes_or_no("Retire the old CA nevertheless?")? {
             return Err(CommandError::failure("nothing was changed"));
         }
     }
-    let mut rollout = Rollout::new(&args.rollout.ssh, !args.rollout.no_ssh)?;
+    let mut rollout = Rollout::new(options)?;
     // Without ssh, the user's repetition of the command says that the hosts have the last step.
-    if first.is_none() || (args.rollout.no_ssh && (args.finish || first != Some(Users))) {
+    if first.is_none() || (rollout.hosts.is_none() && (finishes || first != Some(Users))) {
         dir.authority_mut(port).advance_replacement()?;
     }
-    proceed(&mut dir, &mut rollout, port, args.finish, console)?;
+    proceed(&mut dir, &mut rollout, port, finishes, console)?;
     match dir.authority(port).replacement() {
         None => console
             .print(format!("Replaced the {name} CA. Back up {} again.", dir.files.path.display())),

@@ -5,37 +5,25 @@ use callboard_client::{error::CommandError, rpc::api::etcdserverpb::AuthUserList
 use super::{
     connection::Connection,
     console::Console,
-    directory::{ClusterDir, DirectoryArgs, Owner, user_dir},
+    directory::{ClusterDir, DirectorySelector, Owner, user_dir},
     member_files::Port,
     names::parse_name,
-    rollout::{Rollout, RolloutArgs},
+    rollout::{Rollout, RolloutOptions},
     running_cluster::RunningCluster,
     users::withdraw_password,
 };
 use crate::storage::mvcc::auth::ROOT;
 
-/// Revoke the credentials of a user or of a removed member, and update the hosts
-///
-/// The user is deleted, and its role stays. The user root gets a new certificate and password
-/// instead. A removed member is dropped from the directory. For a member that has been replaced, the
-/// command revokes the certificates of its predecessor.
-#[derive(clap::Args)]
-#[command(after_help = "Examples:
-  callboard setup revoke web
-  callboard member remove n4 && callboard setup revoke n4")]
-pub(super) struct RevokeArgs {
-    /// The user or member. If both have this name, write users/NAME or members/NAME
-    name: String,
-    #[command(flatten)]
-    rollout: RolloutArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
-    let owner = find_owner(&dir, &args.name)?;
-    let mut rollout = Rollout::new(&args.rollout.ssh, !args.rollout.no_ssh)?;
+/// Revokes the credentials of the user or member `name`, and updates the hosts.
+pub fn revoke_credentials(
+    directory: &DirectorySelector,
+    options: RolloutOptions,
+    name: &str,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(directory, console.environment)?;
+    let owner = find_owner(&dir, name)?;
+    let mut rollout = Rollout::new(options)?;
     let cluster = RunningCluster::require(&mut dir, console.environment)?;
     let ports: &[Port] = match &owner {
         Owner::User(name) => {
@@ -53,7 +41,7 @@ pub(super) fn run(args: &RevokeArgs, console: &mut Console<'_>) -> Result<(), Co
     rollout.policy.prefers_certificates_only = matches!(owner, Owner::User(_));
     rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
     rollout.run(&mut dir, console)?;
-    console.print(if args.rollout.no_ssh {
+    console.print(if rollout.hosts.is_none() {
         "A member accepts the revoked certificates until it has loaded these files."
     } else if !dir.authority(Port::Client).has_key() {
         "Certificates from the lost CA work until `callboard setup replace-ca client --finish`."

@@ -14,36 +14,25 @@ use callboard_client::{
 use super::{
     connection::Connection,
     console::{Console, explained, listed},
-    directory::{ClusterDir, DirectoryArgs, Phase, Renewal, user_dir},
+    directory::{ClusterDir, DirectorySelector, Phase, Renewal, user_dir},
     files::PUBLIC,
     host::{CONFIG_COPY, INSTALLED_DIR, RECORD, Record, installed_path},
     member_files::{CONFIG, MemberFiles, Port, VERSIONS},
     names::parse_name,
     replace_ca,
-    rollout::{Hosts, Rollout, SshArgs},
+    rollout::{Hosts, Rollout, RolloutOptions},
     running_cluster::RunningCluster,
     users::withdraw_password,
 };
 use crate::storage::mvcc::auth::ROOT;
 
-/// Take over a running cluster whose directory is lost, and keep its data and users
-///
-/// First write a new directory for the same members with `setup cluster`. This command reads the
-/// options from the hosts, replaces the peer CA, and gives root a new password. The applications
-/// keep their access until `setup replace-ca client --finish`. If the command fails, repeat it.
-#[derive(clap::Args)]
-#[command(after_help = "Example:
-  callboard setup cluster n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 --dir prod
-  callboard setup take-over --dir prod")]
-pub(super) struct TakeOverArgs {
-    #[command(flatten)]
-    ssh: SshArgs,
-    #[command(flatten)]
-    directory: DirectoryArgs,
-}
-
-pub(super) fn run(args: &TakeOverArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+/// Takes over the cluster that the directory describes. `options` must use `ssh`.
+pub fn take_over_cluster(
+    directory: &DirectorySelector,
+    options: RolloutOptions,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let mut dir = ClusterDir::find(directory, console.environment)?;
     if dir.state.phase != Phase::New && Port::ALL.iter().all(|port| dir.authority(*port).has_key())
     {
         return Err(CommandError::failure(format!(
@@ -52,12 +41,12 @@ pub(super) fn run(args: &TakeOverArgs, console: &mut Console<'_>) -> Result<(), 
         ))
         .with_hint("only a new directory from `callboard setup cluster` can take one over"));
     }
-    let mut rollout = Rollout::new(&args.ssh, true)?;
+    let mut rollout = Rollout::new(options)?;
     import(&mut dir, rollout.hosts.as_mut().expect("it uses ssh"))?;
     dir.save(console)?;
     // Opening the directory moves the members' options into its description.
     drop(dir);
-    let mut dir = ClusterDir::find(&args.directory, console.environment)?;
+    let mut dir = ClusterDir::find(directory, console.environment)?;
 
     console.print("Trusting both the lost and the new CAs.");
     rollout.policy.prefers_certificates_only = true;

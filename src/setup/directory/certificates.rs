@@ -13,20 +13,8 @@ use crate::{
         member_files::{Port, TlsFiles},
     },
     storage::mvcc::auth::ROOT,
-    tls::{
-        ca::{APPLE_DAYS_MAX, DAYS_MAX},
-        summary::CertificateSummary,
-    },
+    tls::{ca::APPLE_DAYS_MAX, summary::CertificateSummary},
 };
-
-/// The flag for the validity period of certificates.
-#[derive(clap::Args)]
-pub struct ValidityArgs {
-    /// Validity of the new certificates and of their renewals [default: the last value, `days` in
-    /// cluster.toml, or else 825, and for peer certificates as long as their CA]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
-    pub days: Option<u32>,
-}
 
 /// When a certificate is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,18 +11,16 @@ use callboard_client::{
 use super::{ClusterDir, certificates::user_dir, state::KnownMember};
 use crate::setup::files::{quoted, resolved};
 
-/// The flags that select an existing cluster's directory.
-#[derive(Default, clap::Args)]
-pub struct DirectoryArgs {
-    /// The directory that `setup cluster` has written [default: that of the current context]
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Use the directory of this saved context
-    #[arg(long, value_name = "NAME", conflicts_with = "dir")]
-    context: Option<String>,
+/// Selects an existing cluster's directory. The default selects that of the current context.
+#[derive(Default)]
+pub struct DirectorySelector {
+    /// The directory itself, which takes precedence.
+    pub dir: Option<PathBuf>,
+    /// The name of a saved context.
+    pub context: Option<String>,
 }
 
-impl DirectoryArgs {
+impl DirectorySelector {
     fn path(&self, environment: &Environment) -> Result<PathBuf, CommandError> {
         if let Some(path) = &self.dir {
             return Ok(path.clone());
@@ -50,17 +48,18 @@ impl DirectoryArgs {
 }
 
 impl ClusterDir {
-    /// Opens the directory that the flags or the current context select.
+    /// Opens the directory that `selector` or the current context selects.
     pub fn find(
-        args: &DirectoryArgs,
+        selector: &DirectorySelector,
         environment: &Environment,
     ) -> Result<ClusterDir, CommandError> {
-        ClusterDir::open(&args.path(environment)?)
+        ClusterDir::open(&selector.path(environment)?)
     }
 
     /// Returns the flag that a suggested command needs to select this directory, if any.
     pub fn selecting_flag(&self, environment: &Environment) -> String {
-        let default = DirectoryArgs::default().path(environment).and_then(|path| resolved(&path));
+        let default =
+            DirectorySelector::default().path(environment).and_then(|path| resolved(&path));
         let is_default = default.ok() == resolved(&self.files.path).ok();
         if is_default { String::new() } else { format!(" --dir {}", quoted(&self.files.path)) }
     }

@@ -27,11 +27,11 @@ use std::{
 
 use callboard_client::error::CommandError;
 
+pub use self::contexts::DirectorySelector;
 use self::{authority::Authority, description::Description, staged::StagedDir, state::State};
 pub(super) use self::{
     authority::{DAY_SECONDS, Owner, ReplacementStep},
-    certificates::{Renewal, ValidityArgs, random_word, user_dir},
-    contexts::DirectoryArgs,
+    certificates::{Renewal, random_word, user_dir},
     state::{Attempt, Fault, Founding, KnownMember, Phase},
 };
 use super::{

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Reads a request from the last line of the standard input, and prints the response.
-pub fn run(console: &mut Console<'_>) -> Result<(), CommandError> {
+pub fn run_agent(console: &mut Console<'_>) -> Result<(), CommandError> {
     console.print(GREETING);
     // `sudo` leaves a password that it has not needed in the input.
     let line = io::stdin().lines().map_while(Result::ok).last().unwrap_or_default();

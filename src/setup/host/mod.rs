@@ -4,7 +4,7 @@
 //! Every check precedes the first change. Neither command changes the data directory or
 //! `/etc/default/callboard`.
 
-pub(super) mod agent;
+mod agent;
 mod checks;
 mod installation;
 mod installed;
@@ -12,10 +12,11 @@ mod paths;
 mod probe;
 mod service;
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use callboard_client::error::CommandError;
 
+pub use self::agent::run_agent;
 pub(super) use self::installed::{CONFIG_COPY, INSTALLED_DIR, RECORD, Record, installed_path};
 use self::{installation::Installation, service::Progress};
 use super::{
@@ -26,25 +27,14 @@ use super::{
 };
 use crate::config::PACKAGED_FILE;
 
-/// Install a member's directory on its host, and start the service
-///
-/// Use this as root where `setup apply` cannot reach the host. It does not wait for the other hosts.
-/// Repeating it installs what is new, and keeps your edits.
-#[derive(clap::Args)]
-#[command(after_help = "Example:\n  sudo callboard setup host n1")]
-pub(super) struct HostArgs {
-    /// A copy of the member's directory from `setup cluster` or `setup member`
-    #[arg(id = "DIR")]
-    dir: PathBuf,
-    /// Replace the options and files that were changed on this host
-    #[arg(long)]
-    overwrite: bool,
-}
-
-pub(super) fn run(args: &HostArgs, console: &mut Console<'_>) -> Result<(), CommandError> {
-    let files =
-        MemberFiles::collect(&args.dir, |name| files::read_if_exists(&args.dir.join(name)))?;
-    let installation = Installation::prepare(&files, args.overwrite);
+/// Installs the member's directory `dir` on this host. `overwrites` discards the edits made here.
+pub fn install_member(
+    dir: &Path,
+    overwrites: bool,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
+    let files = MemberFiles::collect(dir, |name| files::read_if_exists(&dir.join(name)))?;
+    let installation = Installation::prepare(&files, overwrites);
     let installation = installation.map_err(|error| error.with_hint("nothing was changed"))?;
     let Installation { plan, config, config_change, changed_files, .. } = &installation;
     let has_changes = !plan.changes.is_empty();
@@ -81,7 +71,7 @@ pub(super) fn run(args: &HostArgs, console: &mut Console<'_>) -> Result<(), Comm
              If they are running, `journalctl -u callboard` shows what is missing."
         ),
     });
-    let dir = args.dir.display();
+    let dir = dir.display();
     console.print(format!("{dir} has private keys and is no longer needed here, so delete it."));
     Ok(())
 }

@@ -21,47 +21,26 @@ mod update;
 mod upgrade;
 mod visit;
 
-use std::time::Duration;
+use callboard_client::error::CommandError;
 
-use callboard_client::{error::CommandError, settings::parse_duration};
-
+pub use self::decision::Policy;
+pub(super) use self::{hosts::Hosts, package::Package};
 use self::{
-    decision::Policy,
     refresh::{print_warnings, reconcile_users, refresh_members, refresh_users, save},
     visit::Visit,
 };
-pub(super) use self::{hosts::Hosts, package::Package};
 use super::{
     console::{Console, explained, listed},
     directory::{ClusterDir, Phase},
     running_cluster::Observation,
 };
 
-/// The flags for reaching and changing the hosts.
-#[derive(clap::Args)]
-pub(super) struct RolloutArgs {
-    /// Only write the members' directories, for `scp` and `setup host`
-    #[arg(long, conflicts_with_all = ["overwrite", "allow_downtime", "ask_sudo_password", "wait"])]
-    pub no_ssh: bool,
-    #[command(flatten)]
-    pub ssh: SshArgs,
-}
-
-/// The flags of a rollout through `ssh`.
-#[derive(clap::Args)]
-pub(super) struct SshArgs {
-    /// Replace the options and files that were changed on a host
-    #[arg(long)]
-    overwrite: bool,
-    /// Restart a member even if the others have no quorum without it
-    #[arg(long)]
-    allow_downtime: bool,
-    /// Prompt once for the password that sudo needs on the hosts
-    #[arg(long)]
-    ask_sudo_password: bool,
-    /// How long a member may take to become ready, and a host to respond (at least 30s)
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
-    wait: Duration,
+/// How a command reaches the hosts, and what it may do there.
+pub struct RolloutOptions {
+    pub policy: Policy,
+    /// `false` if the user installs the files.
+    pub uses_ssh: bool,
+    pub asks_sudo_password: bool,
 }
 
 /// One command's access to the hosts.
@@ -73,13 +52,10 @@ pub(super) struct Rollout {
 }
 
 impl Rollout {
-    pub fn new(args: &SshArgs, uses_ssh: bool) -> Result<Rollout, CommandError> {
-        let SshArgs { overwrite, allow_downtime, ask_sudo_password, wait } = *args;
-        Ok(Rollout {
-            policy: Policy { overwrite, allow_downtime, wait, ..Policy::default() },
-            package: None,
-            hosts: uses_ssh.then(|| Hosts::new(ask_sudo_password, wait)).transpose()?,
-        })
+    pub fn new(options: RolloutOptions) -> Result<Rollout, CommandError> {
+        let RolloutOptions { policy, uses_ssh, asks_sudo_password } = options;
+        let hosts = uses_ssh.then(|| Hosts::new(asks_sudo_password, policy.wait)).transpose()?;
+        Ok(Rollout { policy, package: None, hosts })
     }
 
     /// Fails unless every selected member has the directory's files, and is ready.
