@@ -70,6 +70,12 @@ const TASKS: [(&str, &str, &[&str]); 9] = [
     ),
 ];
 
+/// The commands that the overview shows without `--all`.
+const EVERYDAY_COMMANDS: [&str; 17] = [
+    "setup", "serve", "get", "put", "del", "watch", "tree", "apply", "history", "revert", "track",
+    "run", "render", "status", "doctor", "top", "watchers",
+];
+
 /// The options of `serve` that most deployments set.
 pub(super) const COMMON_OPTIONS: [&str; 13] = [
     "name",
@@ -121,14 +127,20 @@ pub(super) fn all_commands() -> Command {
         .disable_help_subcommand(true)
 }
 
-/// Returns the list of all commands, grouped by task.
-pub(super) fn overview() -> String {
+/// Returns the list of the everyday commands or of all commands, grouped by task.
+pub(super) fn overview(length: HelpLength) -> String {
+    let is_full = length == HelpLength::Full;
+    let is_listed = |name: &&str| is_full || EVERYDAY_COMMANDS.contains(name);
     let all = all_commands();
     let mut text = String::from(
         "Callboard is a linearizable key-value store for configuration and service discovery.\n\n\
          Usage: callboard COMMAND [OPTIONS]\n",
     );
     for (task, example, names) in TASKS {
+        let names: Vec<&str> = names.iter().copied().filter(is_listed).collect();
+        if names.is_empty() {
+            continue;
+        }
         _ = writeln!(text, "\n{task}:  {example}");
         for name in names {
             let about = all.find_subcommand(name).and_then(Command::get_about);
@@ -136,10 +148,12 @@ pub(super) fn overview() -> String {
             _ = writeln!(text, "  {name:<15} {about}");
         }
     }
-    text.push_str(
-        "\n`callboard help COMMAND` shows options and examples for a command.\n\
-         When invoked as etcdctl or etcdutl, the binary behaves like that etcd tool.\n",
-    );
+    text.push_str("\n`callboard help COMMAND` shows options and examples for a command.\n");
+    text.push_str(if is_full {
+        "When invoked as etcdctl or etcdutl, the binary behaves like that etcd tool.\n"
+    } else {
+        "`callboard help --all` lists all commands.\n"
+    });
     text
 }
 
@@ -215,9 +229,10 @@ pub(super) fn write_man_pages(directory: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::tests::run_with;
 
     #[test]
-    fn the_overview_has_every_command_once() {
+    fn the_tasks_have_every_command_once() {
         let mut listed: Vec<&str> = TASKS.iter().flat_map(|task| task.2).copied().collect();
         listed.sort_unstable();
         let all = all_commands();
@@ -226,6 +241,50 @@ mod tests {
         names.sort_unstable();
         assert_eq!(listed, names);
         assert!(all.get_subcommands().all(|command| command.get_about().is_some()));
+    }
+
+    /// Returns the commands that the program lists when it gets `args`, and its whole output.
+    fn listed_by(args: &[&str]) -> (Vec<String>, String) {
+        let (status, text, error) = run_with(args);
+        assert_eq!((status, error.as_str()), (0, ""), "{args:?}");
+        let rows = text.lines().filter_map(|line| line.strip_prefix("  "));
+        let names = rows.filter_map(|row| row.split(' ').next()).map(str::to_owned).collect();
+        (names, text)
+    }
+
+    #[test]
+    fn the_overview_has_only_the_everyday_commands() {
+        for help in ["help", "--help", "-help", "-h"] {
+            let (names, text) = listed_by(&[help]);
+            assert_eq!(names, EVERYDAY_COMMANDS);
+            assert!(text.ends_with("`callboard help --all` lists all commands.\n"), "{text}");
+            assert!(text.lines().count() <= 36, "{text}");
+            for (_, example) in text.lines().filter_map(|line| line.split_once(":  callboard ")) {
+                assert!(
+                    EVERYDAY_COMMANDS.contains(&example.split(' ').next().unwrap()),
+                    "{example}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_flag_all_lists_every_command() {
+        let all: Vec<&str> = TASKS.iter().flat_map(|task| task.2).copied().collect();
+        for help in ["help", "--help", "-help", "-h"] {
+            assert_eq!(listed_by(&[help, "--all"]).0, all);
+        }
+        assert_eq!(run_with(&["help", "--all", "defrag"]), run_with(&["help", "defrag"]));
+    }
+
+    #[test]
+    fn the_flag_all_is_documented_and_suggested() {
+        assert!(run_with(&["help", "help"]).1.contains("--all"));
+        let script = String::from_utf8(completion("callboard", "fish").unwrap()).unwrap();
+        assert!(script.contains("subcommand help\" -l all"));
+        for args in [&[][..], &["xyz"]] {
+            assert!(run_with(args).2.contains("`callboard help --all` lists all commands"));
+        }
     }
 
     #[test]
@@ -273,7 +332,7 @@ mod tests {
             ("stop", "SIGTERM"),
             ("restart", "SIGTERM"),
         ] {
-            let (status, _, error) = crate::cli::tests::run_with(&[guess]);
+            let (status, _, error) = run_with(&[guess]);
             assert!(status == 2 && error.contains(expected), "{error}");
         }
         let all = all_commands();

@@ -73,8 +73,12 @@ enum Information {
     },
     /// Print the version
     Version,
-    /// List all commands, or show help for one
-    Help,
+    /// List commands, or show help for one
+    Help {
+        /// List all commands, not only the everyday ones
+        #[arg(long)]
+        all: bool,
+    },
 }
 
 /// The exit status of a [`Tool`], or the error with which it fails.
@@ -139,7 +143,7 @@ fn run_with(
         return serve::run(args, environment, &mut streams);
     }
     let Some(first) = args.next() else {
-        streams.print_error("missing command; `callboard help` lists all commands");
+        streams.print_error("missing command; `callboard help --all` lists all commands");
         return 2;
     };
     match first.to_str() {
@@ -288,16 +292,18 @@ fn reject_command(name: &str) -> Option<String> {
         "mkdir" | "setdir" => "a folder exists as soon as you put a key in it".to_owned(),
         _ => match help::most_similar(name) {
             Some(similar) => format!("did you mean {similar}?"),
-            None => "`callboard help` lists all commands".to_owned(),
+            None => "`callboard help --all` lists all commands".to_owned(),
         },
     };
     Some(format!("{name:?} is not a command; {hint}"))
 }
 
 fn print_help(args: impl Iterator<Item = OsString>, streams: &mut StdStreams<'_>) -> u8 {
-    let path: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let args = args.map(|arg| arg.to_string_lossy().into_owned());
+    let (all_flags, path): (Vec<String>, Vec<String>) = args.partition(|arg| arg == "--all");
     let text = match path.first().map(String::as_str) {
-        None => Some(help::overview()),
+        None if all_flags.is_empty() => Some(help::overview(flags::HelpLength::Short)),
+        None => Some(help::overview(flags::HelpLength::Full)),
         Some("serve") => Some(help::of_serve(flags::HelpLength::Full)),
         Some("proxy") => Some(proxy::help()),
         Some("gateway") => Some(gateway::help()),
@@ -422,7 +428,7 @@ mod tests {
                 assert_eq!(is_listed, !is_obsolete, "{}", setting.name);
             }
         }
-        assert!(run_with(&["--help"]).1.contains("check-data-dir"));
+        assert!(run_with(&["help", "--all"]).1.contains("check-data-dir"));
     }
 
     #[test]
