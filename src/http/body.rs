@@ -19,11 +19,11 @@ use super::context::ConnectionContext;
 use crate::{
     memory::{BUFFERED_BODY_BYTES, BodyPermit, SMALL_WRITE_BYTES},
     service::{
-        activity::{
+        error::RequestError,
+        load::{
             clients::Counter,
             trace::{self, Stage},
         },
-        error::RequestError,
     },
 };
 

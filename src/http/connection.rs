@@ -20,7 +20,7 @@ use actix_web::{
 use tokio::time::{Instant, sleep};
 
 use super::response::{self, ApiResponse};
-use crate::service::activity::connection::TrackedConnection;
+use crate::service::load::connection::TrackedConnection;
 
 /// How long a request waits for an event after the client has half-closed the connection. Most such
 /// clients are gone; the rest receive the events that already exist.

@@ -15,7 +15,7 @@ use actix_web::{
 
 use super::connection::ConnectionState;
 use crate::{
-    service::{ApiContext, activity::connection::TrackedConnection, feed::SharedPolls},
+    service::{ApiContext, feed::SharedPolls, load::connection::TrackedConnection},
     types::ConnectionId,
 };
 
@@ -34,7 +34,7 @@ impl WorkerContext {
 
     /// Counts a new connection. `remote` is `None` for a Unix socket.
     pub fn open(&self, remote: Option<SocketAddr>) -> ConnectionContext {
-        self.on(TrackedConnection::open(&self.api().monitoring.activity.clients, remote))
+        self.on(TrackedConnection::open(&self.api().monitoring.clients, remote))
     }
 
     pub(super) fn on(&self, tracked: Rc<TrackedConnection>) -> ConnectionContext {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     clock::moment,
-    service::{ApiContext, activity::trace, staleness::MaxStale},
+    service::{ApiContext, load::trace, staleness::MaxStale},
     types::Revision,
 };
 

@@ -157,7 +157,7 @@ impl<'a> RunningMember<'a> {
         runtime.threads.memory.spawn_fn(|| drop(actix::spawn(service::quota::guard(guarded))));
         // A member without data that finds changes in the store may be replacing another.
         if has_data || api.published.state.load().revision > Revision(1) {
-            api.monitoring.activity.watchers.record_restart();
+            api.monitoring.watchers.record_restart();
         }
         warn_of_open_access(self.config, api);
         let (start, socket_files) = ports.into_client_ports().await;
@@ -282,7 +282,7 @@ fn warn_of_open_access(config: &Config, api: &ApiContext) {
 fn start_maintenance(api: &Arc<ApiContext>) {
     actix::spawn(service::overload::log_rejections(Arc::clone(api)));
     actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
-    actix::spawn(api.monitoring.activity.maintain());
+    actix::spawn(api.monitoring.maintain());
     actix::spawn(service::memory::count_catalog(Arc::clone(api)));
     actix::spawn(service::auth::login::renew_tokens(Arc::clone(api)));
 }

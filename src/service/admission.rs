@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     ApiContext,
-    activity::{
+    error::RequestError,
+    load::{
         clients::Counter,
         connection::{TrackedConnection, WaitingBody},
         trace::{self, Stage},
     },
-    error::RequestError,
     memory::has_too_many_versions,
     quota,
 };

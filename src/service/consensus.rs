@@ -11,9 +11,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     ApiContext,
-    activity::trace::Stage,
     error::{RequestError, TimeoutCause},
     limits::{RequestClass, ScopedPermit},
+    load::trace::Stage,
 };
 use crate::{
     actors::{

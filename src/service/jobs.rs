@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::oneshot;
 
-use super::{activity::trace::Stage, error::RequestError};
+use super::{error::RequestError, load::trace::Stage};
 use crate::{
     actors::mailbox::MailboxLimiter,
     memory::{Budget, BudgetPermit, Holder},

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Instant};
 use actix::Recipient;
 use callboard_common::cluster::ClusterState;
 use crossbeam_channel::Sender;
+use tokio::time::{MissedTickBehavior, interval};
 
 use self::error::RequestError;
 use crate::{
@@ -33,7 +34,6 @@ use crate::{
 };
 
 pub(crate) mod access;
-pub mod activity;
 pub mod admission;
 pub mod auth;
 pub(crate) mod batch;
@@ -48,10 +48,12 @@ pub(crate) mod jobs;
 pub(crate) mod keys;
 mod leases;
 pub mod limits;
+pub mod load;
 pub(crate) mod membership;
 pub(crate) mod memory;
 pub(crate) mod overload;
 mod page_cache;
+pub(crate) mod progress;
 pub mod quota;
 pub(crate) mod reads;
 pub mod rpc_metrics;
@@ -61,6 +63,7 @@ pub(crate) mod sizes;
 mod stale_reads;
 pub mod staleness;
 pub(crate) mod v2_access;
+pub mod watchers;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {
@@ -138,14 +141,36 @@ pub struct Monitoring {
     pub certificates: Vec<(&'static str, Arc<CertificateMetrics>)>,
     /// The state of the DNS server, if it is enabled.
     pub dns: Option<Arc<DnsStatus>>,
-    /// The clients and their watchers.
-    pub activity: activity::Activity,
+    /// The clients and their load.
+    pub clients: Arc<load::clients::ClientTable>,
+    /// The log of slow requests.
+    pub slow_log: load::SlowLog,
+    /// The watches and long polls.
+    pub watchers: Arc<watchers::WatcherTable>,
     /// The audit log, if it is enabled.
     pub audit: Option<AuditLog>,
     /// Changes the log level. `None` if logging is not set up.
     pub telemetry: Option<Telemetry>,
     /// The most recent `/cluster` response and when it was computed.
     pub cluster_state: tokio::sync::Mutex<Option<(Instant, ClusterState)>>,
+}
+
+impl Monitoring {
+    /// Samples the clients' counters, and forgets old clients and watchers, until the member stops.
+    pub fn maintain(&self) -> impl Future<Output = ()> + use<> {
+        let (clients, watchers) = (Arc::clone(&self.clients), Arc::clone(&self.watchers));
+        async move {
+            let mut ticks = interval(load::SAMPLE_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                clients.sample(tokio::time::Instant::now());
+                while watchers.expire(tokio::time::Instant::now()) {
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
 }
 
 impl ApiContext {

@@ -63,7 +63,7 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
         };
         earlier = now;
         for (option, rejected) in log.check(totals(&api)) {
-            let busiest = api.monitoring.activity.clients.busiest(ClientOrder::of_option(&option));
+            let busiest = api.monitoring.clients.busiest(ClientOrder::of_option(&option));
             let busiest_client =
                 busiest.map(|load| load.client.to_string().escape_debug().to_string());
             tracing::warn!(

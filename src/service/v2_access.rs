@@ -13,9 +13,9 @@ use bytes::Bytes;
 use super::{
     ApiContext,
     access::Confirm,
-    activity::trace,
     auth::{Credential, PasswordError, VerifiedUser, certificate::CommonName},
     error::RequestError,
+    load::trace,
 };
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},

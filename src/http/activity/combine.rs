@@ -15,11 +15,11 @@ use super::{
     query::{ClientsQuery, encode_position},
 };
 use crate::{
-    service::activity::{
+    service::watchers::{
         lag::{Absence, MemberWatchers},
         named,
         shared_identity::Polls,
-        watchers::RETENTION,
+        table::RETENTION,
     },
     storage::mvcc::Member,
 };

@@ -18,8 +18,8 @@ use super::query;
 use crate::{
     service::{
         ApiContext,
-        activity::lag::{self, LagQuery, MemberWatchers, TooExpensive},
         jobs::JOBS,
+        watchers::lag::{self, LagQuery, MemberWatchers, TooExpensive},
     },
     storage::mvcc::Member,
     tls::PeerAddress,
@@ -170,7 +170,7 @@ pub async fn encode(report: impl serde::Serialize + Send + 'static) -> Result<Ve
 
 /// Returns this member's clients.
 pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError> {
-    let table = Arc::clone(&api.monitoring.activity.clients);
+    let table = Arc::clone(&api.monitoring.clients);
     JOBS.report_scans
         .run(ConnectionId::MEMBER, move || table.loads(Instant::now()))
         .await
@@ -179,8 +179,7 @@ pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError>
 
 pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWatchers, PartError> {
     wait_for_revision(api, query.revision).await;
-    let (table, published) =
-        (Arc::clone(&api.monitoring.activity.watchers), Arc::clone(&api.published));
+    let (table, published) = (Arc::clone(&api.monitoring.watchers), Arc::clone(&api.published));
     let report = move || {
         lag::report(&table, || published.state.load_full(), published.identity.member_id.0, &query)
     };

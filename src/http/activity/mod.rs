@@ -21,11 +21,8 @@ use super::{
 use crate::{
     clock::wall_clock,
     service::{
-        access::Confirm,
-        activity::{lag, usage},
-        caller::RequestContext,
-        jobs::JOBS,
-        limits::LimitExceeded,
+        access::Confirm, caller::RequestContext, jobs::JOBS, limits::LimitExceeded, load::usage,
+        watchers::lag,
     },
 };
 

@@ -9,9 +9,9 @@ use percent_encoding::percent_decode_str;
 use crate::{
     command::{KeyRange, prefix_range_end},
     http::long_poll::parse_seconds_or_duration,
-    service::activity::{
-        lag::{LagQuery, Position},
-        usage::{DEPTH_DEFAULT, UsageQuery},
+    service::{
+        load::usage::{DEPTH_DEFAULT, UsageQuery},
+        watchers::lag::{LagQuery, Position},
     },
     types::Revision,
 };

@@ -26,11 +26,13 @@ use crate::{
         routing::{api_of, decoded_path, strip_scope},
         services, v2,
     },
-    service::activity::{
-        clients::Counter,
-        slow_log::SlowRequest,
-        trace::{self, RequestTrace},
-        watchers::DASHBOARD_AGENT,
+    service::{
+        load::{
+            clients::Counter,
+            slow_log::SlowRequest,
+            trace::{self, RequestTrace},
+        },
+        watchers::table::DASHBOARD_AGENT,
     },
 };
 
@@ -104,7 +106,7 @@ fn log_slow(request: &HttpRequest, took: Duration, status: StatusCode, response_
     {
         (key, range_end) = (keys.key, keys.range_end);
     }
-    api_of(request).monitoring.activity.slow_log.log(&SlowRequest {
+    api_of(request).monitoring.slow_log.log(&SlowRequest {
         method: &format!("{method} {scope}"),
         took,
         key: &key,

@@ -34,7 +34,7 @@ use crate::{
     clock::wall_clock,
     http::{cors::HasCertificate, path::escape, response},
     memory::StallTimer,
-    service::{activity::connection::TrackedConnection, auth::certificate::ClientInfo},
+    service::{auth::certificate::ClientInfo, load::connection::TrackedConnection},
 };
 
 /// Hop-by-hop headers, which describe a connection rather than a request or response.

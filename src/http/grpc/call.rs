@@ -32,8 +32,8 @@ use crate::{
     },
     memory::SHORT_BYTES,
     service::{
-        activity::{connection::TrackedConnection, trace::RequestTrace},
         auth::certificate::ClientInfo,
+        load::{connection::TrackedConnection, trace::RequestTrace},
     },
 };
 

@@ -33,7 +33,7 @@ use crate::{
         },
     },
     memory::{BUFFERED_BODY_BYTES, BodyPermit},
-    service::{activity::trace, error::RequestError},
+    service::{error::RequestError, load::trace},
 };
 
 /// The decoded and decompressed request messages of one call.

@@ -25,7 +25,7 @@ use actix_web::dev::ServiceResponse;
 use crate::{
     audit_log::AuditLog,
     memory::StallTimer,
-    service::{ApiContext, activity::clients::ClientTable},
+    service::{ApiContext, load::clients::ClientTable},
 };
 
 use super::{api_set::ApiSet, context::WorkerContext, cors::Cors};
@@ -89,7 +89,7 @@ impl GrpcContext {
 
     /// The table of the member's clients.
     pub fn clients(&self) -> &Arc<ClientTable> {
-        &self.api.monitoring.activity.clients
+        &self.api.monitoring.clients
     }
 
     /// The audit log, if it is enabled.

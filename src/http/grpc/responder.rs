@@ -24,7 +24,7 @@ use crate::{
     http::v3::error::{Code, RpcError},
     memory::{SHORT_BYTES, StallTimer},
     service::{
-        activity::{clients::Counter, trace},
+        load::{clients::Counter, trace},
         rpc_metrics::{CallMetricsGuard, GrpcMetrics},
     },
 };

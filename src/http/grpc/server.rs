@@ -27,7 +27,7 @@ use super::{
 use crate::{
     published::{PublishedState, Unavailable},
     service::{
-        activity::connection::TrackedConnection, auth::certificate::ClientInfo, limits::Limiter,
+        auth::certificate::ClientInfo, limits::Limiter, load::connection::TrackedConnection,
     },
 };
 

@@ -27,7 +27,7 @@ use crate::{
         v3::{ResponseStream, error::RpcError, methods::EncodedMessages},
         wake_tracker::WakeTracker,
     },
-    service::{ApiContext, activity::trace},
+    service::{ApiContext, load::trace},
 };
 
 /// Why a stream was cancelled, or the error returned by its service.

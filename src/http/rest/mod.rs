@@ -37,7 +37,7 @@ use crate::{
     audit_log::AuditedOperation,
     command::{KeyRange, V3Range, prefix_range_end},
     metrics::V2RequestKind,
-    service::{activity::confirmation::Confirmation, caller::RequestContext, staleness::MaxStale},
+    service::{caller::RequestContext, staleness::MaxStale, watchers::confirmation::Confirmation},
     storage::v3::RangeOutcome,
 };
 

@@ -25,11 +25,9 @@ use crate::{
     },
     metrics::GaugeGuard,
     service::{
-        activity::{
-            trace,
-            watchers::{Interest, Selection, WatcherGuard},
-        },
         feed::{ChangePoll, PolledChange},
+        load::trace,
+        watchers::table::{Interest, Selection, WatcherGuard},
     },
     storage::mvcc::{auth::KeySpan, watch::Topic},
     types::Revision,
@@ -68,7 +66,7 @@ impl RestRequest {
         let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
         let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
         let after = self.params.since.map(|since| Revision(since as u64));
-        let watchers = &self.api.monitoring.activity.watchers;
+        let watchers = &self.api.monitoring.watchers;
         let listing = watchers.register_named(interest, after, start, self.confirmation.clone());
         listing.set_known(after.unwrap_or_default());
         listing.set_live(true);

@@ -34,13 +34,11 @@ use crate::{
     actors::mailbox::pacing,
     service::{
         ApiContext,
-        activity::{
-            trace,
-            watchers::{Interest, Selection, WatcherGuard},
-        },
         caller::RequestContext,
         jobs::JOBS,
+        load::trace,
         staleness::MaxStale,
+        watchers::table::{Interest, Selection, WatcherGuard},
     },
     storage::{
         catalog::is_in_spans,
@@ -225,7 +223,7 @@ impl ServicesRequest {
         }
         let (ranges, selection) = (shared.ranges().into(), Selection::ALL);
         let interest = Interest { api: "services", is_long_poll: true, ranges, selection };
-        let (watchers, named) = (&self.api.monitoring.activity.watchers, &self.query.confirmation);
+        let (watchers, named) = (&self.api.monitoring.watchers, &self.query.confirmation);
         let listing = watchers.register_named(interest, None, Revision(0), named.clone());
         listing.set_live(true);
         listing

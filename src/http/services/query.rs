@@ -11,7 +11,7 @@ use crate::{
         stale::parse_max_stale,
         v3::error::{Code, RpcError},
     },
-    service::activity::confirmation::Confirmation,
+    service::watchers::confirmation::Confirmation,
 };
 
 /// The maximum number of `tag` parameters, each of which is compared with every instance.

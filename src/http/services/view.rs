@@ -17,9 +17,9 @@ use crate::{
     http::v3::error::RpcError,
     service::{
         ApiContext,
-        activity::progress::Progress,
         feed::{ChangeFeed, FeedError},
         jobs::JOBS,
+        progress::Progress,
         shared_future::{Entry, PendingFutures, SharedFuture, SharedValues},
     },
     storage::mvcc::{auth::KeySpan, watch::Topic},

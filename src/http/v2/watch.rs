@@ -39,14 +39,12 @@ use crate::{
     published::Unavailable,
     service::{
         ApiContext,
-        activity::{
-            trace,
-            watchers::{Interest, Selection, WatcherGuard},
-        },
         error::RequestError,
         feed::{ChangeFeed, ChangePoll, Cursor, FeedError, FeedEvent, PolledChange},
         limits::{Permit, RequestClass},
+        load::trace,
         v2_access::ReadGrant,
+        watchers::table::{Interest, Selection, WatcherGuard},
     },
     storage::{
         mvcc::{
@@ -106,7 +104,7 @@ pub async fn watch(
     api.monitoring.v2_stats.watchers.fetch_add(1, Ordering::Relaxed);
     let watcher = Watcher {
         api: api.clone(),
-        listing: api.monitoring.activity.watchers.register(interest, since, index),
+        listing: api.monitoring.watchers.register(interest, since, index),
         pattern,
         grant: request.grant,
         needs_clean_end: request.needs_clean_end,

@@ -13,12 +13,12 @@ use crate::{
     command::KeyRange,
     freshness::RequestKind,
     service::{
-        activity::{
-            confirmation::{Confirmation, ProcessExit, ProcessStatus},
-            watchers::{CONFIRM_API, Interest, Selection},
-        },
         caller::RequestContext,
         limits::RequestClass,
+        watchers::{
+            confirmation::{Confirmation, ProcessExit, ProcessStatus},
+            table::{CONFIRM_API, Interest, Selection},
+        },
     },
     types::Revision,
 };
@@ -48,7 +48,7 @@ impl RpcHandlers {
         }
         let interest =
             Interest { api: CONFIRM_API, is_long_poll: true, ranges, selection: Selection::ALL };
-        let watchers = &api.monitoring.activity.watchers;
+        let watchers = &api.monitoring.watchers;
         let is_last = confirmation.as_ref().is_some_and(|it| it.exit().is_some());
         let mut listing = watchers.register_named(interest, None, revision, confirmation);
         listing.advance(revision);

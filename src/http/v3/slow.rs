@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     http::chunked::EncodedResponse,
-    service::{ApiContext, activity::slow_log::SlowRequest},
+    service::{ApiContext, load::slow_log::SlowRequest},
 };
 
 /// Logs the current request. `method` is its gRPC path, and `request` its Protobuf message.
@@ -46,7 +46,7 @@ pub fn log(
         Ok(EncodedResponse::Chunked(chunks)) => chunks.message_len,
         Err(_) => 0,
     };
-    api.monitoring.activity.slow_log.log(&SlowRequest {
+    api.monitoring.slow_log.log(&SlowRequest {
         method,
         took,
         key: &key,

@@ -11,10 +11,10 @@ use crate::{
     freshness::{RequestKind, Rule},
     service::{
         ApiContext,
-        activity::trace::Stage,
         auth::{CheckedPassword, Credential, PasswordError, VerifiedUser, login::OPERATOR_WAIT},
         caller::RequestContext,
         error::RequestError,
+        load::trace::Stage,
     },
 };
 

@@ -15,10 +15,10 @@ use bytes::Bytes;
 
 use super::{
     ApiContext,
-    activity::trace,
     auth::{VerifiedUser, certificate::CommonName},
     caller::RequestContext,
     error::RequestError,
+    load::trace,
 };
 use crate::{
     command::{AuthInfo, KeyRange, V3Op, V3Txn},

@@ -15,7 +15,7 @@ use crate::{
     clock::wall_clock,
     command::{AlarmKind, Command},
     published::Unavailable,
-    service::{ApiContext, activity::usage, capacity::MemoryUsage, jobs::JOBS},
+    service::{ApiContext, capacity::MemoryUsage, jobs::JOBS, load::usage},
     storage::mvcc::State,
     types::ConnectionId,
 };

@@ -21,8 +21,8 @@ use crate::{
     published::PublishedState,
     service::{
         ApiContext,
-        activity::{clients::Counter, trace},
         capacity::{MemoryUsage, needed_for},
+        load::{clients::Counter, trace},
     },
     storage::mvcc::State,
 };

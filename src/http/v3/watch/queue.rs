@@ -27,7 +27,7 @@ use crate::{
         methods::EncodedMessages,
         pb::etcdserverpb::WatchResponse,
     },
-    service::activity::{progress::Receipt, trace},
+    service::{load::trace, progress::Receipt},
 };
 
 /// The future's handle to the buffer.

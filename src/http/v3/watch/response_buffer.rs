@@ -17,7 +17,7 @@ use crate::{
         pb::etcdserverpb::WatchResponse,
     },
     memory::{ResponseBudget, SHORT_BYTES},
-    service::activity::progress::Receipt,
+    service::progress::Receipt,
     types::ConnectionId,
 };
 

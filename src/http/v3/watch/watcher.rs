@@ -12,7 +12,7 @@ use crate::{
     },
     metrics::GaugeGuard,
     service::{
-        activity::watchers::WatcherGuard, auth::VerifiedUser, feed::Subscription, limits::Permit,
+        auth::VerifiedUser, feed::Subscription, limits::Permit, watchers::table::WatcherGuard,
     },
     storage::mvcc::{
         record::{Change, RevisionRecord},

@@ -21,7 +21,7 @@ use crate::{
     actors::store::watch_channel::WatchTags,
     http::v3::{error::RpcError, pb::Event},
     memory::SHORT_BYTES,
-    service::activity::progress::Progress,
+    service::progress::Progress,
     storage::mvcc::watch::SharedRecord,
     types::Revision,
 };

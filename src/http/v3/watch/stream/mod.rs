@@ -44,9 +44,9 @@ use crate::{
     metrics::GaugeGuard,
     service::{
         ApiContext,
-        activity::watchers::{Interest, Selection},
         caller::RequestContext,
         limits::{Limiter, Permit},
+        watchers::table::{Interest, Selection},
     },
     storage::mvcc::State,
     types::Revision,
@@ -321,7 +321,7 @@ impl WatchStream {
         let watch = Watch {
             watch_id,
             filter,
-            listing: self.api().monitoring.activity.watchers.register(interest, None, after),
+            listing: self.api().monitoring.watchers.register(interest, None, after),
             fragment: request.fragment,
             chunk_bytes: self.sender.chunk_bytes(),
             progress_notify: request.progress_notify,

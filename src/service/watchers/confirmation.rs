@@ -5,7 +5,7 @@ use callboard_common::named_watchers::{
 };
 use tokio::time::Instant;
 
-use super::{clients::ClientKey, slow_log::LineLimit};
+use crate::service::load::{clients::ClientKey, slow_log::LineLimit};
 
 /// The statement in one request of a named watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]

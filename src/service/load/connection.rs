@@ -16,11 +16,11 @@ use std::{
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
-use super::{
-    clients::{ClientCounters, ClientKey, ClientTable},
-    progress::Receipt,
+use super::clients::{ClientCounters, ClientKey, ClientTable};
+use crate::{
+    service::{auth::LastCredential, progress::Receipt},
+    types::ConnectionId,
 };
-use crate::{service::auth::LastCredential, types::ConnectionId};
 
 /// Longer agents and forwarded addresses are truncated.
 const HEADER_BYTES_MAX: usize = 128;
@@ -193,7 +193,7 @@ impl Drop for TrackedConnection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{service::activity::progress::Progress, types::Revision};
+    use crate::{service::progress::Progress, types::Revision};
 
     #[test]
     fn a_connection_counts_for_its_latest_user() {

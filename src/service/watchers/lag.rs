@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
-    key_text,
     named::NamedRequest,
     shared_identity::Polls,
-    watchers::{CONFIRM_API, Entry, Interest, RETENTION, Selection, WatcherTable},
+    table::{CONFIRM_API, Entry, Interest, RETENTION, Selection, WatcherTable},
 };
 use crate::{
     command::KeyRange,
+    service::load::key_text,
     storage::mvcc::{
         State,
         watch::{below, is_tree_key},

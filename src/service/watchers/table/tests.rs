@@ -3,7 +3,7 @@
 use smallvec::smallvec;
 
 use super::*;
-use crate::service::activity::{connection::TrackedConnection, trace::RequestTrace};
+use crate::service::load::{connection::TrackedConnection, trace::RequestTrace};
 
 fn poll(table: &Arc<WatcherTable>, key: &str, after: u64) -> WatcherGuard {
     let ranges = smallvec![KeyRange::one(key.to_owned())];

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     clients::{Counter, Counts},
     connection::{TrackedClient, TrackedConnection},
-    progress::Receipt,
 };
+use crate::service::progress::Receipt;
 
 /// How long a request may wait after its client has closed its side of the connection. A few clients
 /// still read the response then.

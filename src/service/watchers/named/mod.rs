@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     confirmation::ProcessExit,
-    watchers::{Entry, WatcherTable},
+    table::{Entry, WatcherTable},
 };
 use crate::command::KeyRange;
 

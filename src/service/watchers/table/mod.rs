@@ -23,16 +23,20 @@ use callboard_common::{
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::{
-    clients::{ClientCounters, ClientKey},
-    confirmation::Confirmation,
-    lock,
-    progress::{Progress, Receipt},
-    shared_identity::OpenTime,
-    slow_log::LineLimit,
-    trace,
+use super::{confirmation::Confirmation, shared_identity::OpenTime};
+use crate::{
+    command::KeyRange,
+    service::{
+        load::{
+            clients::{ClientCounters, ClientKey},
+            lock,
+            slow_log::LineLimit,
+            trace,
+        },
+        progress::{Progress, Receipt},
+    },
+    types::Revision,
 };
-use crate::{command::KeyRange, types::Revision};
 
 /// The agent of the dashboard. Its watches only observe, so they are not listed.
 pub const DASHBOARD_AGENT: &str = "callboard-dashboard";

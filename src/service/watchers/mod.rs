@@ -1,0 +1,20 @@
+//! Tracks which changes each watcher has been sent, and which it has applied.
+//!
+//! | module | responsibility |
+//! |-|-|
+//! | `table` | the table of watches and long polls |
+//! | `confirmation` | what a named watcher says in a request |
+//! | `named` | decides which named watchers have applied a change |
+//! | `lag` | decides from the history which watchers are behind |
+//! | `shared_identity` | detects long-poll clients that can hide each other |
+//!
+//! A watcher's client comes from [`super::load`], and its position from `service::progress`.
+//! Everything else is derived when a report is requested.
+
+pub(crate) mod confirmation;
+pub(crate) mod lag;
+pub(crate) mod named;
+pub(crate) mod shared_identity;
+pub(crate) mod table;
+
+pub use self::table::WatcherTable;
