@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, mem};
 
-use super::engine::ReadId;
+use super::contract::ReadId;
 use crate::types::{Index, MemberId, Term};
 
 /// This member's pending reads.
