@@ -8,11 +8,11 @@ use crate::{
     command::{Command, MemberChange, Proposal, V2Command},
     storage::{
         current_entry::CurrentEntry,
-        mvcc::{CompactError, MemberError, State, record::RevisionRecord},
+        mvcc::{CompactError, LeaseChange, MemberError, State, record::RevisionRecord},
         v2_tree::{self, V2StoreError, permissions},
         v3::{self, RangeResults, V3Applied},
     },
-    types::{Index, LeaseId, Revision, Term},
+    types::{Index, Revision, Term},
 };
 
 /// The result of a command, for its proposer.
@@ -41,15 +41,6 @@ pub enum Applied {
     Checkpoint,
     /// A v3 write: the outcome, or the error.
     V3(V3Applied),
-}
-
-/// A change to a lease, used to update the leader's lease timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseChange {
-    /// The lease was granted or renewed, and expires in this many seconds.
-    Granted(LeaseId, u64),
-    /// The lease no longer exists.
-    Revoked(LeaseId),
 }
 
 /// All effects of one entry.

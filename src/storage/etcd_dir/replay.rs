@@ -18,9 +18,8 @@ use super::{
 use crate::{
     command::{V2Command, V2Compare, V2Op, V2Write},
     storage::{
-        apply::LeaseChange,
         mvcc::{
-            State,
+            LeaseChange, State,
             record::{
                 Action, DirRecord, KeyHead, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord,
             },

@@ -12,6 +12,7 @@ mod compact;
 mod consistency;
 mod footprint;
 pub mod kept;
+mod lease_change;
 mod membership;
 pub mod purges;
 pub mod reconfig;
@@ -22,6 +23,7 @@ pub mod watch;
 
 pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};
 pub use consistency::Inconsistency;
+pub use lease_change::LeaseChange;
 pub use membership::{Member, MemberError, Membership};
 pub use state::State;
 pub use tracking::TrackingError;

@@ -10,16 +10,13 @@ use smallvec::{SmallVec, smallvec};
 use super::{V2Code, V2StoreError, lease_id::free_lease_id, read, target::Target};
 use crate::{
     command::{V2Command, V2Compare, V2Op, V2Write},
-    storage::{
-        apply::LeaseChange,
-        mvcc::{
-            State,
-            record::{
-                Action, Change, DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, LeaseHolder,
-                LeaseRecord, RevisionRecord,
-            },
-            watch::{ancestors, bounds_below, is_tree_key},
+    storage::mvcc::{
+        LeaseChange, State,
+        record::{
+            Action, Change, DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, LeaseHolder,
+            LeaseRecord, RevisionRecord,
         },
+        watch::{ancestors, bounds_below, is_tree_key},
     },
     types::{ClusterVersion, LeaseId, Revision, UnixNanos},
 };

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::{V3Error, expiry::expiry, write_txn::V3WriteTxn};
 use crate::{
-    storage::{
-        apply::LeaseChange,
-        mvcc::record::{Action, LeaseHolder, LeaseRecord},
+    storage::mvcc::{
+        LeaseChange,
+        record::{Action, LeaseHolder, LeaseRecord},
     },
     types::{LeaseId, UnixNanos},
 };

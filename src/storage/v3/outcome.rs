@@ -6,12 +6,10 @@ use smallvec::SmallVec;
 
 use super::{RangeOutcome, V3Error};
 use crate::{
-    storage::{
-        apply::LeaseChange,
-        mvcc::{
-            auth::V2AuthOutcome,
-            record::{KeyRecord, RevisionRecord},
-        },
+    storage::mvcc::{
+        LeaseChange,
+        auth::V2AuthOutcome,
+        record::{KeyRecord, RevisionRecord},
     },
     types::Revision,
 };

@@ -9,9 +9,8 @@ use super::{V3Error, expiry::v2_expiry};
 use crate::{
     command::{V3DeleteRange, V3Put},
     storage::{
-        apply::LeaseChange,
         mvcc::{
-            State,
+            LeaseChange, State,
             record::{Action, Attached, Change, KeyHead, KeyRecord, RevisionRecord},
         },
         v2_tree::{expiry::covered_directories, write::V2WriteTxn},

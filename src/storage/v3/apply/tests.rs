@@ -6,12 +6,9 @@ use super::*;
 use crate::storage::test_store::{TestStore, put, shown};
 use crate::{
     command::{Command, V2Command, V2Op, V3DeleteRange, V3Put, V3RequestOp, V3Txn},
-    storage::{
-        apply::LeaseChange,
-        mvcc::{
-            Member,
-            record::{Action, Change},
-        },
+    storage::mvcc::{
+        LeaseChange, Member,
+        record::{Action, Change},
     },
     types::{LeaseId, MemberId},
 };

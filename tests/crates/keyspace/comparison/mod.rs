@@ -10,7 +10,7 @@ mod versions;
 use std::collections::BTreeSet;
 
 use callboard::command::{Command, Proposal, ProposalId};
-use callboard::storage::apply::LeaseChange;
+use callboard::storage::mvcc::LeaseChange;
 use callboard::storage::mvcc::watch::{Topic, WatchPattern};
 use callboard::storage::mvcc::{State, codec};
 use callboard::storage::v3::Selection;

@@ -10,8 +10,8 @@ use crate::{
     },
     command::{Command, Proposal, V3Command, V3Op},
     storage::{
-        apply::{ApplyOutcome, LeaseChange},
-        mvcc::{State, record::LeaseRecord},
+        apply::ApplyOutcome,
+        mvcc::{LeaseChange, State, record::LeaseRecord},
     },
     types::{LeaseId, Term},
     wire::{LeaseRequest, LeaseState},
