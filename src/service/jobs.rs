@@ -3,9 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use tokio::sync::oneshot;
-
-use super::{error::RequestError, load::trace::Stage};
+use super::{blocking::run_blocking, error::RequestError, load::trace::Stage};
 use crate::{
     actors::mailbox::MailboxLimiter,
     memory::{Budget, BudgetPermit, Holder},
@@ -23,23 +21,21 @@ pub struct Jobs {
     pub reports: JobQueue,
     /// The work for those reports.
     pub report_scans: JobQueue,
-    pub password_hashes: JobQueue,
 }
 
 /// Like the cores, these budgets belong to the process.
 pub static JOBS: LazyLock<Jobs> = LazyLock::new(|| {
-    let budget = |running_max, waiting_max| {
-        let budget = Budget::new(None, Some(Box::new(MailboxLimiter::new("jobs", waiting_max))));
+    let budget = |running_max| {
+        let budget = Budget::new(None, Some(Box::new(MailboxLimiter::new("jobs", usize::MAX))));
         budget.set_limits(running_max, usize::MAX);
         JobQueue(budget)
     };
     Jobs {
-        encodings: budget(4, usize::MAX),
-        state_scans: budget(2, usize::MAX),
-        snapshots: budget(8, usize::MAX),
-        reports: budget(4, usize::MAX),
-        report_scans: budget(1, usize::MAX),
-        password_hashes: budget(2, 128),
+        encodings: budget(4),
+        state_scans: budget(2),
+        snapshots: budget(8),
+        reports: budget(4),
+        report_scans: budget(1),
     }
 });
 
@@ -77,16 +73,6 @@ pub async fn run_with<T: Send + 'static>(
 ) -> Result<(T, BudgetPermit), RequestError> {
     let _stage = Stage::Read.start();
     run_blocking(move || (work(), permit)).await
-}
-
-pub async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, RequestError> {
-    let (sender, result) = oneshot::channel();
-    // Boxed, so that the large task code is not monomorphized for each type of work.
-    let job: Box<dyn FnOnce() + Send> = Box::new(move || _ = sender.send(work()));
-    crate::actors::background::spawn_blocking(job);
-    result.await.map_err(|_| RequestError::Stopped)
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ pub(crate) mod access;
 pub mod admission;
 pub mod auth;
 pub(crate) mod batch;
+mod blocking;
 pub mod caller;
 mod capacity;
 pub(crate) mod changes;

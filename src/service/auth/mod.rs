@@ -9,29 +9,26 @@
 use std::{
     fmt,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    clock::wall_clock,
-    command::{PasswordHash, TokenHash},
-    published::PublishedState,
-    service::{
-        error::RequestError,
-        jobs::{JOBS, run_blocking},
-        limits::connections::limit_key,
-    },
-    types::{Index, UnixNanos},
-};
-use crate::{
-    memory::BudgetClient,
+    actors::mailbox::MailboxLimiter,
+    memory::{Budget, BudgetClient},
     service::auth::{
         password_cache::{Check, PasswordCache},
         throttle::{AttemptKey, Throttle},
     },
+};
+use crate::{
+    clock::wall_clock,
+    command::{PasswordHash, TokenHash},
+    published::PublishedState,
+    service::{blocking::run_blocking, error::RequestError, limits::connections::limit_key},
+    types::{Index, UnixNanos},
 };
 
 pub mod certificate;
@@ -49,6 +46,17 @@ pub use verified::VerifiedUser;
 
 /// The maximum password length. bcrypt ignores any further bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
+/// The maximum number of passwords that are hashed concurrently.
+const HASHES_RUNNING_MAX: usize = 2;
+/// The maximum number of passwords that wait to be hashed.
+const HASHES_WAITING_MAX: usize = 128;
+
+/// The budget for hashing passwords. Like the cores, it belongs to the process.
+static HASHING: LazyLock<Arc<Budget>> = LazyLock::new(|| {
+    let budget = Budget::new(None, Some(Box::new(MailboxLimiter::new("jobs", HASHES_WAITING_MAX))));
+    budget.set_limits(HASHES_RUNNING_MAX, usize::MAX);
+    budget
+});
 
 /// The type of token that the member uses.
 pub enum Tokens {
@@ -286,7 +294,7 @@ async fn run_bcrypt<R: Send + 'static>(
     address: Option<IpAddr>,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, RequestError> {
-    let permit = JOBS.password_hashes.enter(BudgetClient::Address(address)).await?;
+    let permit = HASHING.wait(BudgetClient::Address(address), 0, 0).await?;
     run_blocking(move || (work(), permit).0).await
 }
 
