@@ -50,6 +50,7 @@ pub(crate) mod keys;
 mod leases;
 pub mod limits;
 pub mod load;
+pub(crate) mod login;
 pub(crate) mod membership;
 pub(crate) mod memory;
 pub(crate) mod overload;

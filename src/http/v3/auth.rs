@@ -27,11 +27,9 @@ use crate::{
     command::{AuthChange, KeyRange, PasswordHash, Permission, V3Op},
     service::{
         access::Confirm,
-        auth::{
-            self, SimpleToken, Tokens, guest,
-            login::{self, LoginError},
-        },
+        auth::{self, SimpleToken, Tokens, guest},
         caller::RequestContext,
+        login::{self, LoginError},
     },
     storage::{
         mvcc::auth::{AuthError, AuthState, ROOT},

@@ -11,10 +11,11 @@ use crate::{
     freshness::{RequestKind, Rule},
     service::{
         ApiContext,
-        auth::{CheckedPassword, Credential, PasswordError, VerifiedUser, login::OPERATOR_WAIT},
+        auth::{CheckedPassword, Credential, PasswordError, VerifiedUser},
         caller::RequestContext,
         error::RequestError,
         load::trace::Stage,
+        login::OPERATOR_WAIT,
     },
 };
 

@@ -36,7 +36,6 @@ mod credential;
 mod es512;
 pub(crate) mod guest;
 pub mod jwt;
-pub(crate) mod login;
 mod password_cache;
 mod throttle;
 mod verified;
@@ -133,7 +132,7 @@ pub struct TokenUser {
 }
 
 #[allow(clippy::disallowed_methods, reason = "tokens and delays expire in real time")]
-fn now() -> Instant {
+pub(super) fn now() -> Instant {
     Instant::now()
 }
 

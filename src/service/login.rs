@@ -13,14 +13,18 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
-use super::{SimpleToken, Tokens, now};
+use super::{
+    ApiContext,
+    auth::{SimpleToken, Tokens, now},
+    caller::RequestContext,
+    error::RequestError,
+};
 use crate::{
     clock::wall_clock,
     command::{AuthChange, Command, TokenHash, V3Command, V3Op},
     freshness::{FreshnessState, RequestKind},
     published::TokenSession,
     published::Unavailable,
-    service::{ApiContext, caller::RequestContext, error::RequestError},
     storage::{
         apply::Applied,
         v3::{V3Applied, V3Error},
