@@ -22,11 +22,9 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::stall::StallTimer;
+use super::{stall::StallTimer, status::CONNECTION_BYTES};
 use crate::tls::MaybeTlsStream;
 
-/// The memory that a connection takes once it has a request.
-pub(super) const CONNECTION_BYTES: usize = 32 << 10;
 /// Half of the usual send buffer of a Unix socket. The kernel doubles the option's value.
 const UNIX_BUFFER_BYTES: usize = 104 << 10;
 

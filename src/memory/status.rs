@@ -15,7 +15,6 @@ use tokio::sync::watch;
 
 use super::{
     engine::MemoryPolicy,
-    paced_socket::CONNECTION_BYTES,
     pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, UNCHARGED_BYTES},
     sends::Sends,
 };
@@ -23,6 +22,9 @@ use crate::{
     storage::mvcc::{State, record::KeyRecord},
     types::MemberId,
 };
+
+/// The memory that a connection takes once it has a request.
+pub(super) const CONNECTION_BYTES: usize = 32 << 10;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
