@@ -2,27 +2,8 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use super::{error::ConfigError, raw::RawSettings};
+use super::{AuthToken, error::ConfigError, raw::RawSettings};
 use callboard_common::go_values::parse_duration;
-
-/// The kind of authentication tokens that a member issues.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum AuthToken {
-    /// Random tokens, replicated to all members.
-    #[default]
-    Simple,
-    /// JSON Web Tokens, which any member can verify by their signature.
-    Jwt {
-        /// The signature algorithm, such as `RS256`.
-        sign_method: String,
-        /// File with the key that verifies signatures. HMAC does not use it.
-        pub_key: Option<PathBuf>,
-        /// File with the key that signs tokens.
-        priv_key: Option<PathBuf>,
-        /// Time from issue to expiry.
-        ttl: Duration,
-    },
-}
 
 const NAME: &str = "auth-token";
 /// etcd's default.

@@ -17,6 +17,7 @@ mod error;
 pub mod file;
 pub mod flags;
 mod members;
+mod port_tls;
 mod raw;
 mod reload;
 mod rules;
@@ -35,15 +36,14 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-pub use self::auth_token::AuthToken;
 pub use self::error::{ConfigError, ExitStatus, ValueSource};
 pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
+pub use self::port_tls::{PeerTls, PortTls};
 pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::settings::Config;
 use self::settings::value::Choice;
 pub use self::source::{ConfigSources, IgnoredDirectory};
-pub use self::tls::{PeerTls, PortTls};
 pub use self::unused_file::{PACKAGED_FILE, UnusedFile, is_packaged};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
@@ -149,6 +149,25 @@ pub enum AutoCompaction {
     Revisions(u64),
     /// Keep revisions for this long.
     Period(Duration),
+}
+
+/// The kind of authentication tokens that a member issues.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AuthToken {
+    /// Random tokens, replicated to all members.
+    #[default]
+    Simple,
+    /// JSON Web Tokens, which any member can verify by their signature.
+    Jwt {
+        /// The signature algorithm, such as `RS256`.
+        sign_method: String,
+        /// File with the key that verifies signatures. HMAC does not use it.
+        pub_key: Option<PathBuf>,
+        /// File with the key that signs tokens.
+        priv_key: Option<PathBuf>,
+        /// Time from issue to expiry.
+        ttl: Duration,
+    },
 }
 
 /// The values of `metrics`.
