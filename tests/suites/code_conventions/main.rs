@@ -3,10 +3,9 @@
 //!
 //! The [`IMPORTS`] table defines which modules may import which; every other rule is a function.
 
-mod directory_cycles;
 mod files;
+mod import_cycles;
 mod modules;
-mod sibling_cycles;
 mod stale_entries;
 mod string_errors;
 
@@ -433,20 +432,6 @@ fn all_files_follow_the_conventions() {
     let lines: Vec<String> =
         violations.map(|b| format!("{}:{}: {}", b.path, b.line, b.rule)).collect();
     assert!(lines.is_empty(), "code conventions are violated:\n{}", lines.join("\n"));
-}
-
-/// No two directories of a crate import each other.
-#[test]
-fn directories_import_one_way() {
-    let files = all_files();
-    let cycles: Vec<String> = directory_cycles::directory_cycles(&files).into_iter().collect();
-    assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
-}
-
-#[test]
-fn sibling_files_import_one_way() {
-    let cycles = sibling_cycles::sibling_cycles(&all_files());
-    assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
 }
 
 #[test]
