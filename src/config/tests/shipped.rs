@@ -183,6 +183,15 @@ fn the_single_member_example_loads_without_notices() {
 }
 
 #[test]
+fn the_local_example_protects_against_browsers_and_keeps_the_other_defaults() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/local.toml");
+    let with_file = loaded(&["--config-file", path.to_str().unwrap()], &[]);
+    let flags = ["--cors=none", "--host-whitelist=localhost,127.0.0.1", "--watch-config-file"];
+    assert_eq!(with_file.config, loaded(&flags, &[]).config);
+    assert_eq!(with_file.notices, [""; 0]);
+}
+
+#[test]
 fn the_file_of_the_service_changes_no_option() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/service.toml");
     let variables = [("ETCD_DATA_DIR", "/var/lib/callboard"), ("ETCD_CORS", "https://a.example")];
