@@ -41,6 +41,13 @@ member() {
     await_member "$MEMBER" 2379 member.log
 }
 
+# The README's first terminal, with the binary under test in place of `cargo run --`.
+readme_member() {
+    local flags
+    read -ra flags < <(sed -n 's/^cargo run -- serve //p' "$SOURCE/README.md") &&
+        cp -r "$SOURCE/config" . && member "${flags[@]}"
+}
+
 cluster() {
     local name pid url=http://127.0.0.1
     local -A port=([a]=2379 [b]=22379 [c]=32379)
