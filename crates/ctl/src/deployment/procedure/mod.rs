@@ -207,7 +207,7 @@ impl Procedure {
                 return match (self.write_began, is_unserved) {
                     (Some(_), _) => self.give_up(error),
                     (None, true) => Step::Finish(Err(error.with_hint(
-                        "nothing was written, because no member of 0.8.0 or later lists the watchers",
+                        "nothing was written; --applied-by must reach a member, of 0.8.0 or later",
                     ))),
                     (None, false) => Step::Finish(Err(error
                         .with_hint("nothing was written, because the watchers cannot be listed"))),
