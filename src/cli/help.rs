@@ -279,7 +279,9 @@ mod tests {
 
     #[test]
     fn the_flag_all_is_documented_and_suggested() {
-        assert!(run_with(&["help", "help"]).1.contains("--all"));
+        for argument in ["help", "--help", "-h"] {
+            assert!(run_with(&["help", argument]).1.contains("--all"), "{argument}");
+        }
         let script = String::from_utf8(completion("callboard", "fish").unwrap()).unwrap();
         assert!(script.contains("subcommand help\" -l all"));
         for args in [&[][..], &["xyz"]] {

@@ -304,6 +304,7 @@ fn print_help(args: impl Iterator<Item = OsString>, streams: &mut StdStreams<'_>
     let text = match path.first().map(String::as_str) {
         None if all_flags.is_empty() => Some(help::overview(flags::HelpLength::Short)),
         None => Some(help::overview(flags::HelpLength::Full)),
+        Some("--help" | "-h") => help::of_command(&["help".to_owned()]),
         Some("serve") => Some(help::of_serve(flags::HelpLength::Full)),
         Some("proxy") => Some(proxy::help()),
         Some("gateway") => Some(gateway::help()),
