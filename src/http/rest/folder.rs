@@ -18,10 +18,7 @@ use crate::{
         feed::RECORDS_MAX,
         shared_future::{Entry, SharedValues},
     },
-    storage::mvcc::{
-        State,
-        record::{KeyRecord, RevisionRecord},
-    },
+    storage::mvcc::{State, record::KeyRecord},
     types::Revision,
 };
 
@@ -163,12 +160,9 @@ impl SharedFolder {
     /// Whether a short history shows that the folder has not changed after `revision`.
     fn is_unchanged(&self, state: &State, revision: Revision) -> bool {
         let keys = &self.query.keys;
-        let changes = |record: &RevisionRecord| {
-            record.changes[record.positions_of(keys)].iter().any(|it| keys.contains(it.key()))
-        };
         revision >= state.compacted
             && state.revision.0 - revision.0 <= RECORDS_MAX as u64
-            && !state.history_from(revision.next()).any(|record| changes(record))
+            && !state.history_from(revision.next()).any(|record| record.has_changed(keys))
     }
 
     fn records<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a KeyRecord> {

@@ -250,9 +250,9 @@ impl Watcher {
         if let Some(change) = found.map_err(|error| feed_error(&self.api, error, after))? {
             self.authorize().map_err(|_| V2Error::Unauthorized)?;
             let record = &change.shared.record;
-            if let (_, false) = self.event(poll.cursor(), record, None)
-                && self.position.is_none()
+            if self.position.is_none()
                 && !self.api.limits.is_v2_poll_first_event_only()
+                && let (_, false) = self.event(poll.cursor(), record, None)
             {
                 self.listing.complete();
                 return Err(Box::pin(several_keys_error(&self.api, record)).await);

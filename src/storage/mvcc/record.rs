@@ -399,6 +399,16 @@ impl RevisionRecord {
             .take_while(move |&at| is_selected(self.changes[at].key()))
     }
 
+    /// Returns the positions of the changes to `keys`, in key order.
+    pub(super) fn positions_by_key(&self, keys: &KeyRange) -> impl Iterator<Item = usize> {
+        self.positions_from(&keys.key, |changed| keys.contains(changed))
+    }
+
+    /// Returns whether any of `keys` has changed.
+    pub fn has_changed(&self, keys: &KeyRange) -> bool {
+        self.positions_by_key(keys).next().is_some()
+    }
+
     /// Returns the position of the last change that has written a version of `key`.
     pub(super) fn position_of_put(&self, key: &[u8]) -> Option<usize> {
         let positions = self.positions_from(key, |changed| changed == key);
@@ -436,13 +446,13 @@ impl RevisionRecord {
     }
 
     /// Returns a range of positions in `changes` outside of which none of `keys` has changed.
+    /// Unless the changes are in key order, this visits each change to `keys`.
     pub fn positions_of(&self, keys: &KeyRange) -> Range<usize> {
         if self.changes.len() == 1 {
             return 0..1;
         }
         if self.key_order.is_some() {
-            let positions = self.positions_from(&keys.key, |changed| keys.contains(changed));
-            let spans = positions.map(|at| at..at + 1);
+            let spans = self.positions_by_key(keys).map(|at| at..at + 1);
             return spans.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or(0..0);
         }
         let start = self.changes.partition_point(|change| change.key() < &keys.key[..]);
@@ -581,6 +591,7 @@ mod tests {
         {
             let keys = KeyRange { key: key.into(), range_end: range_end.into() };
             assert_eq!(record.positions_of(&keys), expected, "{keys:?}");
+            assert_eq!(record.has_changed(&keys), !expected.is_empty(), "{keys:?}");
         }
     }
 }

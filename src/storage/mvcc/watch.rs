@@ -28,10 +28,8 @@ impl Topic {
     /// Returns whether the watcher receives this revision.
     pub fn is_changed_by(&self, record: &RevisionRecord, mode: DeliveryMode) -> bool {
         match self {
-            Topic::Keys(keys) => {
-                record.changes[record.positions_of(keys)].iter().any(|it| keys.contains(it.key()))
-            }
-            Topic::Path(pattern) => pattern.events(record, None, mode).next().is_some(),
+            Topic::Keys(keys) => record.has_changed(keys),
+            Topic::Path(pattern) => pattern.has_event(record, mode),
         }
     }
 }
@@ -127,8 +125,7 @@ impl RevisionRecord {
         let below = KeyRange::children_of(path);
         let dirs = self.dir.as_ref().map_or(&[][..], |dir| &dir.removed_dirs[..]);
         let first_dir = dirs.get(dirs.partition_point(|dir| *dir < below.key));
-        first_dir.is_some_and(|dir| below.contains(dir))
-            || self.changes[self.positions_of(&below)].iter().any(|it| below.contains(it.key()))
+        first_dir.is_some_and(|dir| below.contains(dir)) || self.has_changed(&below)
     }
 
     /// Returns whether `path`, a file or a directory, was removed together with this revision's
@@ -167,8 +164,11 @@ impl WatchPattern {
         after: Option<EventSelector>,
         mode: DeliveryMode,
     ) -> impl Iterator<Item = EventSelector> + 'a {
-        let mut positions = match record.changes.len() {
-            len @ (0 | 1) => 0..len,
+        let len = record.changes.len();
+        let mut positions = match after {
+            _ if len <= 1 => 0..len,
+            // A watcher that reads its events one by one must not search all of them each time.
+            Some(_) if record.key_order.is_some() => 0..len,
             _ => record.positions_of(&self.keys()),
         };
         if let Some(EventSelector::Change(at)) = after {
@@ -177,6 +177,18 @@ impl WatchPattern {
         let has_events = !record.refresh && after != Some(EventSelector::Dir);
         let events = record.v2_events_at(positions).take_while(move |_| has_events);
         events.filter(move |&part| self.matches(record, part, mode))
+    }
+
+    /// Returns whether the watcher receives any event of a revision.
+    pub fn has_event(&self, record: &RevisionRecord, mode: DeliveryMode) -> bool {
+        if record.key_order.is_none() || record.dir.is_some() || record.refresh {
+            return self.events(record, None, mode).next().is_some();
+        }
+        // The first event in the order of the revision would take longer to find.
+        record.positions_by_key(&self.keys()).any(|at| {
+            is_tree_key(record.changes[at].key())
+                && self.matches(record, EventSelector::Change(at), mode)
+        })
     }
 
     pub fn matches(
@@ -274,6 +286,35 @@ mod tests {
         let events = std::iter::successors(next(None), |&sent| next(Some(sent)));
         let paths: Vec<&[u8]> = events.map(|part| record.path_of(part)).collect();
         assert_eq!(paths, [&b"/a"[..], b"/a/0", b"/a/1", b"/a/z"]);
+    }
+
+    #[test]
+    fn the_events_of_an_unsorted_revision_have_its_order() {
+        use crate::{
+            storage::mvcc::record::{KeyHead, KeyRecord},
+            types::{Revision, UnixNanos},
+        };
+        let put = |key: &str| {
+            let after = Some(KeyRecord::new(key.as_bytes(), b"", KeyHead::default()));
+            Change { before: None, after }
+        };
+        let keys = ["/b", "/a/z", "/c/_hidden", "/a-b", "/a/0", "/c//d", "/a", "/d"];
+        let changes = keys.map(put).into_iter().collect();
+        let record = RevisionRecord::new(Revision(2), UnixNanos(0), Action::Txn, changes);
+        for (path, recursive, expected) in [
+            ("/a", true, &["/a/z", "/a/0", "/a"][..]),
+            ("/a", false, &["/a"]),
+            ("/c", true, &[]),
+            ("/e", true, &[]),
+        ] {
+            let pattern = WatchPattern { path: Bytes::from(path), recursive, skips_key: false };
+            let next = |after| pattern.events(&record, after, DeliveryMode::Live).next();
+            let events = std::iter::successors(next(None), |&sent| next(Some(sent)));
+            let paths: Vec<_> =
+                events.map(|it| str::from_utf8(record.path_of(it)).unwrap()).collect();
+            assert_eq!(paths, expected, "{pattern:?}");
+            assert_eq!(pattern.has_event(&record, DeliveryMode::Live), !expected.is_empty());
+        }
     }
 
     #[test]

@@ -370,9 +370,7 @@ impl StoreEngine {
     fn notify(&mut self, record: &Arc<RevisionRecord>, effects: &mut Vec<StoreEffect>) {
         let of_keys = self.keys.notify(record);
         let mut of_paths = self.paths.notify_keys(record.revision, record.paths());
-        of_paths.retain(|id| {
-            self.patterns[id].events(record, None, DeliveryMode::Live).next().is_some()
-        });
+        of_paths.retain(|id| self.patterns[id].has_event(record, DeliveryMode::Live));
         if !of_keys.is_empty() || !of_paths.is_empty() {
             let record = SharedRecord::new(Arc::clone(record));
             effects.push(StoreEffect::Notify { record, of_keys, of_paths });
