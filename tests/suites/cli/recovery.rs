@@ -106,6 +106,27 @@ fn an_edited_or_deleted_file_is_pending_and_stays_until_a_key_is_written() {
 }
 
 #[test]
+fn a_reload_may_change_or_move_the_file() {
+    for reload in ["--reload=echo ! >> out", "--reload=mv out out.live"] {
+        let server = start_server();
+        let _render = start_render(&server, reload);
+        succeed(&server, "put /app/color blue --applied-by=1");
+        write(&server, "out", "edited");
+        wait_for_state(&server, &["pending", "out has been edited"]);
+    }
+}
+
+#[test]
+fn an_edit_that_makes_a_reload_succeed_is_still_an_edit() {
+    let server = start_server();
+    let _render = start_render(&server, "--reload=grep -q green out");
+    succeed(&server, "put /app/color red");
+    wait_for_state(&server, &["rejected"]);
+    write(&server, "out", "green");
+    wait_for_state(&server, &["pending", "out has been edited"]);
+}
+
+#[test]
 fn a_check_can_execute_the_new_file() {
     let server = start_server();
     write(&server, "script.j2", "#!/bin/sh\necho {{ key('/app/color') }}\n");

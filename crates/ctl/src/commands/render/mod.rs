@@ -257,7 +257,7 @@ impl FileKeeper<'_, '_> {
                 }
             };
             self.is_first = false;
-            if let Err(failed) = self.ranges.during(self.reload.run_if_pending()).await {
+            if let Err(failed) = self.ranges.during(self.target.reload(&mut self.reload)).await {
                 if self.is_once {
                     let hint = "the next run retries the reload, even if the file is unchanged";
                     return Err(failed.error.with_hint(hint));

@@ -77,6 +77,10 @@ impl<'a> Reload<'a> {
         written
     }
 
+    pub fn is_pending(&self) -> bool {
+        self.is_pending && self.command.is_some()
+    }
+
     pub async fn run_if_pending(&mut self) -> Result<(), FailedReload> {
         let (Some(command), true) = (self.command, self.is_pending) else { return Ok(()) };
         let started = Instant::now();

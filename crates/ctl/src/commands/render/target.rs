@@ -17,7 +17,7 @@ use callboard_client::{
 use tokio::time::sleep;
 
 use super::{
-    reload::Reload,
+    reload::{FailedReload, Reload},
     shell::{Shell, retry_delay},
 };
 use crate::keys::source::KeysVersion;
@@ -57,8 +57,8 @@ pub struct Target<'a> {
 /// The last rendering that the file has had.
 struct Installed {
     text: String,
-    /// The text as the check has left it, which may be a formatter.
-    content: Vec<u8>,
+    /// The text as the check and the reload have left it. `None` if the reload has moved the file.
+    content: Option<Vec<u8>>,
     version: KeysVersion,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Target<'a> {
         let installed = self.installed.as_mut().filter(|installed| installed.text == text);
         match (installed, actual) {
             (_, Some(actual)) if actual == text.as_bytes() => self.record(text, actual, version),
-            (Some(installed), Some(actual)) if actual == installed.content => {
+            (Some(installed), actual) if actual == installed.content => {
                 installed.version = version;
             }
             // A reconnection is no reason to overwrite an edit.
@@ -159,20 +159,38 @@ impl<'a> Target<'a> {
 
     fn record(&mut self, text: &str, content: Vec<u8>, version: KeysVersion) {
         if self.options.tracks_edits {
+            let content = Some(content);
             self.installed = Some(Installed { text: text.to_owned(), content, version });
+        }
+    }
+
+    /// Runs the reload if it is pending. What that does to the file is no edit, but an earlier edit
+    /// remains one.
+    pub async fn reload(&mut self, reload: &mut Reload<'_>) -> Result<(), FailedReload> {
+        let is_intact = reload.is_pending() && self.difference().is_none();
+        let result = reload.run_if_pending().await;
+        if is_intact && let Some(installed) = &mut self.installed {
+            installed.content = fs::read(self.options.path).ok();
+        }
+        result
+    }
+
+    /// Returns what has happened to the file since the last rendering, if anything has.
+    fn difference(&self) -> Option<&'static str> {
+        let expected = self.installed.as_ref()?.content.as_ref();
+        match fs::read(self.options.path) {
+            Ok(actual) => (Some(&actual) != expected).then_some("edited"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => expected.map(|_| "deleted"),
+            // The user may be allowed to write the file, but not to read it.
+            Err(_) => None,
         }
     }
 
     /// Describes how the file differs from the last rendering, if it does.
     pub fn find_edit(&mut self) -> Option<String> {
-        let installed = self.installed.as_ref()?;
+        self.installed.as_ref()?;
         self.stamp = self.read_stamp();
-        let event = match fs::read(self.options.path) {
-            Ok(actual) => (actual != installed.content).then_some("edited"),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Some("deleted"),
-            // The user may be allowed to write the file, but not to read it.
-            Err(_) => None,
-        };
+        let event = self.difference();
         let edit = event.map(|event| format!("{} has been {event}", self.options.path.display()));
         if let Some(edit) = edit.as_ref().filter(|_| !self.is_edit_noted) {
             self.context.note(format_args!("{edit}; leaving it until one of its keys is written"));
