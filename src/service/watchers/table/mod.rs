@@ -202,10 +202,16 @@ impl Entry {
             || watcher.confirmation.as_deref().is_some_and(is_acting)
     }
 
-    /// Whether the client has a request open, or has just had a response and is about to repeat it.
+    /// Whether the client has a request open, or has had a response and is still expected to repeat it.
     pub fn is_present(&self, now: Instant) -> bool {
         let Entry { watcher, ended } = self;
-        let gap_max = if watcher.interest.api == CONFIRM_API { POLL_GAP_MAX } else { ABSENCE_MAX };
+        let gap_max = if watcher.interest.api == CONFIRM_API {
+            POLL_GAP_MAX
+        } else {
+            // A client that has returned from a long pause probably polls periodically.
+            let pause = watcher.earlier_presence.map(|(_, left)| watcher.present_since - left);
+            ABSENCE_MAX + pause.filter(|pause| *pause >= ABSENCE_MAX).unwrap_or_default()
+        };
         ended.is_none_or(|ended| watcher.is_complete.load(Relaxed) && now - ended < gap_max)
     }
 }

@@ -58,6 +58,30 @@ fn a_poll_ends_when_its_client_closes_the_connection() {
 }
 
 #[test]
+fn a_periodic_poller_is_present_during_its_usual_pause() {
+    for (pause, has_response, present_seconds) in
+        [(3.0, true, 10), (24.5, true, 35), (24.5, false, 0)]
+    {
+        let table = Arc::new(WatcherTable::new(32 << 20));
+        poll(&table, "/a", 5).complete();
+        for entry in lock(&table.entries).by_id.values_mut() {
+            entry.ended = Some(Instant::now() - Duration::from_secs_f64(pause));
+        }
+        poll(&table, "/a", 5).complete();
+        let mut last = poll(&table, "/a", 5);
+        if has_response {
+            last.complete();
+        }
+        drop(last);
+        let (now, mut seconds) = (Instant::now(), Vec::new());
+        table.for_each(|entry| {
+            seconds.extend((0..60).filter(|&at| entry.is_present(now + Duration::from_secs(at))));
+        });
+        assert_eq!(seconds.len(), present_seconds, "{pause} s, {has_response}");
+    }
+}
+
+#[test]
 fn memory_is_bounded_and_the_loss_is_reported() {
     let table = Arc::new(WatcherTable::new(32 << 20));
     assert!(!table.is_incomplete(Instant::now()));
