@@ -181,6 +181,7 @@ impl Comparison {
         assert_eq!(codec::digest(&loaded), codec::digest(&self.state), "a snapshot");
         assert_eq!(loaded.history_bytes(), self.state.history_bytes(), "the size of the history");
         self.state = loaded;
+        self.model.versions.purges.clear();
     }
 
     fn pattern(&mut self) -> WatchPattern {

@@ -39,6 +39,9 @@ pub fn check_list(state: &State, model: &Model, prefix: &'static str) {
             })
         });
     let mut expected: Vec<Row> = recent.filter(|it| versions.prefix_of(&it.2).is_none()).collect();
+    expected.retain(|(revision, _, key, value)| {
+        !value.as_ref().is_some_and(|value| model.is_purged(key, *revision, value))
+    });
     expected.extend(
         versions.all.iter().map(|it| (it.revision, it.position, it.key.clone(), it.after.clone())),
     );

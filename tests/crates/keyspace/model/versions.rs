@@ -31,6 +31,8 @@ pub struct Versions {
     pub prefixes: BTreeMap<String, u64>,
     bytes_max: Option<u64>,
     pub purged_at: u64,
+    /// The revision of each key's last purge. A member forgets them when it loads a snapshot.
+    pub purges: BTreeMap<String, u64>,
     pub discards_from_largest: bool,
     /// Oldest first.
     pub all: Vec<Version>,
@@ -172,6 +174,18 @@ impl Model {
         [keys, permanent]
     }
 
+    /// Returns whether a purge hides the value that a revision in the history gave to a key which is
+    /// no longer tracked.
+    pub fn is_purged(&self, key: &str, revision: u64, value: &str) -> bool {
+        let has_value_at = |revision| {
+            let [keys, _] = self.all_and_permanent_keys(revision);
+            keys.iter().any(|other| other.name == key && other.value == value)
+        };
+        self.versions.purges.get(key).is_some_and(|&purge| {
+            revision < purge && !has_value_at(purge) && !has_value_at(self.revision)
+        })
+    }
+
     pub(super) fn track(&mut self, change: &TrackingChange) -> Result<(), TrackingError> {
         let (dirs, is_full) = (self.expiring_dirs(), self.has_alarm(AlarmKind::NoSpace));
         let kept = &mut self.versions;
@@ -200,6 +214,7 @@ impl Model {
             TrackingChange::Purge { key } => {
                 kept.prefix_of(text(key)).ok_or(TrackingError::UntrackedKey)?;
                 kept.purged_at = self.revision;
+                kept.purges.insert(text(key).to_owned(), self.revision);
                 let own = |it: &Version| it.key == text(key);
                 let newest = kept.all.iter().rfind(|it| own(it)).cloned();
                 let expires = |it: &Version| it.after.is_some() && !it.is_permanent;
