@@ -404,7 +404,7 @@ mod tests {
         let ts = first["ts"].as_str().unwrap();
         assert_eq!(ts.len(), "2026-01-01T00:00:00.000Z".len(), "{ts}");
         assert!(ts.parse::<jiff::Timestamp>().is_ok());
-        assert!(first["caller"].as_str().unwrap().starts_with("src/telemetry/mod.rs:"));
+        assert!(first["caller"].as_str().unwrap().starts_with("telemetry/mod.rs:"));
         let second: Value = serde_json::from_str(&lines[1]).unwrap();
         assert_eq!(second["msg"], "two\nlines", "newlines are escaped");
         assert_eq!(second["field-msg"], "forged");
