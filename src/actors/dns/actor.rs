@@ -11,7 +11,7 @@ use super::{
     hosts::HostResolver,
 };
 use crate::{
-    actors::mailbox::Envelope,
+    actors::mailbox::{Envelope, ReplySender},
     clock::moment,
     published::{PublishedState, SharedCatalog, Unavailable},
 };
@@ -46,6 +46,30 @@ impl DnsServer {
         DnsServer { engine, published, catalog, hosts, max_stale, waiting: 0 }
     }
 
+    /// Responds to a query, at once or when the host names that it needs have been resolved.
+    fn handle_query(
+        &mut self,
+        query: DnsQuery,
+        reply: ReplySender<Option<DnsResponse>>,
+        context: &mut Context<Self>,
+    ) {
+        let mut pending = Vec::new();
+        let response = self.respond(&query, &mut pending);
+        // Sending fails if the client has disconnected.
+        if pending.is_empty() || is_srv_query(&query.message) {
+            _ = reply.send(response);
+        } else if self.waiting == WAITING_MAX {
+            _ = reply.send(server_failure(&query.message, query.protocol));
+        } else {
+            self.waiting += 1;
+            let resolved = timeout(HOSTS_TIMEOUT, Rc::clone(&self.hosts).wait_for(pending));
+            context.spawn(resolved.into_actor(self).map(move |_, server, _| {
+                server.waiting -= 1;
+                _ = reply.send(server.respond(&query, &mut Vec::new()));
+            }));
+        }
+    }
+
     /// Answers a query, and adds the host names that are still being resolved to `pending`.
     fn respond(&mut self, query: &DnsQuery, pending: &mut Vec<String>) -> Option<DnsResponse> {
         let freshness = &self.published.freshness;
@@ -73,21 +97,8 @@ impl Handler<Envelope<DnsQuery>> for DnsServer {
     type Result = ();
 
     fn handle(&mut self, envelope: Envelope<DnsQuery>, context: &mut Context<Self>) {
-        let (query, reply) = envelope.take();
-        let mut pending = Vec::new();
-        let response = self.respond(&query, &mut pending);
-        // Sending fails if the client has disconnected.
-        if pending.is_empty() || is_srv_query(&query.message) {
-            _ = reply.send(response);
-        } else if self.waiting == WAITING_MAX {
-            _ = reply.send(server_failure(&query.message, query.protocol));
-        } else {
-            self.waiting += 1;
-            let resolved = timeout(HOSTS_TIMEOUT, Rc::clone(&self.hosts).wait_for(pending));
-            context.spawn(resolved.into_actor(self).map(move |_, server, _| {
-                server.waiting -= 1;
-                _ = reply.send(server.respond(&query, &mut Vec::new()));
-            }));
+        for (query, reply) in envelope.into_requests() {
+            self.handle_query(query, reply, context);
         }
     }
 }

@@ -127,12 +127,13 @@ impl Actor for LeaseKeeper {
 impl Handler<Envelope<LeaderLeaseRequest>> for LeaseKeeper {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<LeaderLeaseRequest>, ctx: &mut Self::Context) {
-        let (LeaderLeaseRequest(requests), caller) = request.take();
-        let id = RequestId(self.next_request);
-        self.next_request += 1;
-        self.callers.insert(id, caller);
-        self.handle_input(LeaseKeeperInput::Request { id, requests }, ctx);
+    fn handle(&mut self, envelope: Envelope<LeaderLeaseRequest>, ctx: &mut Self::Context) {
+        for (LeaderLeaseRequest(requests), caller) in envelope.into_requests() {
+            let id = RequestId(self.next_request);
+            self.next_request += 1;
+            self.callers.insert(id, caller);
+            self.handle_input(LeaseKeeperInput::Request { id, requests }, ctx);
+        }
     }
 }
 

@@ -32,6 +32,7 @@ use std::{
 };
 
 use actix::dev::Recipient;
+use send_batch::Destination;
 use wake_batch::WakeQueue;
 
 use crate::{
@@ -396,17 +397,22 @@ impl<A> Drop for ReplyReceiver<A> {
 }
 
 /// A request in a mailbox.
-pub struct Envelope<Q: ActorRequest> {
+struct Queued<Q: ActorRequest> {
     request: Q,
     reply: ReplySender<Q::Response>,
     permit: MailboxPermit,
 }
 
+/// The message that carries one or more requests to an actor.
+pub struct Envelope<Q: ActorRequest>(Vec<Queued<Q>>);
+
 impl<Q: ActorRequest> Envelope<Q> {
-    /// Returns the request and its reply sender, and releases the permit.
-    pub fn take(self) -> (Q, ReplySender<Q::Response>) {
-        drop(self.permit);
-        (self.request, self.reply)
+    /// Yields each request with its reply sender, and releases its permit at that moment.
+    pub fn into_requests(self) -> impl Iterator<Item = (Q, ReplySender<Q::Response>)> {
+        self.0.into_iter().map(|Queued { request, reply, permit }| {
+            drop(permit);
+            (request, reply)
+        })
     }
 }
 
@@ -416,20 +422,21 @@ impl<Q: ActorRequest> actix::Message for Envelope<Q> {
 
 /// Sends requests of one kind to an actor, from any thread. Cheap to clone.
 pub struct Mailbox<Q: ActorRequest> {
-    recipient: Arc<Recipient<Envelope<Q>>>,
+    destination: Destination<Queued<Q>>,
     limiter: Arc<MailboxLimiter>,
 }
 
 impl<Q: ActorRequest> Clone for Mailbox<Q> {
     fn clone(&self) -> Self {
-        Mailbox { recipient: Arc::clone(&self.recipient), limiter: Arc::clone(&self.limiter) }
+        Mailbox { destination: Arc::clone(&self.destination), limiter: Arc::clone(&self.limiter) }
     }
 }
 
 impl<Q: ActorRequest> Mailbox<Q> {
     /// Creates a mailbox whose requests acquire permits from `limiter`.
     pub fn new(recipient: Recipient<Envelope<Q>>, limiter: Arc<MailboxLimiter>) -> Self {
-        Mailbox { recipient: Arc::new(recipient), limiter }
+        let destination = Arc::new(move |requests| recipient.do_send(Envelope(requests)));
+        Mailbox { destination, limiter }
     }
 
     /// Sends a request. Fails with [`MailboxError::Full`] if there is no permit.
@@ -445,7 +452,7 @@ impl<Q: ActorRequest> Mailbox<Q> {
             return Err(MailboxError::Full);
         };
         let (reply, receiver) = ReplySender::channel();
-        self.recipient.do_send(Envelope { request, reply, permit });
+        (self.destination)(vec![Queued { request, reply, permit }]);
         Ok(receiver)
     }
 
@@ -456,8 +463,7 @@ impl<Q: ActorRequest> Mailbox<Q> {
 
     fn enqueue(&self, request: Q, permit: MailboxPermit) -> ReplyReceiver<Q::Response> {
         let (reply, receiver) = ReplySender::channel();
-        let recipient = Arc::clone(&self.recipient);
-        send_batch::send(move || recipient.do_send(Envelope { request, reply, permit }));
+        send_batch::send(&self.destination, Queued { request, reply, permit });
         receiver
     }
 

@@ -31,20 +31,22 @@ impl RaftNode {
 impl Handler<Envelope<Propose>> for RaftNode {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<Propose>, ctx: &mut Self::Context) {
-        let (Propose(command), caller) = request.take();
-        let (driver, mut output) = self.parts(ctx);
-        driver.propose(command, Some(caller), &mut output);
+    fn handle(&mut self, envelope: Envelope<Propose>, ctx: &mut Self::Context) {
+        for (Propose(command), caller) in envelope.into_requests() {
+            let (driver, mut output) = self.parts(ctx);
+            driver.propose(command, Some(caller), &mut output);
+        }
     }
 }
 
 impl Handler<Envelope<ReadIndex>> for RaftNode {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<ReadIndex>, ctx: &mut Self::Context) {
-        let (ReadIndex, caller) = request.take();
-        let (driver, mut output) = self.parts(ctx);
-        driver.read_index(caller, &mut output);
+    fn handle(&mut self, envelope: Envelope<ReadIndex>, ctx: &mut Self::Context) {
+        for (ReadIndex, caller) in envelope.into_requests() {
+            let (driver, mut output) = self.parts(ctx);
+            driver.read_index(caller, &mut output);
+        }
     }
 }
 

@@ -102,9 +102,10 @@ impl Handler<CheckpointLeases> for Store {
 impl Handler<Envelope<Subscribe>> for Store {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<Subscribe>, _ctx: &mut Self::Context) {
-        let (request, caller) = request.take();
-        self.driver.subscribe(request, caller, &mut self.raft_node);
+    fn handle(&mut self, envelope: Envelope<Subscribe>, _ctx: &mut Self::Context) {
+        for (request, caller) in envelope.into_requests() {
+            self.driver.subscribe(request, caller, &mut self.raft_node);
+        }
     }
 }
 
@@ -143,18 +144,20 @@ impl Handler<Cancel> for Store {
 impl Handler<Envelope<LocalLeaseRequest>> for Store {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<LocalLeaseRequest>, _ctx: &mut Self::Context) {
-        let (request, caller) = request.take();
-        _ = caller.send(self.driver.handle_lease_requests(request)); // the receiver may be dropped
+    fn handle(&mut self, envelope: Envelope<LocalLeaseRequest>, _ctx: &mut Self::Context) {
+        for (request, caller) in envelope.into_requests() {
+            _ = caller.send(self.driver.handle_lease_requests(request)); // the receiver may be dropped
+        }
     }
 }
 
 impl Handler<Envelope<ListLeaseExpiries>> for Store {
     type Result = ();
 
-    fn handle(&mut self, request: Envelope<ListLeaseExpiries>, _ctx: &mut Self::Context) {
-        let (ListLeaseExpiries, caller) = request.take();
-        _ = caller.send(self.driver.lease_expiries()); // the receiver may be dropped
+    fn handle(&mut self, envelope: Envelope<ListLeaseExpiries>, _ctx: &mut Self::Context) {
+        for (ListLeaseExpiries, caller) in envelope.into_requests() {
+            _ = caller.send(self.driver.lease_expiries()); // the receiver may be dropped
+        }
     }
 }
 

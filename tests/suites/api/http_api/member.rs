@@ -106,12 +106,13 @@ impl Handler<Envelope<Propose>> for Log {
         if self.hold.load(Ordering::Acquire) {
             return self.kept.push(envelope);
         }
-        let (Propose(command), reply) = envelope.take();
-        self.commit_overtaking();
-        let (id, entry) = self.append(command);
-        let entries = vec![entry];
-        let waiting = (!self.drops_replies).then_some((id, reply)).into_iter().collect();
-        self.store.do_send(ApplyBatch { entries, waiting, permit: apply_permit() });
+        for (Propose(command), reply) in envelope.into_requests() {
+            self.commit_overtaking();
+            let (id, entry) = self.append(command);
+            let entries = vec![entry];
+            let waiting = (!self.drops_replies).then_some((id, reply)).into_iter().collect();
+            self.store.do_send(ApplyBatch { entries, waiting, permit: apply_permit() });
+        }
     }
 }
 
@@ -137,15 +138,16 @@ impl Handler<Envelope<ReadIndex>> for Log {
     type Result = ();
 
     fn handle(&mut self, envelope: Envelope<ReadIndex>, _ctx: &mut Context<Self>) {
-        let (ReadIndex, reply) = envelope.take();
-        self.commit_overtaking();
-        let (published, last) = (Arc::clone(&self.published), self.last);
-        actix::spawn(async move {
-            while published.state.load().applied_index < last {
-                tokio::task::yield_now().await;
-            }
-            _ = reply.send(Ok(last));
-        });
+        for (ReadIndex, reply) in envelope.into_requests() {
+            self.commit_overtaking();
+            let (published, last) = (Arc::clone(&self.published), self.last);
+            actix::spawn(async move {
+                while published.state.load().applied_index < last {
+                    tokio::task::yield_now().await;
+                }
+                _ = reply.send(Ok(last));
+            });
+        }
     }
 }
 
