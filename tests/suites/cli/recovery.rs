@@ -117,6 +117,26 @@ fn a_reload_may_change_or_move_the_file() {
 }
 
 #[test]
+fn a_reload_that_fails_and_restores_the_old_file_is_a_rejection() {
+    let server = start_server();
+    let reload = "--reload=if grep -q red out; then cp good out; exit 1; fi; cp out good";
+    let render = start_render(&server, reload);
+    let output = run_line(&server, "put /app/color red --applied-by=1");
+    assert!(output.status == 1 && output.stderr.contains("--reload failed"), "{output:?}");
+    render.wait_for_line("retrying in 4s");
+    succeed(&server, "put /app/color blue --applied-by=1");
+}
+
+#[test]
+fn a_reload_that_fails_after_moving_the_file_gets_it_again() {
+    let server = start_server();
+    let _render = start_render(&server, "--reload=mv out loaded && ! rm fail 2>/dev/null");
+    write(&server, "fail", "");
+    succeed(&server, "put /app/color blue --applied-by=1");
+    assert_eq!(read(&server, "loaded"), "blue");
+}
+
+#[test]
 fn an_edit_that_makes_a_reload_succeed_is_still_an_edit() {
     let server = start_server();
     let _render = start_render(&server, "--reload=grep -q green out");

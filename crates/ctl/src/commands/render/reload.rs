@@ -12,6 +12,7 @@ use callboard_client::{error::CommandError, system::subprocess::ProgramError};
 use tokio::time::Instant;
 
 use super::shell::{Shell, retry_delay};
+use crate::keys::source::KeysVersion;
 
 /// How long reloads may fail before that counts as a rejection. A program can need a second file,
 /// which another command is about to write, such as the key for a certificate.
@@ -33,6 +34,8 @@ pub struct Reload<'a> {
     /// rendered file up to date and never reload. It is omitted in a read-only directory.
     marker: PathBuf,
     is_pending: bool,
+    /// The keys for which the file was last written.
+    version: Option<KeysVersion>,
     failures: u32,
     /// When an attempt must begin for its failure to be a rejection. `None` before the first attempt.
     grace_end: Option<Instant>,
@@ -54,25 +57,33 @@ impl<'a> Reload<'a> {
             file,
             marker,
             is_pending,
+            version: None,
             failures: 0,
             grace_end: None,
             is_in_grace: false,
         }
     }
 
-    /// Calls `write`, and makes a reload pending if it succeeds.
-    pub fn after(&mut self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// Calls `write`, and makes a reload pending if it succeeds. Writing the file again for the keys of
+    /// the same `version` continues the retries.
+    pub fn after(
+        &mut self,
+        version: KeysVersion,
+        write: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         let is_marked = self.command.is_some() && File::create_new(&self.marker).is_ok();
         let written = write();
-        if written.is_ok() {
+        if written.is_err() {
+            if is_marked {
+                _ = fs::remove_file(&self.marker);
+            }
+        } else if self.version.replace(version) != Some(version) || !self.is_pending {
             self.is_pending = true;
             self.failures = 0;
             // Frequent changes must not postpone a rejection forever.
             if !self.is_in_grace {
                 self.grace_end = None;
             }
-        } else if is_marked {
-            _ = fs::remove_file(&self.marker);
         }
         written
     }

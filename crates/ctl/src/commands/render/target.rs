@@ -126,7 +126,7 @@ impl<'a> Target<'a> {
         if check.is_none() && (mode.is_none() || path.exists()) {
             // Unlike a check, this needs no writable directory.
             let write = || atomic_file::write(path, mode.unwrap_or(DEFAULT_MODE), &content);
-            reload.after(write).map_err(failed)?;
+            reload.after(version, write).map_err(failed)?;
         } else {
             let mut file =
                 AtomicFile::create(path, mode.unwrap_or(DEFAULT_MODE)).map_err(failed)?;
@@ -137,7 +137,7 @@ impl<'a> Target<'a> {
                 self.check(&with_path(check, file.path()), version).await?;
                 content = fs::read(file.path()).unwrap_or(content);
             }
-            reload.after(|| file.commit()).map_err(failed)?;
+            reload.after(version, || file.commit()).map_err(failed)?;
         }
         self.record(text, content, version);
         self.context.note(format_args!("wrote {name}"));
@@ -165,12 +165,15 @@ impl<'a> Target<'a> {
     }
 
     /// Runs the reload if it is pending. What that does to the file is no edit, but an earlier edit
-    /// remains one.
+    /// remains one. If a reload changes the file and fails, the file is outdated.
     pub async fn reload(&mut self, reload: &mut Reload<'_>) -> Result<(), FailedReload> {
         let is_intact = reload.is_pending() && self.difference().is_none();
         let result = reload.run_if_pending().await;
-        if is_intact && let Some(installed) = &mut self.installed {
-            installed.content = fs::read(self.options.path).ok();
+        if is_intact && self.difference().is_some() {
+            // A failed reload may have restored the previous file, with which a retry would succeed.
+            self.installed = self.installed.take().filter(|_| result.is_ok()).map(|installed| {
+                Installed { content: fs::read(self.options.path).ok(), ..installed }
+            });
         }
         result
     }
