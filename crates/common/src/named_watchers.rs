@@ -93,6 +93,16 @@ pub struct NamedWatcher {
     /// Whether it has confirmed the state, and is pending only because it has disappeared since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_applied: bool,
+    /// The length of its usual pause, if it polls periodically and is between two polls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_seconds: Option<f64>,
+}
+
+impl NamedWatcher {
+    /// Returns for how many seconds it may be without a request although it is running.
+    pub fn absent_seconds_max(&self) -> f64 {
+        ABSENCE_MAX.as_secs_f64() + self.pause_seconds.unwrap_or(0.0)
+    }
 }
 
 /// A member that is too old to know everything about its named watchers.

@@ -81,6 +81,7 @@ impl NamedRequest {
             pending_reason: process.and_then(|process| process.pending_reason.clone()),
             lock: process.and_then(|process| process.lock).filter(|_| is_running),
             had_applied: false,
+            pause_seconds: entry.expected_pause().map(|pause| pause.as_secs_f64()),
         };
         if exit == Some(ProcessExit::Crashed) && state == Verdict::Pending {
             named.pending_reason = named.reason.take();

@@ -106,6 +106,8 @@ pub struct Watcher {
     pub present_since: Instant,
     /// The beginning and the end of the previous such period.
     pub earlier_presence: Option<(Instant, Instant)>,
+    /// The length and the end of its last pause of at least [`ABSENCE_MAX`] between two polls.
+    last_pause: Option<(Duration, Instant)>,
     /// The time for which its earlier polls were open.
     pub earlier_polls: OpenTime,
     /// When this request began.
@@ -202,15 +204,22 @@ impl Entry {
             || watcher.confirmation.as_deref().is_some_and(is_acting)
     }
 
+    /// Returns how long the client will probably pause after its response. One that has recently
+    /// returned from a long pause is taken to poll periodically.
+    pub fn expected_pause(&self) -> Option<Duration> {
+        let watcher = &self.watcher;
+        let (ended, (pause, returned)) = self.ended.zip(watcher.last_pause)?;
+        let has_response = watcher.is_complete.load(Relaxed) && watcher.abandoned().is_none();
+        (has_response && ended - returned < RETENTION).then_some(pause)
+    }
+
     /// Whether the client has a request open, or has had a response and is still expected to repeat it.
     pub fn is_present(&self, now: Instant) -> bool {
         let Entry { watcher, ended } = self;
         let gap_max = if watcher.interest.api == CONFIRM_API {
             POLL_GAP_MAX
         } else {
-            // A client that has returned from a long pause probably polls periodically.
-            let pause = watcher.earlier_presence.map(|(_, left)| watcher.present_since - left);
-            ABSENCE_MAX + pause.filter(|pause| *pause >= ABSENCE_MAX).unwrap_or_default()
+            ABSENCE_MAX + self.expected_pause().unwrap_or_default()
         };
         ended.is_none_or(|ended| watcher.is_complete.load(Relaxed) && now - ended < gap_max)
     }
@@ -359,6 +368,7 @@ impl WatcherTable {
             created: now,
             present_since: now,
             earlier_presence: None,
+            last_pause: None,
             earlier_polls: OpenTime::none(now),
             started: now,
             start: after.unwrap_or(start),
@@ -377,6 +387,8 @@ impl WatcherTable {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
+                let pause = ended.map(|ended| now - ended).filter(|pause| *pause >= ABSENCE_MAX);
+                watcher.last_pause = pause.map(|pause| (pause, now)).or(previous.last_pause);
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {

@@ -59,15 +59,20 @@ fn a_poll_ends_when_its_client_closes_the_connection() {
 
 #[test]
 fn a_periodic_poller_is_present_during_its_usual_pause() {
-    for (pause, has_response, present_seconds) in
-        [(3.0, true, 10), (24.5, true, 35), (24.5, false, 0)]
-    {
+    for (pauses, has_response, present_seconds) in [
+        ([3.0, 0.0], true, 10),
+        ([24.5, 0.0], true, 35),
+        ([24.5, 2.0], true, 35), // it takes time to apply a change
+        ([24.5, 0.0], false, 0),
+    ] {
         let table = Arc::new(WatcherTable::new(32 << 20));
         poll(&table, "/a", 5).complete();
-        for entry in lock(&table.entries).by_id.values_mut() {
-            entry.ended = Some(Instant::now() - Duration::from_secs_f64(pause));
+        for pause in pauses {
+            for entry in lock(&table.entries).by_id.values_mut() {
+                entry.ended = Some(Instant::now() - Duration::from_secs_f64(pause));
+            }
+            poll(&table, "/a", 5).complete();
         }
-        poll(&table, "/a", 5).complete();
         let mut last = poll(&table, "/a", 5);
         if has_response {
             last.complete();
@@ -76,8 +81,10 @@ fn a_periodic_poller_is_present_during_its_usual_pause() {
         let (now, mut seconds) = (Instant::now(), Vec::new());
         table.for_each(|entry| {
             seconds.extend((0..60).filter(|&at| entry.is_present(now + Duration::from_secs(at))));
+            let much_later = Entry { ended: Some(now + RETENTION), ..entry.clone() };
+            assert_eq!(much_later.expected_pause(), None);
         });
-        assert_eq!(seconds.len(), present_seconds, "{pause} s, {has_response}");
+        assert_eq!(seconds.len(), present_seconds, "{pauses:?} s, {has_response}");
     }
 }
 

@@ -62,13 +62,14 @@ pub struct Roster {
 }
 
 /// Whether a watcher is running, for all that is known.
-pub fn is_there(watcher: &NamedWatcher) -> bool {
-    watcher.absent_seconds.is_none_or(|seconds| seconds < ABSENCE_MAX.as_secs_f64())
+fn is_there(watcher: &NamedWatcher) -> bool {
+    watcher.absent_seconds.is_none_or(|seconds| seconds < watcher.absent_seconds_max())
 }
 
-/// Whether a watcher has yet to decide on the state of its keys.
+/// Whether a watcher has yet to decide on the state of its keys, and is not in a long pause.
 pub fn is_undecided(watcher: &NamedWatcher) -> bool {
-    watcher.state == Verdict::Pending && !watcher.had_applied && is_there(watcher)
+    let is_active = watcher.absent_seconds.is_none_or(|ago| ago < ABSENCE_MAX.as_secs_f64());
+    watcher.state == Verdict::Pending && !watcher.had_applied && is_active
 }
 
 fn identity(watcher: &NamedWatcher) -> (String, String) {
@@ -81,8 +82,14 @@ impl Roster {
         let now = request.end;
         let present = report.named.watchers.iter().filter(|watcher| is_there(watcher));
         let awaited = present.map(|watcher| {
-            let NamedWatcher { name, user, absent_seconds, .. } = watcher.clone();
-            let pending = NamedWatcher { name, user, absent_seconds, ..NamedWatcher::default() };
+            let NamedWatcher { name, user, absent_seconds, pause_seconds, .. } = watcher.clone();
+            let pending = NamedWatcher {
+                name,
+                user,
+                absent_seconds,
+                pause_seconds,
+                ..NamedWatcher::default()
+            };
             (identity(watcher), Awaited::new(request, &pending))
         });
         self.awaited = awaited.collect();
@@ -162,10 +169,15 @@ impl Roster {
         let mut is_certain = !self.may_lack_watchers(now);
         for awaited in self.awaited.values().filter(|awaited| !awaited.has_applied()) {
             // One that has disappeared after the write may have crashed on the change.
-            match awaited.absent_since.filter(|since| *since < written.as_secs_f64()) {
-                Some(since) => is_certain &= now.as_secs_f64() - since >= ABSENCE_MAX.as_secs_f64(),
-                None => return Standing::Unconfirmed,
+            let Some(since) = awaited.absent_since.filter(|since| *since < written.as_secs_f64())
+            else {
+                return Standing::Unconfirmed;
+            };
+            let may_return = now.as_secs_f64() - since < awaited.last.absent_seconds_max();
+            if may_return && awaited.last.pause_seconds.is_some() {
+                return Standing::Unconfirmed;
             }
+            is_certain &= !may_return;
         }
         match (applied, is_certain) {
             (0, _) => Standing::Unconfirmed,

@@ -39,6 +39,7 @@ fn report(text: &str) -> Event {
                 ("rejected", _) => watcher.state = Verdict::Rejected,
                 ("vanished", _) => watcher.had_applied = true,
                 ("absent", seconds) => watcher.absent_seconds = seconds.parse().ok(),
+                ("pause", seconds) => watcher.pause_seconds = seconds.parse().ok(),
                 ("holding", _) => watcher.lock = Some(LockState::Holding),
                 ("waiting", _) => watcher.lock = Some(LockState::Waiting),
                 ("edited", _) => watcher.pending_reason = Some("edited".to_owned()),
@@ -161,7 +162,20 @@ fn check(case: &str, policy: Policy, first: Vec<Row>, rest: impl IntoIterator<It
 #[test]
 fn all_waits_for_those_that_were_there_and_have_not_left() {
     let both = "a=applied b=applied";
-    let cases: [(&str, &str, Reports); 15] = [
+    let cases: [(&str, &str, Reports); 17] = [
+        (
+            "in its usual pause",
+            "a=applied b=applied,absent:15,pause:29",
+            &[(13, "a=applied b=pending,absent:28,pause:29", WAIT), (15, both, "inspect")],
+        ),
+        (
+            "does not return from its pause",
+            "a=applied b=applied,absent:15,pause:29",
+            &[
+                (23, "a=applied b=pending,absent:38,pause:29", WAIT),
+                (24, "a=applied b=pending,absent:39,pause:29", "inspect"),
+            ],
+        ),
         (
             "its member fails, and another remembers a visit",
             both,
