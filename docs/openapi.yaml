@@ -470,7 +470,7 @@ paths:
                             pending_reason: { type: string, description: "Why the watcher is pending, if it has said so." }
                             lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }
                             had_applied: { type: boolean, description: "The watcher has confirmed the state, and is pending only because it has disappeared since." }
-                            pause_seconds: { type: number, description: "The length of the watcher's usual pause, if it polls periodically and is between two polls." }
+                            pause_seconds: { type: number, description: "The watcher's longest recent pause, if it polls periodically and is between two polls." }
                       stopped:
                         type: array
                         description: Up to `limit` watchers that have been stopped. They are not counted.

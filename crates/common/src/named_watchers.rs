@@ -93,7 +93,7 @@ pub struct NamedWatcher {
     /// Whether it has confirmed the state, and is pending only because it has disappeared since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_applied: bool,
-    /// The length of its usual pause, if it polls periodically and is between two polls.
+    /// Its longest recent pause, if it polls periodically and is between two polls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_seconds: Option<f64>,
 }

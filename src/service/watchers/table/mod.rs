@@ -106,8 +106,8 @@ pub struct Watcher {
     pub present_since: Instant,
     /// The beginning and the end of the previous such period.
     pub earlier_presence: Option<(Instant, Instant)>,
-    /// The length and the end of its last pause of at least [`ABSENCE_MAX`] between two polls.
-    last_pause: Option<(Duration, Instant)>,
+    /// The longest of its recent pauses of at least [`ABSENCE_MAX`], and the end of the last one.
+    pauses: Option<(Duration, Instant)>,
     /// The time for which its earlier polls were open.
     pub earlier_polls: OpenTime,
     /// When this request began.
@@ -165,6 +165,13 @@ impl Watcher {
             .map(|at| self.started.max(*at))
     }
 
+    /// Returns the [`Self::pauses`] of the next poll, which begins `now` after `gap`.
+    fn pauses_after(&self, gap: Duration, now: Instant) -> Option<(Duration, Instant)> {
+        let recent = self.pauses.filter(|(_, returned)| now - *returned < RETENTION);
+        let longest = recent.map_or(gap, |(longest, _)| longest.max(gap));
+        if gap >= ABSENCE_MAX { Some((longest, now)) } else { recent }
+    }
+
     fn furthest(&self, position: fn(&Progress) -> Revision) -> Revision {
         let shared = lock(&self.shared).as_deref().map(position);
         position(&self.progress).max(shared.unwrap_or_default())
@@ -208,9 +215,8 @@ impl Entry {
     /// returned from a long pause is taken to poll periodically.
     pub fn expected_pause(&self) -> Option<Duration> {
         let watcher = &self.watcher;
-        let (ended, (pause, returned)) = self.ended.zip(watcher.last_pause)?;
-        let has_response = watcher.is_complete.load(Relaxed) && watcher.abandoned().is_none();
-        (has_response && ended - returned < RETENTION).then_some(pause)
+        let (ended, (pause, returned)) = self.ended.zip(watcher.pauses)?;
+        (watcher.is_complete.load(Relaxed) && ended - returned < RETENTION).then_some(pause)
     }
 
     /// Whether the client has a request open, or has had a response and is still expected to repeat it.
@@ -368,7 +374,7 @@ impl WatcherTable {
             created: now,
             present_since: now,
             earlier_presence: None,
-            last_pause: None,
+            pauses: None,
             earlier_polls: OpenTime::none(now),
             started: now,
             start: after.unwrap_or(start),
@@ -387,8 +393,7 @@ impl WatcherTable {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
-                let pause = ended.map(|ended| now - ended).filter(|pause| *pause >= ABSENCE_MAX);
-                watcher.last_pause = pause.map(|pause| (pause, now)).or(previous.last_pause);
+                watcher.pauses = previous.pauses_after(now - ended.unwrap_or(now), now);
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {

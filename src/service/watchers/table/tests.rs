@@ -63,6 +63,7 @@ fn a_periodic_poller_is_present_during_its_usual_pause() {
         ([3.0, 0.0], true, 10),
         ([24.5, 0.0], true, 35),
         ([24.5, 2.0], true, 35), // it takes time to apply a change
+        ([24.5, 11.0], true, 35),
         ([24.5, 0.0], false, 0),
     ] {
         let table = Arc::new(WatcherTable::new(32 << 20));
@@ -77,7 +78,9 @@ fn a_periodic_poller_is_present_during_its_usual_pause() {
         if has_response {
             last.complete();
         }
+        let closed = Arc::clone(&last.watcher().unwrap().half_closed);
         drop(last);
+        closed.set(Instant::now()).unwrap(); // as curl does after each response
         let (now, mut seconds) = (Instant::now(), Vec::new());
         table.for_each(|entry| {
             seconds.extend((0..60).filter(|&at| entry.is_present(now + Duration::from_secs(at))));

@@ -114,7 +114,10 @@ fn describe(named: &NamedWatchers, state: Verdict, count: usize) -> Vec<String> 
             (Verdict::Pending, Some(reason), ..) => format!("pending: {reason}"),
             (_, _, Some(reason), _) => format!("pending, and rejects an earlier state: {reason}"),
             (Verdict::Pending, None, None, Some(seconds)) => {
-                format!("pending, last seen {seconds:.0}s ago")
+                let pause = watcher.pause_seconds.map(|pause| {
+                    format!("; it pauses for up to {pause:.0}s, which --timeout must allow for")
+                });
+                format!("pending, last seen {seconds:.0}s ago{}", pause.unwrap_or_default())
             }
             _ => state.name().to_owned(),
         };
