@@ -48,7 +48,7 @@ pub async fn deliver(
         // Behind a balancer of connections, the client would otherwise stay on this member.
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
-    // With HTTP/2, an unread body does not affect other requests.
+    // With HTTP/2, the bridge discards an unread body after the response.
     if let Some(connection) = ConnectionState::of(&request) {
         // A WebSocket request is unbounded, so its connection is closed after the response.
         let unread = has_body.then(|| request.extensions_mut().remove::<Payload>()).flatten();

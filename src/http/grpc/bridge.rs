@@ -4,6 +4,7 @@
 //! HTTP/1.1 connection are dropped, and `Connection: close` becomes GOAWAY.
 
 use std::{
+    cell::RefCell,
     future::poll_fn,
     pin::{Pin, pin},
     rc::Rc,
@@ -26,6 +27,7 @@ use http::{
 
 use super::{
     GrpcContext,
+    discard::{discard, expected_len},
     keepalive::OpenCall,
     responder::{ClientGone, send_all},
     zero_copy::TrackedBytes,
@@ -50,8 +52,10 @@ pub async fn handle(
     mut respond: SendResponse<TrackedBytes>,
 ) {
     let (head, body) = request.into_parts();
+    let body_len = expected_len(&head.headers);
+    let body = (!body.is_end_stream()).then(|| Body(Rc::new(RefCell::new(body))));
     let (is_head, stall_timer) = (head.method == Method::HEAD, context.stall_timer(from.address));
-    let mut response = match to_http1_request(&head, body, from) {
+    let mut response = match to_http1_request(&head, body.clone(), from) {
         None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n")
             .map_into_boxed_body(),
         Some(request) => {
@@ -74,19 +78,25 @@ pub async fn handle(
     // actix reuses the heads of responses without resetting their version, and HTTP/1.0 implies `close`.
     response.head_mut().version = actix_http::Version::HTTP_2;
     let keeps_connection = response.head().keep_alive();
-    // Sending fails only if the client is gone.
-    if send(response, is_head, stall_timer, &mut respond).await.is_ok() && !keeps_connection {
+    // The client of a streamed response may keep its request open for as long as it likes.
+    let body = body.filter(|_| response.body().size() != BodySize::Stream);
+    if send(response, is_head, stall_timer, &mut respond).await.is_err() {
+        return; // the client is gone
+    }
+    if !keeps_connection {
         open.release_connection();
+    }
+    if let Some(mut unread) = body.and_then(Body::into_unread) {
+        Box::pin(discard(&mut unread, body_len)).await;
     }
 }
 
 /// Converts the request for the HTTP/1.1 handlers. Returns `None` if it has no target.
-fn to_http1_request(head: &Parts, body: RecvStream, from: ClientInfo) -> Option<Http1Request> {
+fn to_http1_request(head: &Parts, body: Option<Body>, from: ClientInfo) -> Option<Http1Request> {
     let target = escape(head.uri.path_and_query()?.as_str().as_bytes());
-    let payload = if body.is_end_stream() {
-        Payload::None
-    } else {
-        Payload::Stream { payload: Box::pin(Body(body)) as BoxedPayloadStream }
+    let payload = match body {
+        None => Payload::None,
+        Some(body) => Payload::Stream { payload: Box::pin(body) as BoxedPayloadStream },
     };
     let mut request = Http1Request::with_payload(payload);
     if from.has_certificate {
@@ -118,17 +128,26 @@ fn to_http1_request(head: &Parts, body: RecvStream, from: ClientInfo) -> Option<
 }
 
 /// A request body. Flow control capacity is released as the handler reads it.
-struct Body(RecvStream);
+#[derive(Clone)]
+struct Body(Rc<RefCell<RecvStream>>);
+
+impl Body {
+    /// Returns the stream if the handler has dropped it before its end.
+    fn into_unread(self) -> Option<RecvStream> {
+        Rc::into_inner(self.0).map(RefCell::into_inner).filter(|stream| !stream.is_end_stream())
+    }
+}
 
 impl Stream for Body {
     type Item = Result<Bytes, PayloadError>;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_data(cx).map(|chunk| {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut stream = self.0.borrow_mut();
+        stream.poll_data(cx).map(|chunk| {
             let chunk = chunk?.map_err(|_| PayloadError::Incomplete(None));
             if let Ok(chunk) = &chunk {
                 // Fails only if the stream was reset, which the next `poll_data` reports too.
-                _ = self.0.flow_control().release_capacity(chunk.len());
+                _ = stream.flow_control().release_capacity(chunk.len());
             }
             Some(chunk)
         })

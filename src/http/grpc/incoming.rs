@@ -5,21 +5,19 @@
 //! permit.
 
 use std::{
-    future::poll_fn,
     io::Read as _,
     mem,
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use futures_util::{Stream, future::LocalBoxFuture};
 use h2::RecvStream;
-use tokio::time::timeout;
 
 use super::{
+    discard::discard,
     framing::{GrpcFrameDecoder, GrpcFrameError, Message},
     metadata::Encoding,
     methods::Method,
@@ -177,24 +175,10 @@ impl GrpcRequestStream {
         self.has_ended || self.body.is_end_stream()
     }
 
-    /// Waits for the client to end its request, discarding any remaining data. h2 resets a stream
-    /// that is dropped earlier, and closes the connection after too many resets.
+    /// Waits for the client to end its request, discarding any remaining data.
     pub async fn finish(&mut self) {
-        const BYTES_MAX: usize = 64 << 10;
-        const TIME_MAX: Duration = Duration::from_secs(5);
         self.permit = MessagePermit::NotNeeded;
-        let bytes_max = BYTES_MAX + self.decoder.announced_len().unwrap_or(0);
-        let discard = async {
-            let mut discarded = 0;
-            while let Some(Ok(chunk)) = poll_fn(|cx| self.body.poll_data(cx)).await {
-                _ = self.body.flow_control().release_capacity(chunk.len());
-                discarded += chunk.len();
-                if discarded > bytes_max {
-                    break;
-                }
-            }
-        };
-        _ = timeout(TIME_MAX, discard).await;
+        discard(&mut self.body, self.decoder.announced_len().unwrap_or(0)).await;
     }
 
     fn decompress(&self, bytes: &[u8]) -> Result<Bytes, RpcError> {

@@ -6,6 +6,7 @@
 //! | [`call`], [`streaming`] | run unary and streaming RPCs |
 //! | [`response_batch`] | batches small responses |
 //! | [`metadata`], [`incoming`], [`framing`] | parse headers and request messages |
+//! | [`discard`] | reads the rest of a request that was answered early |
 //! | [`responder`], [`codec`] | encode and send responses |
 //! | [`write_buffer`], [`zero_copy`] | coalesce frames from many calls into few writes |
 //! | `write_monitor` | notices when the socket does not accept everything |
@@ -34,6 +35,7 @@ mod authority;
 mod bridge;
 mod call;
 pub mod codec;
+pub(super) mod discard;
 pub mod framing;
 pub mod health;
 mod incoming;

@@ -28,6 +28,7 @@ use tokio::{
 
 use self::backlog::Backlog;
 use super::{
+    grpc::discard::{discard, expected_len},
     peer::{
         PeerResponse, Rejections, add_introduction, json, server::respond_to_probe, text, whole,
     },
@@ -221,6 +222,8 @@ impl Responder {
                 let Ok(body) = body.collect().await;
                 let mut stream = sender.send_response(Response::from_parts(head, ()), false)?;
                 stream.send_data(body.to_bytes(), true)?;
+                let (len, mut unread) = (expected_len(request.headers()), request.into_body());
+                tokio::spawn(async move { discard(&mut unread, len).await });
             }
             connection.graceful_shutdown();
         }

@@ -35,12 +35,12 @@ fn start(host: u8) -> (Workstation, Process) {
 }
 
 fn write(station: &Workstation, file: &str, text: &str) {
-    fs::write(station.0.path().join(file), text).unwrap();
+    fs::write(station.dir.path().join(file), text).unwrap();
 }
 
 fn spawn(station: &Workstation, log: &str, script: &str) -> Process {
     let mut command = station.command(&format!("exec {script}"));
-    Process::spawn_logged(&mut command, station.0.path().join(log)).terminate_on_drop()
+    Process::spawn_logged(&mut command, station.dir.path().join(log)).terminate_on_drop()
 }
 
 #[track_caller]

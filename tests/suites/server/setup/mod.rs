@@ -4,40 +4,40 @@
 mod applications;
 mod denials;
 mod deployments;
+mod early_responses;
 mod rolling;
 mod site;
 mod watchers;
 
-use std::{
-    env, fs,
-    os::unix::fs::PermissionsExt as _,
-    path::Path,
-    process::{self, Command},
-};
+use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use callboard_common::tls::{ca, summary::CertificateSummary};
 use tempfile::TempDir;
 use test_support::{
     clock::poll,
-    process::{Process, WAIT},
+    process::{Process, WAIT, free_addr},
     programs,
 };
 
 /// A working directory that is also the home directory. `$NET.N` is an unused loopback address.
-struct Workstation(TempDir);
+struct Workstation {
+    dir: TempDir,
+    net: String,
+}
 
 impl Workstation {
     fn new() -> Workstation {
-        Workstation(tempfile::tempdir().unwrap())
+        // No other running test has this number.
+        let [high, low] = free_addr().port().to_be_bytes();
+        Workstation { dir: tempfile::tempdir().unwrap(), net: format!("127.{high}.{low}") }
     }
 
     fn command(&self, script: &str) -> Command {
         let binary = programs::callboard();
         let path = format!("{}:{}", binary.parent().unwrap().display(), env::var("PATH").unwrap());
-        let net = format!("127.{}.{}", 128 + (process::id() >> 8) % 64, process::id() % 256);
         let mut command = Command::new("sh");
-        command.args(["-c", script]).current_dir(&self.0).env_clear();
-        command.env("PATH", path).env("HOME", self.0.path()).env("NET", net);
+        command.args(["-c", script]).current_dir(&self.dir).env_clear();
+        command.env("PATH", path).env("HOME", self.dir.path()).env("NET", &self.net);
         command
     }
 
@@ -69,7 +69,10 @@ impl Workstation {
 
     fn serve(&self, name: &str) -> Process {
         let script = format!("exec callboard serve --config-file prod/{name}/callboard.toml");
-        Process::spawn_logged(&mut self.command(&script), self.0.path().join(format!("{name}.log")))
+        Process::spawn_logged(
+            &mut self.command(&script),
+            self.dir.path().join(format!("{name}.log")),
+        )
     }
 
     /// Returns the names and addresses in a member's certificate for the client port.
@@ -82,7 +85,7 @@ impl Workstation {
     }
 
     fn read(&self, path: &str) -> String {
-        fs::read_to_string(self.0.path().join(path)).unwrap()
+        fs::read_to_string(self.dir.path().join(path)).unwrap()
     }
 }
 
@@ -189,7 +192,7 @@ fn the_files_are_valid_private_and_never_overwritten() {
     }
     let secrets = ["", "peer-ca/ca.key", "admin/password", "a/root-password-hash", "a/peer.key"];
     for file in secrets {
-        let path = station.0.path().join(Path::new("my prod").join(file));
+        let path = station.dir.path().join(Path::new("my prod").join(file));
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{file}");
     }
     assert_eq!(station.ok("ls 'my prod/a' | grep key"), "peer.key\nserver.key\n");
@@ -373,8 +376,8 @@ fn apply_renews_an_expired_certificate() {
     let past = ca::Validity { now: 1_700_000_000, days: 30 };
     let ca = ca::CertificateAndKey { certificate, key };
     let expired = ca::issue_member(&ca, "member n1", &station.hosts("n1"), past).unwrap();
-    fs::write(station.0.path().join("prod/n1/server.crt"), expired.certificate).unwrap();
-    fs::write(station.0.path().join("prod/n1/server.key"), expired.key).unwrap();
+    fs::write(station.dir.path().join("prod/n1/server.crt"), expired.certificate).unwrap();
+    fs::write(station.dir.path().join("prod/n1/server.key"), expired.key).unwrap();
     let (_member, peer) = (station.serve("n1"), station.certificate("n1/peer.crt"));
     station.ok("callboard setup apply --no-ssh");
     station.eventually("callboard put a b");
@@ -408,7 +411,7 @@ fn a_failure_of_ssh_is_shown_and_limited_in_time() {
                -G*) echo connecttimeout 60; echo serveraliveinterval 0 ;;\n\
                *.71*) echo Host key verification failed. >&2; exit 255 ;;\n\
                *) exec sleep 600 ;;\nesac\n";
-    fs::write(station.0.path().join("ssh"), ssh).unwrap();
+    fs::write(station.dir.path().join("ssh"), ssh).unwrap();
     let (is_success, report) =
         station.run("chmod +x ssh; PATH=$PWD:$PATH callboard setup apply --wait 1s");
     assert!(!is_success && !report.contains("downtime"), "{report}");

@@ -68,11 +68,11 @@ impl Site {
     }
 
     pub fn spawn(&self, log: &str, script: &str) -> Process {
-        let log = self.station.0.path().join(log);
+        let log = self.station.dir.path().join(log);
         Process::spawn_logged(&mut self.station.command(script), log).terminate_on_drop()
     }
 
     pub fn write(&self, file: &str, text: &str) {
-        fs::write(self.station.0.path().join(file), text).unwrap();
+        fs::write(self.station.dir.path().join(file), text).unwrap();
     }
 }

@@ -20,12 +20,12 @@ fn the_examples_confirm_and_reject_changes_across_a_failover() {
     let urls = station.ok("printf https://$NET.41:2379,https://$NET.42:2379,https://$NET.43:2379");
     let watchers = FILES.map(|file| {
         let mut command = program(file);
-        command.args([&urls, "/app/"]).current_dir(&station.0).process_group(0);
+        command.args([&urls, "/app/"]).current_dir(&station.dir).process_group(0);
         for (name, file) in [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")] {
             command.env(format!("CALLBOARD_{name}"), format!("prod/users/web/{file}"));
         }
         command.env("CALLBOARD_WATCHER", file);
-        Process::spawn_logged(&mut command, station.0.path().join(format!("{file}.log")))
+        Process::spawn_logged(&mut command, station.dir.path().join(format!("{file}.log")))
     });
     let all_report = |text: &str| {
         let count = FILES.len();
