@@ -234,7 +234,8 @@ struct PortBlock {
 
 impl PortBlock {
     fn reserve() -> PortBlock {
-        const FIRST_PORT: u16 = 10_000;
+        // Browsers and Node's `fetch` refuse port 10080, and several lower ones.
+        const FIRST_PORT: u16 = 10_100;
         const BLOCK_LEN: u16 = 20;
         const BLOCKS: u32 = 1100;
         // Processes start at different blocks, so that a released port is rarely reused soon.
