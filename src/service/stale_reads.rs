@@ -1,11 +1,13 @@
 //! Applies the rules of [`crate::freshness`] to requests.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
 
 use super::{ApiContext, access::Confirm, caller::RequestContext, error::RequestError};
 use crate::{
+    clock::moment,
     freshness::{CUT_OFF_TIMEOUTS, RequestKind, Rule},
-    published::Unavailable,
 };
 
 impl ApiContext {
@@ -58,15 +60,34 @@ impl ApiContext {
 
     /// Fails if the caller requires a leader, this member cannot use one, and the caller does not
     /// accept its copy.
-    pub fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
+    pub async fn require_leader(&self, caller: &RequestContext) -> Result<(), RequestError> {
         match &caller.max_stale {
             _ if !caller.requires_leader => Ok(()),
             Some(max_stale) => max_stale.check(self),
-            None if self.published.availability().is(Unavailable::NoLeader) => {
-                Err(RequestError::NoLeader)
+            None => {
+                self.wait_for_leader().await?;
+                self.admit(RequestKind::FailFast)
             }
-            None => self.admit(RequestKind::FailFast),
         }
+    }
+
+    /// Fails if there is no leader, once the member has not been current for an election timeout.
+    ///
+    /// The election begins as soon as a leader exits, which is also when its clients reconnect. In
+    /// etcd, they arrive earlier and are accepted, and `etcdctl watch` does not retry a rejection.
+    pub async fn wait_for_leader(&self) -> Result<(), RequestError> {
+        let has_leader = || self.published.raft.leader().is_some();
+        if has_leader() {
+            return Ok(());
+        }
+        let freshness = &self.published.freshness;
+        let outage = freshness.get().last_current.map_or(Duration::MAX, |at| moment().since(at));
+        let left = self.settings.election_timeout.saturating_sub(outage);
+        if !left.is_zero() {
+            // Boxed, so that it does not enlarge the future of every call.
+            _ = Box::pin(timeout(left, freshness.until(|_| has_leader()))).await;
+        }
+        has_leader().then_some(()).ok_or(RequestError::NoLeader)
     }
 
     /// Completes when the stream of a caller that requires a leader must end.

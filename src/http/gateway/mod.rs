@@ -184,7 +184,7 @@ async fn run_unary(
     let request = read_message(&api, payload, declared).await?;
     let request = request::to_protobuf(rpc.grpc_path(), &request)?;
     metrics.received(request.len());
-    api.require_leader(caller)?;
+    api.require_leader(caller).await?;
     let connection = api.connection();
     let response = rpc.call(&RpcHandlers::new(api), caller, &Json::Unary, request).await?;
     let (len, response) = match response {

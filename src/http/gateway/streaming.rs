@@ -99,7 +99,7 @@ async fn start(
     payload: Payload,
     declared: Option<u64>,
 ) -> Result<(Option<Line>, ResponseStream<EncodedMessages>), RpcError> {
-    api.require_leader(caller)?;
+    api.require_leader(caller).await?;
     let requests: RequestStream<Bytes> = if rpc.takes_stream() {
         Box::pin(Objects::new(payload, message_bytes_max(api)))
     } else {

@@ -130,7 +130,7 @@ async fn run_unary(
     let outcome = {
         let mut rpc_future = pin!(async {
             let request = poll_fn(|cx| incoming.poll_single(cx)).await?;
-            context.api.require_leader(&metadata.caller)?;
+            context.api.require_leader(&metadata.caller).await?;
             let Method::Unary(rpc) = method else {
                 return health::check(&context.api, request).map(EncodedResponse::from);
             };

@@ -50,7 +50,7 @@ pub(super) async fn handle(
     incoming: GrpcRequestStream,
     mut responder: GrpcResponder,
 ) -> Result<(), ClientGone> {
-    if let Err(error) = context.api.require_leader(&metadata.caller) {
+    if let Err(error) = context.api.require_leader(&metadata.caller).await {
         return responder.send_error(&error.into());
     }
     responder.stale_age = metadata.caller.stale_age();

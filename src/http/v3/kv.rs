@@ -95,8 +95,8 @@ impl RpcHandlers {
         if v3::writes(&txn) {
             self.api.check_size(size)?;
             // A caller that accepts stale reads has not been checked for this yet.
-            if caller.requires_leader && self.api.published.raft.leader().is_none() {
-                return Err(RpcError::NoLeader);
+            if caller.requires_leader {
+                self.api.wait_for_leader().await?;
             }
             let mut permit = None;
             if keys_read > INLINE_WORK_MAX {

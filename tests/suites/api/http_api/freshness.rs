@@ -9,7 +9,7 @@ use callboard::{
         Confirmation, Freshness,
         FreshnessState::{self, Behind, CatchingUp, Current, CutOff, Failover, Starting},
     },
-    types::{Index, MemberId},
+    types::{Index, Leadership, MemberId, Term},
 };
 use callboard_common::replica::replica_id;
 use futures_util::future::join_all;
@@ -113,6 +113,41 @@ async fn check_column(column: usize, is_replica: bool) {
 async fn every_request_follows_the_table_in_every_state() {
     for column in 0..STATES.len() {
         tokio::join!(check_column(column, false), check_column(column, true));
+    }
+}
+
+#[actix::test]
+async fn a_call_that_requires_a_leader_waits_for_one_election_timeout() {
+    let cases = [
+        (Duration::from_mins(1), Some(MemberId(0xa)), 200),
+        (Duration::from_millis(300), None, 503),
+    ];
+    for (election_timeout, leader, status) in cases {
+        let member = Member::start(Limits { election_timeout, ..Limits::default() }).await;
+        let publish = |leader, state| {
+            let published = &member.api.published;
+            published.raft.set_leadership(Leadership { leader, term: Term(2) });
+            published.freshness.set(Freshness {
+                state,
+                last_current: Some(moment()),
+                ..<_>::default()
+            });
+        };
+        publish(None, Failover);
+        let mut calls = Vec::new();
+        for (line, body) in
+            [("POST /v3/kv/range", KEY), ("POST /v3/watch", r#"{"create_request":{"key":"L2E="}}"#)]
+        {
+            calls.push((line, open(&member, line, "Grpc-Metadata-hasleader: true", body).await));
+        }
+        if leader.is_some() {
+            sleep(Duration::from_millis(200)).await;
+            publish(leader, Current);
+        }
+        for (line, mut call) in calls {
+            assert_eq!(call.read_head().await.status, status, "{line}");
+        }
+        member.shut_down().await;
     }
 }
 

@@ -180,6 +180,7 @@ pub struct Limits {
     pub watch_capacity: usize,
     pub watch_progress_interval: Duration,
     pub propose_capacity: usize,
+    pub election_timeout: Duration,
     /// The ID under which the member is listed, which can make a learner a replica.
     pub id: MemberId,
     /// Whether the member is a learner, which has no vote.
@@ -197,6 +198,7 @@ impl Default for Limits {
             watch_capacity: 64,
             watch_progress_interval: Duration::from_mins(10),
             propose_capacity: 64,
+            election_timeout: Duration::from_secs(1),
             id: MemberId(0xa),
             learner: false,
             overtakes_watches: false,
@@ -271,6 +273,7 @@ impl Member {
         let settings = Config {
             http_workers: 2,
             mailbox_watch: limits.watch_capacity,
+            election_timeout: limits.election_timeout,
             max_request_bytes: limits.request_bytes,
             quota_backend_bytes: None,
             request_timeout: Duration::from_secs(2),
