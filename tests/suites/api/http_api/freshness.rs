@@ -1,6 +1,6 @@
 //! Sends each kind of request in each state of freshness, and changes the state under waiting polls.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use callboard::{
     clock::moment,
@@ -9,10 +9,11 @@ use callboard::{
         Confirmation, Freshness,
         FreshnessState::{self, Behind, CatchingUp, Current, CutOff, Failover, Starting},
     },
+    service::caller::RequestContext,
     types::{Index, Leadership, MemberId, Term},
 };
 use callboard_common::replica::replica_id;
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -116,39 +117,44 @@ async fn every_request_follows_the_table_in_every_state() {
     }
 }
 
+/// Publishes a change of the leader, before which the member was current.
+fn set_leader(member: &Member, leader: Option<MemberId>) {
+    let published = &member.api.published;
+    let state = if leader.is_some() { Current } else { Failover };
+    published.raft.set_leadership(Leadership { leader, term: Term(2) });
+    published.freshness.set(Freshness { state, last_current: Some(moment()), ..<_>::default() });
+}
+
 #[actix::test]
-async fn a_call_that_requires_a_leader_waits_for_one_election_timeout() {
-    let cases = [
-        (Duration::from_mins(1), Some(MemberId(0xa)), 200),
-        (Duration::from_millis(300), None, 503),
-    ];
-    for (election_timeout, leader, status) in cases {
-        let member = Member::start(Limits { election_timeout, ..Limits::default() }).await;
-        let publish = |leader, state| {
-            let published = &member.api.published;
-            published.raft.set_leadership(Leadership { leader, term: Term(2) });
-            published.freshness.set(Freshness {
-                state,
-                last_current: Some(moment()),
-                ..<_>::default()
-            });
-        };
-        publish(None, Failover);
-        let mut calls = Vec::new();
-        for (line, body) in
-            [("POST /v3/kv/range", KEY), ("POST /v3/watch", r#"{"create_request":{"key":"L2E="}}"#)]
-        {
-            calls.push((line, open(&member, line, "Grpc-Metadata-hasleader: true", body).await));
-        }
-        if leader.is_some() {
-            sleep(Duration::from_millis(200)).await;
-            publish(leader, Current);
-        }
-        for (line, mut call) in calls {
-            assert_eq!(call.read_head().await.status, status, "{line}");
-        }
-        member.shut_down().await;
+async fn a_call_that_requires_a_leader_continues_after_the_election() {
+    let election_timeout = Duration::from_hours(1);
+    let member = Member::start(Limits { election_timeout, ..Limits::default() }).await;
+    let caller = RequestContext { requires_leader: true, ..<_>::default() };
+    set_leader(&member, None);
+    let mut call = pin!(member.api.require_leader(&caller));
+    assert_eq!(call.as_mut().now_or_never(), None);
+    set_leader(&member, Some(MemberId(0xa)));
+    assert_eq!(timeout(TIMEOUT, call).await, Ok(Ok(())));
+    member.shut_down().await;
+}
+
+#[actix::test]
+async fn a_call_that_requires_a_leader_fails_after_one_election_timeout() {
+    let election_timeout = Duration::from_millis(300);
+    let member = Member::start(Limits { election_timeout, ..Limits::default() }).await;
+    for (line, body) in
+        [("POST /v3/kv/range", KEY), ("POST /v3/watch", r#"{"create_request":{"key":"L2E="}}"#)]
+    {
+        let lost_at = moment();
+        set_leader(&member, None);
+        let response = send(&member, line, "Grpc-Metadata-hasleader: true", body).await;
+        assert_eq!(response.status, 503, "{line}");
+        assert!(moment().since(lost_at) >= election_timeout, "{line} did not wait");
     }
+    // Later calls in the same outage do not wait.
+    let caller = RequestContext { requires_leader: true, ..<_>::default() };
+    assert!(matches!(member.api.require_leader(&caller).now_or_never(), Some(Err(_))));
+    member.shut_down().await;
 }
 
 #[actix::test]
