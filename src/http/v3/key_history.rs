@@ -177,7 +177,11 @@ fn page_of_differences(
             }
             Err(cause) => return Err(cause),
             Ok(Difference::Same) => {}
-            Ok(Difference::Expiring) => page.expiring += 1,
+            Ok(Difference::Expiring) => {
+                bytes += key.len();
+                page.expiring += 1;
+                page.expiring_keys.push(Bytes::copy_from_slice(key));
+            }
             Ok(Difference::Changed(records)) => {
                 let [from_kv, to_kv] = records.map(|record| record.map(KeyValue::Stored));
                 let difference = KeyDifference { from_kv, to_kv };

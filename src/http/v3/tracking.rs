@@ -2,6 +2,8 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::{
     RpcHandlers,
     error::{Code, RpcError},
@@ -19,7 +21,7 @@ use crate::{
         disk::RealDisk,
         etcd_dir::EtcdPaths,
         mvcc::{State, kept::KeptVersions},
-        v3::{V3Applied, V3Error, V3Outcome},
+        v3::{V3Applied, V3Error, V3Outcome, last_replacement},
     },
     types::Version,
 };
@@ -44,6 +46,7 @@ impl RpcHandlers {
         let list = move |state: &State| {
             let kept = state.kept().cloned().unwrap_or_default();
             let set_aside = if kept.purged_at.0 > 0 { set_aside(paths) } else { Vec::new() };
+            let purges = kept.purges.starting_at(b"");
             let response = ListTrackedResponse {
                 header: None,
                 prefixes: measure(&kept),
@@ -55,6 +58,7 @@ impl RpcHandlers {
                 purge_revision: kept.purged_at.0 as i64,
                 purge_completed: kept.purged_at.0 > 0 && rewritten.compacted >= kept.purged_at,
                 set_aside_directories: set_aside,
+                purged_keys: purges.map(|purge| Bytes::copy_from_slice(&purge.key)).collect(),
             };
             (state.revision, response)
         };
@@ -71,6 +75,7 @@ impl RpcHandlers {
         self.require_current_root(caller).await?;
         let caller = self.api.authorize(caller, &V3Op::Compact { revision: 0 })?;
         self.api.check_size(request.key.len())?;
+        let purged_key = (request.action() == Action::Purge).then(|| request.key.clone());
         let command = self.tracking_command(caller, request)?;
         let versions_max = match command {
             Command::Track { change: TrackingChange::Start { versions, .. }, .. } => {
@@ -80,7 +85,13 @@ impl RpcHandlers {
         };
         match self.api.propose(command).await? {
             Applied::V3(V3Applied { revision, result: Ok(V3Outcome::Discarded(count)) }) => {
+                let mut later_revisions = 0;
+                if let Some(key) = purged_key {
+                    let find = move |state: &State| last_replacement(state, &key, revision);
+                    later_revisions = revision.0 - self.run_in_background(find).await?.0;
+                }
                 Ok(TrackResponse {
+                    later_revisions: later_revisions as i64,
                     header: self.header(revision),
                     discarded: count as i64,
                     versions_max,

@@ -16,6 +16,16 @@ pub fn uncompacted_purge(state: &State) -> Option<Revision> {
     state.kept().map(|kept| kept.purged_at).filter(|revision| *revision > state.compacted)
 }
 
+/// Returns the last revision up to `until` that has replaced or deleted a value of `key`, or 0 if the
+/// history has none. Reads the whole history.
+pub fn last_replacement(state: &State, key: &[u8], until: Revision) -> Revision {
+    let records = state.history_from(state.oldest_revision()).take_while(|it| it.revision <= until);
+    let replacements = records.filter(|record| {
+        record.changes.iter().any(|change| change.before.is_some() && change.key() == key)
+    });
+    replacements.map(|record| record.revision).max().unwrap_or_default()
+}
+
 /// Returns whether a purge may have erased a version that was read from the history.
 pub fn may_be_purged(state: &State, version: &KeyRecord) -> bool {
     let (Some(kept), key) = (state.kept(), version.key()) else { return false };

@@ -31,7 +31,8 @@ fn no_command_shows_or_restores_a_purged_value() {
         succeed(&server, line);
     }
     succeed(&server, "track --purge /app/password");
-    for step in ["put /other 1", "compaction 5"] {
+    assert_eq!(run_line(&server, "get /app/password --rev=3").status, 1);
+    for step in ["put /other 1", "compaction 6"] {
         succeed(&server, step);
         for line in [
             "diff /app/password",
@@ -57,67 +58,75 @@ fn no_command_shows_or_restores_a_purged_value() {
 }
 
 #[test]
-fn a_purge_hides_all_earlier_values_of_its_key_and_no_others() {
-    let server = Server::start(&[]);
+fn a_purge_compacts_only_up_to_the_last_earlier_value() {
+    let mut server = Server::start(&[]);
     for line in [
         "track /app/ --versions=1",
         "track /former/",
         &format!("put /app/token {SECRET} --ttl=1h"),
         &format!("put /former/password {SECRET}"),
-        "put /app/mode first",
-        "put /app/mode second",
-        "put /app/mode third",
-        "put /app/token new --ttl=1h",
         "put /former/password new",
-        "track --purge /app/token",
-        "track --purge /former/password",
-        "track /former/ --off",
+        "del /app/token",
+        "put /other first",
+        "put /other second",
+        "put /app/token new --ttl=1h",
+        "put /app/unchanged 1",
     ] {
         succeed(&server, line);
     }
+    for (key, oldest) in [("/app/unchanged", 1), ("/former/password", 4), ("/app/token", 5)] {
+        succeed(&server, &format!("track --purge {key}"));
+        succeed(&server, &format!("get /other --rev={oldest}"));
+    }
+    succeed(&server, "track /former/ --off");
+    // After a restart, the member does not know which keys were purged.
+    server.kill();
+    assert_eq!(files_with_secret(&server.data_dir()), [""; 0]);
+    server.restart();
     for name in ["/app/token", "/former/password", "/former/"] {
         for line in [
-            format!("diff {name} --rev=4"),
-            format!("revert {name} --to=4"),
+            format!("get {name} --prefix --rev=3"),
+            format!("diff {name} --rev=3"),
+            format!("revert {name} --to=3 --dry-run"),
             format!("diff {name}"),
+            format!("history {name} -p"),
         ] {
             let output = run_line(&server, &line);
-            assert!(output.status == 1 && !output.stdout.contains(SECRET), "{line}: {output:?}");
+            assert!(!output.stdout.contains(SECRET), "{line}: {output:?}");
         }
-        let history = succeed(&server, &format!("history {name} -p")).stdout;
-        assert!(history.contains("new") && !history.contains(SECRET), "{history}");
     }
-    // Only the history has this value.
-    assert!(succeed(&server, "revert /app/mode --to=4").stdout.contains("+first"));
+    assert!(succeed(&server, "revert /other --to=6").stdout.contains("+first"));
 }
 
 #[test]
-fn defrag_removes_a_purged_value_from_all_files() {
+fn a_purge_succeeds_only_when_no_member_has_the_value_in_its_files() {
     let flags = ["--wal-segment-bytes=1MiB", "--snapshot-count=10"];
     let mut members: [Server; 3] = start_cluster(&flags);
-    let first = &members[0];
+    let [first, _, last] = &mut members;
     succeed(first, "track /app/");
     // The value ends up in snapshots, and in segments that are in use and that are kept for reuse.
     for number in 0..60 {
         let value = format!("{}{SECRET}", format!("{number:02}").repeat(30_000));
-        first.client().send(&Request::new("PUT", "/kv/app/password").body(value)).unwrap();
+        first.client().send(&Request::new("PUT", "/kv/app/password?ttl=3600").body(value)).unwrap();
     }
-    for line in ["put /app/password new", "track --purge /app/password"] {
-        succeed(first, line);
-    }
-    let early = succeed(first, "defrag").stderr;
-    assert!(early.contains("still have purged values; run `callboard compaction 62`"), "{early}");
-    assert!(members.iter().all(|member| !files_with_secret(&member.data_dir()).is_empty()));
+    succeed(first, "del /app/password");
+    assert!(last.terminate().success());
+    let fails_with = |server: &Server, cause: &str| {
+        let output = run_line(server, "track --purge /app/password");
+        let is_explained = output.stderr.contains(cause) && output.stderr.contains("repeat");
+        assert!(output.status == 1 && is_explained, "{output:?}");
+    };
+    fails_with(first, "n3: ");
+    assert_eq!(files_with_secret(&first.data_dir()), [""; 0]);
+    assert!(!files_with_secret(&last.data_dir()).is_empty());
 
-    succeed(first, "compaction 62");
-    let notes = succeed(first, "defrag --cluster").stderr;
-    assert_eq!(notes.matches("no longer have purged values").count(), 3, "{notes}");
+    last.restart();
     let set_aside = first.data_dir().join("member/wal/corrupt-2");
     fs::create_dir(&set_aside).unwrap();
     fs::write(set_aside.join("1.wal"), SECRET).unwrap();
-    let notes = succeed(first, "defrag").stderr;
-    assert!(notes.contains("wal/corrupt-2") && !notes.contains("no longer have"), "{notes}");
+    fails_with(first, "wal/corrupt-2");
     fs::remove_dir_all(set_aside).unwrap();
+    succeed(first, "track --purge /app/password");
     succeed(first, "put /app/later 1");
     for member in &mut members {
         member.kill();
@@ -136,6 +145,6 @@ fn defrag_removes_a_purged_value_from_all_files() {
         member.spawn();
     }
     for member in &members {
-        wait_for_output(member, &["get", "--prefix", "/app/", "--print-value-only"], "1\nnew\n");
+        wait_for_output(member, &["get", "--prefix", "/app/", "--print-value-only"], "1\n");
     }
 }

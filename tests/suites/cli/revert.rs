@@ -105,6 +105,26 @@ fn unknown_keys_are_named_and_can_be_skipped() {
 }
 
 #[test]
+fn a_key_whose_earlier_value_had_a_ttl_is_not_left_out_silently() {
+    let server = start(&[
+        "track /app/",
+        "put /app/a good",
+        "put /app/b first --ttl=1h",
+        "put /app/b second",
+        "put /app/a bad",
+        "compaction 5",
+    ]);
+    for line in ["diff /app/ --rev=3", "revert /app/ --to=3"] {
+        let output = run_line(&server, line);
+        let is_named = output.stderr.contains("/app/b") && output.stderr.contains("--skip-unknown");
+        assert!(output.status == 1 && is_named, "{output:?}");
+        assert_eq!(value(&server, "/app/a"), "bad");
+        assert!(succeed(&server, &format!("{line} --skip-unknown")).stderr.contains("/app/b"));
+    }
+    assert_eq!(["/app/a", "/app/b"].map(|key| value(&server, key)), ["good", "second"]);
+}
+
+#[test]
 fn skipping_everything_is_a_failure() {
     let server = start(&["put /app/a good", "put /app/a bad", "compaction 3", "track /app/"]);
     let output = run_line(&server, "revert /app/ --to=2 --skip-unknown");

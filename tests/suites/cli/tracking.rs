@@ -62,7 +62,8 @@ fn the_history_supplies_the_changes_since_a_key_was_permanent() {
     assert!(run(&server, &["revert", "/a"]).stderr.contains("not completely known"));
 
     succeed(&server, "put /a 4");
-    let output = run(&server, &["revert", "/", "--to=3"]);
+    assert_eq!(run(&server, &["revert", "/", "--to=3"]).status, 1);
+    let output = run(&server, &["revert", "/", "--to=3", "--skip-unknown"]);
     assert!(
         output.stderr.contains("unknown") && output.stdout.contains("the rest of"),
         "{output:?}"
@@ -80,7 +81,7 @@ fn a_purged_value_returns_neither_with_a_new_prefix_nor_in_a_backup() {
     for typo in ["/app/", "/app/b"] {
         assert_eq!(run(&server, &["track", "--purge", typo]).status, 1, "{typo}");
     }
-    for line in ["track --purge /app/a", "track /app/ --off", "track /", "compaction 3"] {
+    for line in ["track --purge /app/a", "track /app/ --off", "track /"] {
         succeed(&server, line);
     }
     assert!(!succeed(&server, "history /app/a").contains(SECRET));

@@ -11,24 +11,20 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     input::arguments::reject_extra,
     progress::Progress,
-    rpc::{
-        RpcError,
-        api::{callboardpb::ListTrackedRequest, etcdserverpb::DefragmentRequest},
-    },
+    rpc::{RpcError, api::etcdserverpb::DefragmentRequest},
     settings::Program,
 };
 
 use crate::cluster::members;
 
 /// The default timeout per member.
-const TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Return the memory and disk space of compacted data
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "Compact the history first. A Callboard member keeps serving, and also defragments by itself after
-large deletions. An etcd member does not respond meanwhile. After `callboard track --purge`, this
-command also removes the erased values from the members' files.
+large deletions. An etcd member does not respond meanwhile.
 
 Examples:
   callboard defrag --cluster"
@@ -72,9 +68,6 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
             Ok(_) => {
                 let line = format!("Finished defragmenting etcd member[{endpoint}]\n");
                 context.output.write(line.as_bytes())?;
-                if context.program == Program::Callboard {
-                    report_purge(context, &endpoint).await;
-                }
             }
             Err(error @ RpcError::Login { .. }) => return Err(error.into()),
             Err(error) => {
@@ -85,31 +78,6 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
         }
     }
     if is_failed { Err(CommandError::failure("")) } else { Ok(()) }
-}
-
-/// Says whether a member's files can still have the values that `track --purge` has erased.
-async fn report_purge(context: &Context, endpoint: &str) {
-    let Ok(client) = context.client().await else { return };
-    let timeout = context.global.command_timeout();
-    // etcd and earlier releases report no purge.
-    match client.call_endpoint(endpoint, ListTrackedRequest {}, timeout).await {
-        Ok(tracked) if tracked.purge_completed && !tracked.set_aside_directories.is_empty() => {
-            context.note(format_args!(
-                "warning: {endpoint} has replaced its files, but those that it has set aside may \
-                 still have purged values; delete them once you no longer need them: {}",
-                tracked.set_aside_directories.join(", ")
-            ));
-        }
-        Ok(tracked) if tracked.purge_completed => {
-            context.note(format_args!("the files of {endpoint} no longer have purged values"));
-        }
-        Ok(tracked) if tracked.purge_revision > 0 => context.note(format_args!(
-            "warning: the files of {endpoint} still have purged values; run `callboard compaction \
-             {}`, and repeat this command",
-            tracked.purge_revision
-        )),
-        _ => {}
-    }
 }
 
 /// Handles `--data-dir`. There is nothing to reclaim, because a member reuses its log files and its

@@ -7,7 +7,7 @@ use callboard_client::{
     error::CommandError,
     input::arguments::to_bytes,
     output::{diff::DiffSummary, to_json},
-    rpc::api::callboardpb::KeyDifference,
+    rpc::{api::callboardpb::KeyDifference, server_error::ServerErrorKind},
     settings::Format,
 };
 use serde::Serialize;
@@ -37,6 +37,9 @@ pub struct DiffArgs {
     /// The revision or time to compare to [default: now, or the last change without --rev]
     #[arg(long, value_name = "REVISION|TIME", value_parser = HistoryPoint::parse)]
     to: Option<HistoryPoint>,
+    /// In a folder, leave out the keys that are not known that far back, and compare the others
+    #[arg(long)]
+    skip_unknown: bool,
 }
 
 /// A comparison as JSON.
@@ -62,15 +65,23 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
         };
         (target, [to, last - 1])
     };
-    let mut comparison = RevisionDiff::new(context, &target, from, to);
+    let mut comparison =
+        RevisionDiff::new(context, &target, from, to).skipping_unknown(args.skip_unknown);
+    let with_hint = |error: CommandError| match error.server_error {
+        Some(ServerErrorKind::PartlyKnown) if target.is_folder && !args.skip_unknown => {
+            error.with_hint("--skip-unknown compares the other keys")
+        }
+        _ => error,
+    };
     if is_json {
-        let differences = comparison.collect().await?.into_iter().map(Into::into).collect();
+        let differences = comparison.collect().await.map_err(with_hint)?;
+        let differences = differences.into_iter().map(Into::into).collect();
         let [from_revision, to_revision] = comparison.revisions();
         return print_json(context, &ComparisonJson { from_revision, to_revision, differences });
     }
     let mut summary = DiffSummary::default();
     loop {
-        let changes = comparison.next().await?;
+        let changes = comparison.next().await.map_err(with_hint)?;
         if changes.is_empty() {
             break;
         }

@@ -75,6 +75,8 @@ pub struct RevisionDiff<'a> {
     purge_revision: i64,
     /// The keys so far that were left out, because a value was purged or discarded.
     pub unknown_keys: Vec<Bytes>,
+    /// The keys that [`Self::expiring_keys`] counts, if the member names them.
+    expiring_names: Vec<Bytes>,
     /// The number of keys so far that have a lease at the first revision and are permanent at the
     /// second, whether or not their values differ.
     pub leased_only_before: u64,
@@ -102,6 +104,7 @@ impl<'a> RevisionDiff<'a> {
             skips_unknown: false,
             purge_revision: i64::MAX,
             unknown_keys: Vec::new(),
+            expiring_names: Vec::new(),
             leased_only_before: 0,
         }
     }
@@ -164,13 +167,29 @@ impl<'a> RevisionDiff<'a> {
         }
     }
 
-    /// Reports what has been left out.
-    fn finish(&self) -> Result<(), CommandError> {
+    /// Reports what has been left out, and fails unless that is accepted.
+    fn finish(&mut self) -> Result<(), CommandError> {
+        let partly_known = |message| {
+            let server_error = Some(ServerErrorKind::PartlyKnown);
+            Err(CommandError { server_error, ..CommandError::failure(message) })
+        };
         let unknown = list_of_keys(&self.unknown_keys);
         if !self.unknown_keys.is_empty() && !self.skips_unknown {
-            let message = format!("the earlier values of {unknown} have been erased");
-            let server_error = Some(ServerErrorKind::PartlyKnown);
-            return Err(CommandError { server_error, ..CommandError::failure(message) });
+            return partly_known(format!("the earlier values of {unknown} have been erased"));
+        }
+        if let count @ 1.. = self.expiring_keys() {
+            let keys = if self.expiring_names.is_empty() {
+                folders::number_of_keys(count)
+            } else {
+                list_of_keys(&self.expiring_names)
+            };
+            let cause = "because keys with a lease or TTL have no versions";
+            if !self.skips_unknown {
+                return partly_known(format!("the earlier state of {keys} is unknown, {cause}"));
+            }
+            self.context.note(format_args!(
+                "warning: leaving out {keys}, whose earlier state is unknown, {cause}"
+            ));
         }
         if !self.unknown_keys.is_empty() {
             self.context.note(format_args!(
@@ -182,13 +201,7 @@ impl<'a> RevisionDiff<'a> {
                 "warning: some keys have no versions before revision {revision}, and are left out"
             ));
         }
-        if let count @ 1.. = self.expiring_keys() {
-            self.context.note(format_args!(
-                "warning: leaving out {} whose earlier state is unknown, because keys with a lease or \
-                 TTL have no versions",
-                folders::number_of_keys(count)
-            ));
-        }
+        self.unknown_keys.append(&mut self.expiring_names);
         Ok(())
     }
 
@@ -213,6 +226,7 @@ impl<'a> RevisionDiff<'a> {
         };
         let Some(mut page) = kept.next(self.context).await? else { return Ok(None) };
         self.unknown_keys.append(&mut page.unknown_keys);
+        self.expiring_names.append(&mut page.expiring_keys);
         Ok(Some(page.differences.into_iter().map(ChangedKey::of_kept).collect()))
     }
 

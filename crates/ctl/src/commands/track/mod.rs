@@ -1,5 +1,7 @@
 //! `callboard track`: selects the keys whose versions outlast compaction.
 
+mod purge;
+
 use std::ffi::OsString;
 
 use bytes::Bytes;
@@ -38,7 +40,8 @@ pub struct TrackArgs {
     /// Stop tracking the prefix, and discard its versions
     #[arg(long, requires = "prefix", conflicts_with = "versions")]
     off: bool,
-    /// Erase the earlier values of this key
+    /// Erase the earlier values of this key from the history and from every member's files. This
+    /// compacts the history of all keys up to the last of those values
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "versions", "off"])]
     purge: Option<OsString>,
     /// Limit the size of all versions, such as 256MiB
@@ -81,13 +84,14 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
     let is_tracked = tracked.prefixes.iter().any(|it| request.key.starts_with(&it.prefix));
     if action == Action::Purge
         && is_tracked
+        && !tracked.purged_keys.contains(&request.key)
         && kept::changes(context, &request.key, false, 1).await?.changes.is_empty()
     {
         let error =
             CommandError::failure(format!("there is no key {name}, and it has no versions"));
-        return Err(
-            error.with_hint("--purge takes one key; `callboard history FOLDER` lists changes")
-        );
+        return Err(error
+            .with_hint("--purge takes one key; `callboard history FOLDER` lists changes")
+            .with_hint("if the key is gone from the history, write any value to it first"));
     }
     let is_first = !tracked.enabled && matches!(action, Action::Start | Action::Limit);
     let changes_rule = (is_first || action == Action::DiscardFromLargest)
@@ -116,6 +120,9 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
             context.note_error(&error.with_hint("run `callboard track --discard-from-largest`"));
         }
     }
+    if action == Action::Purge {
+        purge::finish(context, &response).await?;
+    }
     let discarded = number_of_versions(response.discarded);
     let mut message = match action {
         Action::Start => {
@@ -131,13 +138,11 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
     if response.discarded > 0 && action != Action::Purge {
         message = format!("{message}; discarded {discarded}");
     }
-    let revision = response.header.map_or(0, |header| header.revision);
     context.print(&Confirmation { message, header: None, response })?;
     if action == Action::Purge {
-        context.note(format_args!(
-            "the current value remains; `get --rev` and the members' files have the earlier ones until \
-             you run `callboard compaction {revision}` and then `callboard defrag --cluster`"
-        ));
+        context.note(
+            "the current value remains; backups and saved snapshots still have the earlier ones",
+        );
     }
     if action == Action::Stop {
         let is_related = |it: &&TrackedPrefix| {
@@ -184,7 +189,9 @@ fn loss(tracked: &ListTrackedResponse, request: &TrackRequest) -> Option<String>
         (Action::Stop, Some(it)) if it.prefix == request.key => {
             format!("Stop tracking {name}, which has {}?", number_of_versions(it.versions))
         }
-        (Action::Purge, Some(_)) => format!("Erase the earlier values of {name}?"),
+        (Action::Purge, Some(_)) => format!(
+            "Erase the earlier values of {name}, and the history of all keys up to the last of them?"
+        ),
         (Action::Limit, _) if request.bytes_max < tracked.bytes => {
             format!("Discard {} of versions?", size(tracked.bytes - request.bytes_max))
         }
