@@ -5,6 +5,7 @@ use std::{net::SocketAddr, thread};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
+use test_support::commands::{expect, run};
 use test_support::{
     cluster::{Cluster, SETTLE},
     http::{Client, Request},
@@ -65,6 +66,23 @@ fn a_leftover_guest_role_prevents_enabling_authentication() {
     rpc(addr, "auth/role/delete", &json!({"role": "guest"}));
     rpc(addr, "auth/enable", &json!({}));
     assert_eq!(get(addr, "/v2/keys/").status(), 401);
+}
+
+#[test]
+fn enabling_authentication_through_v2_opens_no_existing_key() {
+    const GRANT: &str = "role grant-permission guest readwrite / --prefix";
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let addr = server.client_addr();
+    expect(&server, "put /secret 1", "OK");
+    assert_eq!(put(addr, "/v2/auth/enable", "").status(), 409, "there is no root");
+    assert!(!run(&server, "role list").contains("guest"));
+    rpc(addr, "auth/user/add", &json!({"name": "root", "password": "pw"}));
+    assert_eq!(put(addr, "/v2/auth/enable", "").status(), 200);
+    assert_eq!(get(addr, "/v2/keys/secret").status(), 401);
+    server.wait_for_log(GRANT);
+    expect(&server, &format!("--user=root:pw {GRANT}"), "updated");
+    assert_eq!(get(addr, "/v2/keys/secret").status(), 200);
+    assert_eq!(get(addr, "/v2/keys/?recursive=true").status(), 200);
 }
 
 #[test]

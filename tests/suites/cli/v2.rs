@@ -119,6 +119,7 @@ fn users_need_permissions_once_authentication_is_on() {
             ("set /a 1", 0, "1\n"),
             ("auth enable", 0, "Authentication Enabled\n"),
             ("-u root:secret role revoke guest --path /* --rw", 0, "Role guest updated\n"),
+            ("-u root:secret role get guest", 0, "Role: guest\nKV Read:\nKV Write:\n"),
             ("--username ann:pass get /a", 0, "1\n"),
             (
                 "-u ann:pass set /a 2",

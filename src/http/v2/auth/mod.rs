@@ -46,7 +46,7 @@ use crate::{
     },
     storage::{
         apply::Applied,
-        mvcc::auth::{AuthError, AuthState, ROOT, V2AuthOutcome, keys_of_pattern, patterns},
+        mvcc::auth::{AuthError, AuthState, ROOT, Role, V2AuthOutcome, keys_of_pattern, patterns},
         v3::{V3Applied, V3Error, V3Outcome},
     },
 };
@@ -277,7 +277,11 @@ async fn change(
     let deletes = method == Method::DELETE;
     match resource {
         AuthResource::Enable if deletes => apply_change(api, caller, V2AuthChange::Disable).await,
-        AuthResource::Enable => apply_change(api, caller, V2AuthChange::Enable).await,
+        AuthResource::Enable => {
+            let protected = guest::protect_existing_keys(api).await;
+            protected.map_err(|error| proposal_error(&error.into()))?;
+            apply_change(api, caller, V2AuthChange::Enable).await
+        }
         AuthResource::User(name) if deletes => {
             apply_change(api, caller, V2AuthChange::DeleteUser { name }).await
         }
@@ -382,7 +386,11 @@ async fn put_role(
         return Err(V2AuthHttpError::bad("Role JSON contains both permissions and grant/revoke"));
     }
     let mut out = Vec::new();
-    let response = apply(api, caller, V2AuthChange::PutRole(put)).await?;
+    let response = if guest::is_already_closed(api, &put).await {
+        V2AuthOutcome::RoleUpdated(Role::default())
+    } else {
+        apply(api, caller, V2AuthChange::PutRole(put)).await?
+    };
     let status = if let V2AuthOutcome::RoleUpdated(role) = response {
         push_permissions(&mut out, &name, patterns(&role).map(Some));
         StatusCode::OK
