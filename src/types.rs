@@ -101,6 +101,9 @@ impl Version {
         )
     };
 
+    /// The oldest release that can be in one cluster with this one. The handshake rejects earlier ones.
+    pub const OLDEST_PEER: Version = Version(0, 9, 0);
+
     /// The first release that can read the state of a cluster that has tracked a prefix.
     pub const TRACKING: Version = Version(0, 7, 0);
 
@@ -138,14 +141,6 @@ pub enum ClusterVersion {
 impl ClusterVersion {
     /// The newest version that this binary supports.
     pub const LATEST: ClusterVersion = ClusterVersion::V0_5;
-
-    /// Returns the oldest release that can be a member at this version.
-    pub fn oldest_release(self) -> Version {
-        match self {
-            ClusterVersion::V0_4 => Version::default(),
-            ClusterVersion::V0_5 => Version(0, 5, 0),
-        }
-    }
 }
 
 impl fmt::Display for ClusterVersion {

@@ -156,7 +156,6 @@ fn hello_of_one() -> Hello {
         server_version: "0.1.0".to_owned(),
         store_bytes_max: None,
         memory_bytes: None,
-        is_founding: false,
         peer_urls: vec!["http://a:1".to_owned()],
         introduction: Some(Introduction {
             roster: "0=0,2=c0ffee".parse().unwrap(),

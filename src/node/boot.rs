@@ -146,8 +146,6 @@ pub struct OpenedStorage {
     pub known_peers: KnownPeers,
     /// This member's IDs and name.
     pub identity: MemberIdentity,
-    /// The initial members, if this process has just founded the cluster. Otherwise empty.
-    pub founders: Vec<MemberId>,
     /// The hash of root's first password, if this member is a founder and may still have to set it.
     pub root_password: Option<PasswordHash>,
 }
@@ -165,15 +163,13 @@ pub fn open(
     }
     let options = wal_options(config);
     let mut root_password = None;
-    let founders = if Wal::exists(&**disk, data_dir.wal())? {
-        Vec::new()
-    } else {
+    if !Wal::exists(&**disk, data_dir.wal())? {
         let initial = initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
         if !initial.founders.is_empty() {
             root_password = root_password::read(config)?;
         }
-        write_initial_files(config, &locked, initial)?
-    };
+        write_initial_files(config, &locked, initial)?;
+    }
     write_markers(&locked);
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
     let on_progress = monitor_recovery();
@@ -191,30 +187,20 @@ pub fn open(
     let identity = MemberIdentity { cluster_id, member_id, name: config.name.clone() };
     let root_password =
         root_password.or_else(|| root_password::resume(config, member_id, &recovered.state));
-    Ok(OpenedStorage {
-        locked,
-        snapshots,
-        recovered,
-        wal,
-        known_peers,
-        identity,
-        founders,
-        root_password,
-    })
+    Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity, root_password })
 }
 
-/// Writes the first snapshot and the WAL of a new member. Returns the IDs of the founders.
+/// Writes the first snapshot and the WAL of a new member.
 pub(super) fn write_initial_files(
     config: &Config,
     locked: &LockedDir,
     initial: InitialMembership,
-) -> Result<Vec<MemberId>, MemberInitError> {
+) -> Result<(), MemberInitError> {
     let InitialMembership { cluster, own, founders } = initial;
-    let founder_ids: Vec<MemberId> = founders.iter().map(|member| member.id).collect();
     let meta = WalMeta {
         cluster_id: cluster,
         member_id: own,
-        voters: founder_ids.clone(),
+        voters: founders.iter().map(|member| member.id).collect(),
         learners: Vec::new(),
     };
     tracing::info!(
@@ -224,14 +210,7 @@ pub(super) fn write_initial_files(
         "initializing an empty data directory"
     );
     let state = member_init::initial_state(founders);
-    member_init::init_member(
-        &locked.shared_disk(),
-        &locked.dir,
-        meta,
-        &state,
-        wal_options(config),
-    )?;
-    Ok(founder_ids)
+    member_init::init_member(&locked.shared_disk(), &locked.dir, meta, &state, wal_options(config))
 }
 
 /// Marks the data directory as initialized, and locks etcd out of it.

@@ -10,7 +10,7 @@ use super::{
     backup::{self, BackupHandle},
     boot::OpenedStorage,
     dns::{BoundDns, DnsHandle},
-    drivers, founded_file, founding, greeting, http_setup, machine,
+    drivers, founded_file, greeting, http_setup, machine,
     ports::Ports,
     publish, reload, root_password,
     runtime::{MemberRuntime, PeerTransport},
@@ -32,7 +32,7 @@ use crate::{
     systemd,
     telemetry::Telemetry,
     tls::Dialer,
-    types::{MemberId, Revision},
+    types::Revision,
 };
 
 /// A member whose actors are running, with the parts that depend on them.
@@ -99,11 +99,10 @@ impl<'a> RunningMember<'a> {
     }
 
     /// Returns a future that publishes the member's name and URLs through the log, and then sets
-    /// root's password and the version of a new cluster. Also starts to log changes in the member's
+    /// root's password and the cluster version. Also starts to log changes in the member's
     /// availability.
     pub(super) fn publish(
         &self,
-        founders: Vec<MemberId>,
         root_password: Option<PasswordHash>,
     ) -> impl Future<Output = Result<(), RunError>> + use<> {
         let (config, api) = (self.config, Arc::clone(&self.api));
@@ -118,7 +117,7 @@ impl<'a> RunningMember<'a> {
             if let Some(hash) = root_password {
                 root_password::set(&api, hash).await;
             }
-            founding::set_cluster_version(&api, founders).await;
+            service::cluster_version::raise_at_startup(&api).await;
             // The first clients would otherwise be told that the data is stale.
             let current = api.published.freshness.until(|it| !it.state.is_stale());
             _ = tokio::time::timeout(api.settings.election_timeout, current).await;
@@ -273,7 +272,7 @@ fn warn_of_open_access(config: &Config, api: &ApiContext) {
     {
         tracing::warn!(
             "any web page can read and change all keys through a browser that can reach this \
-             member; set --cors=none, or enable authentication"
+             member; remove * from the option cors, or enable authentication"
         );
     }
 }

@@ -18,7 +18,6 @@ mod dns;
 mod drivers;
 mod force_new_cluster;
 mod founded_file;
-mod founding;
 mod freshness;
 mod greeting;
 mod http_setup;
@@ -233,12 +232,12 @@ async fn serve(
             return Ok(RunOutcome::Stopped);
         }
     };
-    let (founders, root_password) = (opened.founders.clone(), opened.root_password.clone());
+    let root_password = opened.root_password.clone();
     let member =
         RunningMember::start(config, opened, &mut ports, dialer, &metrics, threads, telemetry)
             .await?;
 
-    let mut publishing = pin!(member.publish(founders, root_password));
+    let mut publishing = pin!(member.publish(root_password));
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
         () = member.wait_before_serving() => false,

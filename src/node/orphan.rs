@@ -71,5 +71,5 @@ pub(super) fn replace_files(
     };
     record.move_files_aside(&*locked.disk, &locked.dir)?;
     let initial = InitialMembership { cluster, own: successor, founders: Vec::new() };
-    boot::write_initial_files(config, locked, initial).map(drop)
+    boot::write_initial_files(config, locked, initial)
 }

@@ -79,13 +79,11 @@ impl MemberRuntime {
             wal,
             known_peers,
             identity,
-            founders,
             root_password: _,
         } = opened;
         let published = PublishedState::new(identity, recovered.state.clone());
         published.disk.saved_membership.send_replace(Arc::clone(recovered.state.membership()));
         published.history.load(published.identity.member_id, known_peers.history());
-        published.history.record_founding(published.identity.member_id, !founders.is_empty());
 
         let (stats, stop) = (Arc::default(), StopSignal::default());
         let PeerTransport { listeners, dialer } = peers;

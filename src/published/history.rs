@@ -39,8 +39,6 @@ pub struct HistoryStatus {
     roster_size: AtomicUsize,
     conflicts: Mutex<BTreeMap<MemberId, Conflict>>,
     fingerprints_changed: Notify,
-    /// Whether each member's process had founded the cluster when this process first met it.
-    founding: Mutex<BTreeMap<MemberId, bool>>,
 }
 
 /// The last contact with a peer that has a different history.
@@ -79,17 +77,6 @@ impl HistoryStatus {
     pub async fn changed_fingerprints(&self) -> Fingerprints {
         self.fingerprints_changed.notified().await;
         self.update(|it| it.fingerprints.clone())
-    }
-
-    /// Records whether a member's process has founded the cluster, unless that is already known.
-    pub fn record_founding(&self, member: MemberId, is_founding: bool) {
-        let mut founding = self.founding.lock().unwrap_or_else(PoisonError::into_inner);
-        founding.entry(member).or_insert(is_founding);
-    }
-
-    /// Returns what [`Self::record_founding`] has recorded, or `None` before the member has connected.
-    pub fn is_founding(&self, member: MemberId) -> Option<bool> {
-        self.founding.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
     }
 
     pub fn roster(&self) -> Roster {
@@ -144,7 +131,6 @@ impl PublishedState {
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
             memory_bytes: self.announced_memory(),
-            is_founding: self.history.is_founding(from) == Some(true),
             store_bytes_max,
             introduction: Some(self.introduce()),
         }

@@ -41,6 +41,7 @@ mod blocking;
 pub mod caller;
 mod capacity;
 pub(crate) mod changes;
+pub(crate) mod cluster_version;
 mod consensus;
 pub(crate) mod error;
 pub(crate) mod feed;

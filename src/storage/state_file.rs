@@ -41,6 +41,7 @@ pub enum StateFileError {
 }
 
 pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> SnapshotMeta {
+    let has_v3_grants = state.auth().roles().values().any(|role| !role.v3_grants.is_empty());
     SnapshotMeta {
         cluster_id,
         member_id,
@@ -55,8 +56,8 @@ pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> Sna
         state_version: match state.cluster_version() {
             _ if state.kept().is_some_and(|kept| kept.discards_from_largest) => 4,
             _ if state.kept().is_some() => 3,
-            ClusterVersion::V0_4 => 1,
-            ClusterVersion::V0_5 => 2,
+            ClusterVersion::V0_4 if !has_v3_grants => 1,
+            ClusterVersion::V0_4 | ClusterVersion::V0_5 => 2,
         },
     }
 }

@@ -2,10 +2,7 @@
 //! by the accepting member. docs/internals/peer-protocol.md describes the full request.
 
 use super::introduction::Introduction;
-use crate::{
-    storage::mvcc::State,
-    types::{ClusterId, ClusterVersion, MemberId, Version},
-};
+use crate::types::{ClusterId, MemberId, Version};
 
 /// The version of the peer protocol.
 pub const PROTOCOL: u32 = 1;
@@ -30,7 +27,7 @@ pub const FROM: &str = "X-Callboard-From";
 pub const TO: &str = "X-Callboard-To";
 /// The protocol version, as a decimal number.
 pub const PROTOCOL_VERSION: &str = "X-Callboard-Protocol";
-/// The binary's version, for the other member's log.
+/// The binary's version, which determines the commands that it supports.
 pub const SERVER_VERSION: &str = "X-Callboard-Server-Version";
 /// The peer URLs of the connecting member, separated by commas.
 pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
@@ -38,8 +35,6 @@ pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
 pub const STORE_LIMIT: &str = "X-Callboard-Store-Limit";
 /// See [`Hello::memory_bytes`]; a decimal number.
 pub const MEMORY_LIMIT: &str = "X-Callboard-Memory-Limit";
-/// Present if [`Hello::is_founding`] is true.
-pub const FOUNDING: &str = "X-Callboard-Founding";
 /// The name of a connecting replica, by which a cluster that no longer lists it reports it.
 pub const NAME: &str = "X-Callboard-Name";
 
@@ -65,8 +60,6 @@ pub struct Hello {
     pub store_bytes_max: Option<u64>,
     /// Its memory limit. `None` for releases before 0.5.0.
     pub memory_bytes: Option<u64>,
-    /// Whether its running process has founded the cluster. False for releases before 0.5.0.
-    pub is_founding: bool,
     /// Its history. `None` for releases before 0.3.0.
     pub introduction: Option<Introduction>,
 }
@@ -111,24 +104,14 @@ pub enum HelloError {
         /// The version in the handshake.
         theirs: u32,
     },
-    /// The connecting member could not apply the cluster's entries.
-    #[error("the cluster version is {cluster}, which callboard {theirs} does not support; install \
-         callboard {} or later", .cluster.oldest_release())]
-    Outdated { cluster: ClusterVersion, theirs: Version },
-    /// The connecting member could not load the cluster's state.
+    /// The connecting member's release is older than [`Version::OLDEST_PEER`].
     #[error(
-        "the cluster has used `callboard track`, which callboard {theirs} does not support; install \
-         callboard {} or later",
-        Version::TRACKING
+        "callboard {theirs} cannot be in one cluster with callboard {current}; install callboard \
+         {oldest} or later on that member, and upgrade every member to {oldest} before any to {current}",
+        current = Version::CURRENT,
+        oldest = Version::OLDEST_PEER
     )]
-    OutdatedForTracking { theirs: Version },
-    /// The connecting member would discard other versions.
-    #[error(
-        "the cluster discards tracked versions by a rule that callboard {theirs} does not support; \
-         install callboard {} or later",
-        Version::DISCARD_FROM_LARGEST
-    )]
-    OutdatedForDiscards { theirs: Version },
+    Outdated { theirs: Version },
     /// No member has this id.
     #[error("{from:x} is not a member of this cluster")]
     UnknownMember {
@@ -160,16 +143,6 @@ pub enum HelloError {
 }
 
 impl HelloError {
-    /// Returns the release that the connecting member needs, if its own is too old.
-    pub fn required_release(&self) -> Option<Version> {
-        match self {
-            HelloError::Outdated { cluster, .. } => Some(cluster.oldest_release()),
-            HelloError::OutdatedForTracking { .. } => Some(Version::TRACKING),
-            HelloError::OutdatedForDiscards { .. } => Some(Version::DISCARD_FROM_LARGEST),
-            _ => None,
-        }
-    }
-
     /// Returns the HTTP status of the response.
     pub fn status(&self) -> u16 {
         match self {
@@ -178,8 +151,6 @@ impl HelloError {
             | HelloError::NotAddressed { .. }
             | HelloError::Protocol { .. }
             | HelloError::Outdated { .. }
-            | HelloError::OutdatedForTracking { .. }
-            | HelloError::OutdatedForDiscards { .. }
             | HelloError::Orphan
             | HelloError::DifferentHistory => 412,
             HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
@@ -201,7 +172,6 @@ impl Hello {
         ];
         headers.extend(self.store_bytes_max.map(|bytes| (STORE_LIMIT, bytes.to_string())));
         headers.extend(self.memory_bytes.map(|bytes| (MEMORY_LIMIT, bytes.to_string())));
-        headers.extend(self.is_founding.then(|| (FOUNDING, "true".to_owned())));
         headers.extend(self.introduction.iter().flat_map(Introduction::headers));
         headers
     }
@@ -230,28 +200,15 @@ impl Hello {
             peer_urls: urls.map(str::to_owned).collect(),
             store_bytes_max: text(STORE_LIMIT).parse().ok(),
             memory_bytes: text(MEMORY_LIMIT).parse().ok(),
-            is_founding: header(FOUNDING).is_some(),
             introduction: Introduction::parse(&header)
                 .map_err(|it| HelloError::Header { name: it.0 })?,
         })
     }
 
-    /// Rejects a member whose release is known to be too old for the cluster's state.
-    pub fn check_release(&self, state: &State) -> Result<(), HelloError> {
-        let cluster = state.cluster_version();
+    /// Rejects a member whose release is known to be too old.
+    pub fn check_release(&self) -> Result<(), HelloError> {
         match Version::parse(&self.server_version) {
-            Some(theirs) if theirs < cluster.oldest_release() => {
-                Err(HelloError::Outdated { cluster, theirs })
-            }
-            Some(theirs)
-                if theirs < Version::DISCARD_FROM_LARGEST
-                    && state.kept().is_some_and(|kept| kept.discards_from_largest) =>
-            {
-                Err(HelloError::OutdatedForDiscards { theirs })
-            }
-            Some(theirs) if theirs < Version::TRACKING && state.kept().is_some() => {
-                Err(HelloError::OutdatedForTracking { theirs })
-            }
+            Some(theirs) if theirs < Version::OLDEST_PEER => Err(HelloError::Outdated { theirs }),
             _ => Ok(()),
         }
     }
@@ -298,7 +255,6 @@ mod tests {
             server_version: "0.1.0".to_owned(),
             store_bytes_max: None,
             memory_bytes: None,
-            is_founding: false,
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
             introduction: Some(Introduction::default()),
         }
@@ -334,6 +290,14 @@ mod tests {
             headers[at].1 = bad.to_owned();
             let name = headers[at].0;
             assert_eq!(parse(&headers), Err(HelloError::Header { name }), "{bad}");
+        }
+    }
+
+    #[test]
+    fn releases_before_the_oldest_peer_are_rejected() {
+        for (version, is_accepted) in [("0.8.9", false), ("0.9.0", true), ("0.10.0", true)] {
+            let hello = Hello { server_version: version.to_owned(), ..hello() };
+            assert_eq!(hello.check_release().is_ok(), is_accepted, "{version}");
         }
     }
 

@@ -5,6 +5,7 @@ use hyper::HeaderMap;
 use super::PeerApiContext;
 use crate::{
     freshness::FreshnessState,
+    types::Version,
     wire::{Hello, HelloError},
 };
 
@@ -26,13 +27,12 @@ pub(super) async fn accepted(
     }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     // An outdated member is not recorded, so that it can still take its ID after an upgrade.
-    let release = hello.check_release(&published.state.load());
+    let release = hello.check_release();
     if let Some(peer) = published.peers.load().get(&hello.from) {
-        peer.set_required_release(release.as_ref().err().and_then(HelloError::required_release));
+        peer.set_required_release(release.is_err().then_some(Version::OLDEST_PEER));
     }
     release?;
     api.registry.record(&hello, published).await?;
-    published.history.record_founding(hello.from, hello.is_founding);
     if !api.knows(hello.from) {
         (api.contact)(hello.from, hello.peer_urls.clone());
     }

@@ -29,6 +29,7 @@ use crate::{
         access::Confirm,
         auth::{self, SimpleToken, Tokens, guest},
         caller::RequestContext,
+        cluster_version,
         login::{self, LoginError},
     },
     storage::{
@@ -295,6 +296,8 @@ impl RpcHandlers {
         };
         let keys = KeyRange { key: permission.key, range_end: permission.range_end };
         let permission = Permission { keys, read, write };
+        // At an earlier version, the grant would count as a v2 pattern.
+        cluster_version::raise_to_minimum(&self.api).await?;
         let change = AuthChange::RoleGrantPermission { name: request.name, permission };
         Ok(AuthRoleGrantPermissionResponse { header: self.change_auth(caller, change).await? })
     }

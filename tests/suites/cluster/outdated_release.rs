@@ -11,8 +11,6 @@ fn doctor_names_the_release_that_a_rejected_member_needs() {
     let output = |cluster: &Cluster, arguments: &[&str]| {
         String::from_utf8(cluster.command(&[0], arguments).stdout).unwrap()
     };
-    let is_raised = || output(&cluster, &["cluster-version", "status"]).contains("is 0.5");
-    cluster.eventually(0, |_| is_raised().then_some(()));
     let members = cluster.client(0).get("/v2/members").unwrap();
     let handshake = Request::new("GET", "/raft/stream")
         .header("Connection", "upgrade")
@@ -21,9 +19,10 @@ fn doctor_names_the_release_that_a_rejected_member_needs() {
         .header("X-Callboard-From", &cluster.id(2))
         .header("X-Callboard-To", &cluster.id(0))
         .header("X-Callboard-Protocol", "1")
-        .header("X-Callboard-Server-Version", "0.4.0");
+        .header("X-Callboard-Server-Version", "0.8.0");
     cluster.member(2).terminate();
-    Client::new(cluster[0].peer_addr()).send(&handshake).unwrap();
+    let response = Client::new(cluster[0].peer_addr()).send(&handshake).unwrap().text();
+    assert!(response.contains("install callboard 0.9.0 or later"), "{response}");
     let is_reported = |cluster: &Cluster| {
         output(cluster, &["doctor"]).contains("n2 runs a release that is too old")
     };

@@ -148,7 +148,6 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
         server_version: String::new(),
         store_bytes_max: None,
         memory_bytes: None,
-        is_founding: false,
         peer_urls: Vec::new(),
         introduction: None,
     };

@@ -3,13 +3,20 @@
 use std::fs;
 
 use test_support::commands::{expect, run, upgrade, wait_for};
-use test_support::{
-    cluster::Cluster,
-    http::{Client, Request},
-    server::Server,
-};
+use test_support::{cluster::Cluster, http::Request, server::Server};
 
 use super::{CURRENT, previous_release};
+
+/// Gives anonymous v2 clients the keys below `/team/`.
+const TEAM_ROLE: [&str; 7] = [
+    "put /team secret",
+    "put /team/a 1",
+    "user add root:pw",
+    "user grant-role root root",
+    "role add guest",
+    "role grant-permission guest readwrite /team/ --prefix",
+    "auth enable",
+];
 
 /// Returns a stopped member whose data the previous release wrote at cluster version 0.4.
 fn single_member_at_old_version(flags: &[&str]) -> Server {
@@ -29,66 +36,46 @@ fn single_member_at_old_version(flags: &[&str]) -> Server {
 }
 
 #[test]
-fn the_version_is_raised_when_the_last_founder_starts() {
+fn a_new_cluster_is_raised_without_its_last_founder() {
     for binary in [CURRENT.into(), previous_release()] {
-        let mut cluster = Cluster::stopped(3, &[]);
+        let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
         (0..2).for_each(|n| cluster.member(n).spawn());
-        cluster.put(0, "/k", "v");
-        wait_for(cluster.member(0), "cluster-version raise", "on every member");
+        cluster.put(0, "/team", "secret");
+        for line in &TEAM_ROLE[2..] {
+            run(&cluster[0], line);
+        }
         cluster.member(2).set_binary(&binary);
         cluster.member(2).restart();
-        wait_for(cluster.member(2), "status", "cluster version 0.5");
+        wait_for(&cluster[2], "--user=root:pw status", "cluster version 0.5");
+        for n in 0..3 {
+            assert_eq!(cluster.client(n).get("/v2/keys/team/").unwrap().status(), 401);
+        }
     }
 }
 
 #[test]
-fn a_release_before_the_cluster_version_cannot_connect() {
-    let cluster = Cluster::start(2, &[]);
-    wait_for(&cluster[0], "cluster-version status", "is 0.5");
-    let members = cluster.client(0).get("/v2/members").unwrap();
-    let request = Request::new("GET", "/raft/stream")
-        .header("Connection", "upgrade")
-        .header("Upgrade", "callboard-peer")
-        .header("X-Callboard-Cluster-ID", members.header("X-Etcd-Cluster-Id").unwrap())
-        .header("X-Callboard-From", &cluster.id(1))
-        .header("X-Callboard-To", &cluster.id(0))
-        .header("X-Callboard-Protocol", "1")
-        .header("X-Callboard-Server-Version", "0.4.0");
-    let response = Client::new(cluster[0].peer_addr()).send(&request).unwrap();
-    assert!(response.text().contains("install callboard 0.5.0 or later"), "{}", response.text());
-}
-
-#[test]
-fn only_the_command_raises_an_existing_cluster() {
+fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
     let mut server = single_member_at_old_version(&[]);
-    upgrade(&mut server);
-    wait_for(&server, "doctor", "cluster-version raise");
-    for (version, status) in [("0.4", 400), ("0.5", 200)] {
-        server.kill();
-        server.spawn_with(&["--force-new-cluster"]);
-        server.wait_ready();
-        expect(&server, "cluster-version status", version);
-        server.client().put("/web/address", &[("value", "a")]).unwrap();
-        expect(&server, "put /web owner", "OK");
-        let refresh = [("dir", "true"), ("prevExist", "true"), ("ttl", "600")];
-        assert_eq!(server.client().put("/web", &refresh).unwrap().status(), status);
-
-        expect(&server, "snapshot save saved.db", "saved");
-        server.kill();
-        fs::remove_dir_all(server.data_dir()).unwrap();
-        run(&server, &format!("restore saved.db {}", server.data_dir().display()));
-        server.restart();
-        expect(&server, "get /web", "owner");
-        expect(&server, "cluster-version status", version);
-        expect(&server, "cluster-version raise", "is 0.5");
-
-        // The previous release meets the version first in the log, and then in a snapshot.
+    server.restart();
+    expect(&server, "put /web owner", "OK");
+    expect(&server, "cluster-version status", "is 0.4");
+    expect(&server, "snapshot save saved.db", "saved");
+    for is_restored in [false, true] {
+        if is_restored {
+            server.kill();
+            fs::remove_dir_all(server.data_dir()).unwrap();
+            server.set_binary(CURRENT.as_ref());
+            run(&server, &format!("restore saved.db {}", server.data_dir().display()));
+            server.restart();
+        } else {
+            upgrade(&mut server);
+        }
+        wait_for(&server, "cluster-version status", "is 0.5");
         assert!(server.terminate().success());
         server.set_binary(&previous_release());
         server.restart();
         expect(&server, "cluster-version status", "is 0.5");
         expect(&server, "get /web", "owner");
-        upgrade(&mut server);
     }
 }
 
@@ -96,15 +83,7 @@ fn only_the_command_raises_an_existing_cluster() {
 fn doctor_names_the_keys_that_old_permissions_expose() {
     let mut server = single_member_at_old_version(&["--bcrypt-cost=4"]);
     server.restart();
-    for line in [
-        "put /team secret",
-        "put /team/a 1",
-        "user add root:pw",
-        "user grant-role root root",
-        "role add guest",
-        "role grant-permission guest readwrite /team/ --prefix",
-        "auth enable",
-    ] {
+    for line in TEAM_ROLE {
         run(&server, line);
     }
     upgrade(&mut server);
@@ -112,12 +91,10 @@ fn doctor_names_the_keys_that_old_permissions_expose() {
         server.client().send(&Request::new(method, &format!("/v2/keys/team/?{query}"))).unwrap()
     };
     let repair = "role grant-permission guest readwrite /team/ /team0";
-    for step in ["cluster-version raise", repair] {
-        assert_eq!(send("GET", "").status(), 200);
-        wait_for(&server, "--user=root:pw doctor", "can use the key /team through");
-        wait_for(&server, "--user=root:pw doctor", step);
-        run(&server, &format!("--user=root:pw {step}"));
-    }
+    assert_eq!(send("GET", "").status(), 200);
+    wait_for(&server, "--user=root:pw doctor", "can use the key /team through");
+    wait_for(&server, "--user=root:pw doctor", repair);
+    run(&server, &format!("--user=root:pw {repair}"));
     assert!(!run(&server, "--user=root:pw doctor").contains("can use the key"));
     for (method, query) in [
         ("GET", ""),

@@ -35,19 +35,18 @@ fn each_version_confirms_and_rejects_through_the_other() {
             command(binary, member, &format!("render port.j2 {name} --watcher={name}"));
         Process::spawn_logged(&mut render, dir.join(format!("{name}.log")))
     });
-    for (port, (binary, member, applied_by, note)) in (2..).zip([
-        (current, 1, "all", "n0 runs a release before 0.9.0"),
-        (current, 0, "all", "every endpoint that responds runs 0.8.0"),
-        (&release, 1, "2", "applied by 2 watchers"),
-    ]) {
+    for (port, (binary, member)) in (2..).zip([(current, 1), (current, 0), (&release, 1)]) {
         let is_settled = || run(binary, member, "watchers /app/").1.contains("Named: 2 applied");
         let put = |value: &str| {
             assert!(poll(SETTLE, || is_settled().then_some(())).is_some());
-            let flags = format!("--applied-by={applied_by} --revert-on-failure");
-            run(binary, member, &format!("put /app/port {value} {flags}"))
+            run(
+                binary,
+                member,
+                &format!("put /app/port {value} --applied-by=all --revert-on-failure"),
+            )
         };
         let (is_success, output) = put(&port.to_string());
-        assert!(is_success && output.contains(note), "{output}");
+        assert!(is_success && output.contains("applied by 2 watchers"), "{output}");
         for name in ["new", "old"] {
             assert_eq!(fs::read_to_string(dir.join(name)).unwrap(), port.to_string());
         }

@@ -9,7 +9,7 @@ use keyspace_test::generator::{Generator, MEMBER, ROLE, USER};
 use serde_json::{Value, json};
 use test_support::clock::poll;
 use test_support::cluster::{Cluster, SETTLE};
-use test_support::commands::wait_for;
+use test_support::commands::{upgrade, wait_for};
 use test_support::http::Request;
 use test_support::matrix::few_or_all;
 use test_support::random::Random;
@@ -74,33 +74,35 @@ fn assert_equal_hashes(cluster: &Cluster, user: Option<&User>, seed: u64) {
     assert!(are_equal.is_some(), "the hashes after seed {seed}: {:?}", [0, 1, 2].map(hash));
 }
 
-fn prepare_cluster() -> Cluster {
-    let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
-    cluster.member(0).set_binary(&previous_release());
-    cluster
-}
-
+/// This build replays the log that the previous release has applied at version 0.4.
 #[test]
 fn both_releases_apply_commands_alike_at_the_old_cluster_version() {
-    let mut cluster = prepare_cluster();
+    let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
+    cluster.iter_mut().for_each(|member| member.set_binary(&previous_release()));
     cluster[..2].iter_mut().for_each(Server::spawn);
     cluster[..2].iter_mut().for_each(Server::wait_ready);
-    // Founders that restart before all have met leave the version unchanged.
+    // Founders of that release that restart before all have met leave the version unchanged.
     cluster.iter_mut().for_each(Server::kill);
-    apply_generated_commands(cluster.started(), "is 0.4");
+    let mut cluster = cluster.started();
+    let users = apply_generated_commands(&mut cluster, "is 0.4");
+    upgrade(&mut cluster[2]);
+    wait_for(&cluster[0], "--user=root:pass cluster-version status", "is 0.5");
+    assert_equal_hashes(&cluster, users.first(), u64::MAX);
 }
 
 #[test]
 fn both_releases_apply_commands_alike_at_the_latest_cluster_version() {
-    apply_generated_commands(prepare_cluster().started(), "is 0.5");
+    let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
+    cluster.member(0).set_binary(&previous_release());
+    apply_generated_commands(&mut cluster.started(), "is 0.5");
 }
 
-/// The previous release leads first, and then this build. The last third has authentication.
-fn apply_generated_commands(mut cluster: Cluster, version: &str) {
+/// Member 0 leads first, and then member 1. The last third has authentication, with the returned users.
+fn apply_generated_commands(cluster: &mut Cluster, version: &str) -> Vec<User> {
     let seeds: u64 =
         std::env::var("CALLBOARD_SEEDS").map_or(few_or_all(6, 18), |seeds| seeds.parse().unwrap());
     wait_for(&cluster[0], "cluster-version status", version);
-    move_leader(&mut cluster, 0);
+    move_leader(cluster, 0);
     let mut clients = [0, 1, 2].map(|n| cluster.client(n));
     // This state only gives the generator plausible revisions and values.
     let mut state = State::bootstrap(Vec::new());
@@ -108,10 +110,10 @@ fn apply_generated_commands(mut cluster: Cluster, version: &str) {
     let mut accepted = BTreeMap::<_, u64>::new();
     for seed in 0..seeds {
         if seed == seeds / 3 {
-            move_leader(&mut cluster, 1);
+            move_leader(cluster, 1);
         }
         if seed == seeds * 2 / 3 {
-            users = enable_authentication(&cluster);
+            users = enable_authentication(cluster);
         }
         let mut generator = Generator::new(seed);
         for _ in 0..COMMANDS_PER_SEED {
@@ -128,10 +130,11 @@ fn apply_generated_commands(mut cluster: Cluster, version: &str) {
                 state.apply(state.applied_index.next(), Term(1), Some(&proposal));
             }
         }
-        assert_equal_hashes(&cluster, users.first(), seed);
+        assert_equal_hashes(cluster, users.first(), seed);
     }
     wait_for(&cluster[0], "--user=root:pass cluster-version status", version);
     for kind in ["v2", "v3", "kv", "root", USER] {
         assert!((0..3).all(|n| accepted.contains_key(&(kind, n))), "too few writes: {accepted:?}");
     }
+    users
 }

@@ -4,8 +4,6 @@
 use super::{Problem, Severity};
 use crate::cluster::{ClusterState, ExposedKey};
 
-const RAISE: &str = "cluster-version raise";
-
 /// Suggests raising the cluster version once every member supports a newer one.
 pub fn outdated(state: &ClusterState) -> Vec<Problem> {
     let Some(latest) = state.available_cluster_version() else { return Vec::new() };
@@ -14,7 +12,7 @@ pub fn outdated(state: &ClusterState) -> Vec<Problem> {
         "This enables corrections for paths that both v2 and v3 clients use. It cannot be undone: \
          older releases can then neither join the cluster nor read its files",
     );
-    vec![problem.client(RAISE)]
+    vec![problem.client("cluster-version raise")]
 }
 
 /// Names the keys that a permission for the keys below them exposes through v2.
@@ -24,10 +22,9 @@ pub fn exposed_keys(state: &ClusterState) -> Vec<Problem> {
         let problem = Problem::new(Severity::Advice, "exposed-key", message).because(
             "A v2 pattern allows this, as in etcd, and permissions from before cluster version 0.5 \
              count as v2 patterns. If it is intended, grant the role the key itself. Otherwise, \
-             grant the permission again at cluster version 0.5",
+             grant the permission again",
         );
-        let needs_raise = state.cluster_version().is_none_or(|version| version == "0.4");
-        if needs_raise { problem.client(RAISE) } else { problem }.client(repair)
+        problem.client(repair)
     });
     problems.collect()
 }

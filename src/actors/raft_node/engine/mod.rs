@@ -202,8 +202,7 @@ impl RaftEngine {
             RaftInput::Propose { id, data, members } => {
                 // The leader checks again, but one that cannot decode the command would not
                 // respond.
-                let for_replica = || members.then(|| self.missing_version_for_replica(&data))?;
-                if let Some(version) = self.missing_version(&data).or_else(for_replica) {
+                if let Some(version) = self.missing_version(&data) {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unsupported(version)));
                 } else if self.unwritable().is_some() {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unwritable));

@@ -10,10 +10,9 @@ use raft::{
     eraftpb::{Message, MessageType},
 };
 
-use super::{super::conf_change::membership_change, RaftEngine};
+use super::RaftEngine;
 use crate::{
-    command::MemberChange,
-    types::{Index, MemberId, Version},
+    types::{Index, MemberId},
     wire::heartbeat::LearnerProgress,
 };
 
@@ -21,8 +20,6 @@ use crate::{
 const SNAPSHOTS_MAX: usize = 2;
 /// The election timeouts of silence after which a receiver no longer counts toward that number.
 const STALLED_TIMEOUTS: u64 = 5;
-/// The first release that knows replicas.
-const FIRST_RELEASE: Version = Version(0, 6, 0);
 /// The unacknowledged entries of all replicas, in bytes.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 /// The ticks for which commit indexes are kept. A lag beyond that is overestimated.
@@ -46,17 +43,6 @@ impl RaftEngine {
     /// the leader, and has seen that.
     pub fn replica_lag(&self, replica: MemberId) -> Option<u64> {
         self.replication.replicas.current_at.get(&replica).map(|at| self.now - at)
-    }
-
-    /// Returns the release that a membership change requires if it adds a replica, and a voter or
-    /// learner is known to run an older one, which would promote it on request.
-    pub(super) fn missing_version_for_replica(&self, proposal: &[u8]) -> Option<Version> {
-        let MemberChange::Add { id, learner: true, .. } = membership_change(proposal)? else {
-            return None;
-        };
-        let members = self.membership.members().iter().filter(|member| !member.is_replica());
-        let oldest = members.filter_map(|member| self.peer_versions.get(&member.id)).min()?;
-        (self.membership.is_replica(id) && *oldest < FIRST_RELEASE).then_some(FIRST_RELEASE)
     }
 
     /// Called on every tick.

@@ -98,8 +98,8 @@ pub struct User {
 pub struct Role {
     /// Sorted by key and range end, without duplicate ranges.
     pub permissions: Vec<Permission>,
-    /// The permissions that v3 has granted at cluster version 0.5 or later. The others count as v2
-    /// patterns.
+    /// The permissions that v3 has granted, in etcd or at cluster version 0.5 or later. The others
+    /// count as v2 patterns.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub v3_grants: BTreeSet<(KeyRange, KeyAccess)>,
 }
@@ -123,6 +123,12 @@ impl KeyAccess {
 }
 
 impl Role {
+    /// Returns the entries of [`Role::v3_grants`] for a permission.
+    fn v3_grants_of(permission: &Permission) -> impl Iterator<Item = (KeyRange, KeyAccess)> {
+        let granted = KeyAccess::ALL.into_iter().filter(|access| access.is_granted_by(permission));
+        granted.map(|access| (permission.keys.clone(), access))
+    }
+
     /// Returns the permissions that grant `access` and count as v2 patterns.
     pub fn v2_grants(&self, access: KeyAccess) -> impl Iterator<Item = &Permission> {
         self.permissions.iter().filter(move |permission| {
@@ -258,7 +264,8 @@ impl AuthState {
                      etcd and are dropped"
                 ));
             }
-            (name, Role { permissions, ..Role::default() })
+            let v3_grants = permissions.iter().flat_map(Role::v3_grants_of).collect();
+            (name, Role { permissions, v3_grants })
         });
         AuthState::imported(self.enabled, self.revision, users.collect(), roles.collect())
     }
@@ -413,8 +420,7 @@ impl AuthState {
     pub(crate) fn record_v3_grant(&mut self, name: &str, permission: &Permission) {
         let Some(role) = self.roles.get_mut(name).map(Arc::make_mut) else { return };
         role.v3_grants.retain(|(keys, _)| *keys != permission.keys);
-        let granted = KeyAccess::ALL.into_iter().filter(|access| access.is_granted_by(permission));
-        role.v3_grants.extend(granted.map(|access| (permission.keys.clone(), access)));
+        role.v3_grants.extend(Role::v3_grants_of(permission));
         self.refresh_holders(name);
     }
 

@@ -4,7 +4,7 @@
 //! The receiver's keys are not replaced, so its result shows whether they agreed with the sender's.
 //! Changes to v2 directories are left out of the history; the digests then differ.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -142,12 +142,12 @@ pub fn apply_delta(state: &mut State, page: &[u8]) -> Result<bool, CodecError> {
 }
 
 /// Returns a CRC-32C over the users' roles and the roles' permissions. It omits the passwords, which
-/// each member of etcd 3.4 salts by itself.
+/// each member of etcd 3.4 salts by itself, and the record of v3 grants, which etcd's files lack.
 pub fn accounts_hash(state: &State) -> u32 {
     let users: Vec<_> = state.auth.users().iter().map(|(name, user)| (name, &user.roles)).collect();
-    crc32c::crc32c(
-        &rmp_serde::to_vec(&(users, state.auth.roles())).expect("plain data into memory"),
-    )
+    let roles = state.auth.roles().iter().map(|(name, role)| (name, [&role.permissions]));
+    let roles: BTreeMap<_, _> = roles.collect();
+    crc32c::crc32c(&rmp_serde::to_vec(&(users, roles)).expect("plain data into memory"))
 }
 
 /// Returns a CRC-32C over the current keys and values, the IDs of v3 leases and the access rules. With

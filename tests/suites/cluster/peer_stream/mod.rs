@@ -346,7 +346,6 @@ fn hello(from: u64, to: u64) -> Hello {
         server_version: "0".to_owned(),
         store_bytes_max: None,
         memory_bytes: None,
-        is_founding: false,
         peer_urls: Vec::new(),
     }
 }

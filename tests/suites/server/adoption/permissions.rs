@@ -60,6 +60,45 @@ fn a_permission_with_an_empty_key_grants_nothing() {
 }
 
 #[test]
+fn a_v3_permission_for_a_prefix_does_not_reach_the_key_above_it() {
+    let mut member = Member::single(&["--bcrypt-cost=4"]);
+    retry(&member, "kv/put", json!({"key": b64("/team"), "value": b64("secret")}));
+    retry(&member, "auth/role/add", json!({"name": "team"}));
+    let prefix = json!({"permType": "READWRITE", "key": b64("/team/"), "range_end": b64("/team0")});
+    retry(&member, "auth/role/grant", json!({"name": "team", "perm": prefix}));
+    for (user, role) in [("root", "root"), ("ann", "team")] {
+        retry(&member, "auth/user/add", json!({"name": user, "password": "secret"}));
+        retry(&member, "auth/user/grant", json!({"user": user, "role": role}));
+    }
+    retry(&member, "auth/enable", json!({}));
+    let snapshot = member.server.data_dir().with_file_name("etcd.db").display().to_string();
+    let endpoint = format!("--endpoints={}", member.addr());
+    assert!(run(CALLBOARD, &[&endpoint, "--user=root:secret", "snapshot", "save", &snapshot]).0);
+    member.server.kill();
+    member.adopt();
+    member.server.wait_ready();
+    let mut restored = Server::prepare(&[]);
+    assert!(run(CALLBOARD, &["restore", &snapshot, restored.data_dir().to_str().unwrap()]).0);
+    restored.restart();
+    for addr in [member.addr(), restored.client_addr()] {
+        for (method, target, status) in [
+            ("GET", "/v2/keys/team/", 401),
+            ("DELETE", "/v2/keys/team/?recursive=true", 401),
+            ("GET", "/v2/keys/team/a", 404),
+        ] {
+            let ann = format!("Basic {}", b64("ann:secret"));
+            let request = Request::new(method, target).header("Authorization", &ann);
+            assert_eq!(Client::new(addr).send(&request).unwrap().status(), status, "{target}");
+        }
+        let endpoint = format!("--endpoints={addr}");
+        let status = [&endpoint, "--user=root:secret", "cluster-version", "status"];
+        assert!(
+            poll(WAIT, || run(CALLBOARD, &status).1.contains("is 0.5").then_some(())).is_some()
+        );
+    }
+}
+
+#[test]
 fn a_v2_pattern_that_names_only_a_directory_is_reported() {
     let mut member = Member::single(&["--enable-v2=true"]);
     let mut client = Client::new(member.addr());

@@ -127,21 +127,6 @@ fn replicas_that_stall_during_their_snapshots_make_room() {
 }
 
 #[test]
-fn no_replica_is_added_beside_an_older_release() {
-    let id = MemberId(replica(1));
-    let change = MemberChange::Add { id, peer_urls: Vec::new(), learner: true, learners_max: None };
-    let (id, command) = (ProposalId(1), Command::Members(change));
-    let proposal = Proposal { id, member: MemberId(7), time: UnixNanos(0), command };
-    for (version, is_rejected) in [(Version(0, 5, 0), true), (Version(0, 6, 0), false)] {
-        let (mut voter, data) = (member(7, &[7, 8], 0), rmp_serde::to_vec(&proposal).unwrap());
-        voter.handle(RaftInput::PeerVersion(MemberId(8), version));
-        voter.handle(RaftInput::Propose { id, data: data.into(), members: true });
-        let rejection = RaftEffect::Reject(id, ProposeError::Unsupported(Version(0, 6, 0)));
-        assert_eq!(settle(&mut voter).contains(&rejection), is_rejected);
-    }
-}
-
-#[test]
 fn ten_replicas_take_turns_at_two_snapshots() {
     let mut leader = leader_with_empty_replicas();
     let mut served = Vec::new();
