@@ -30,7 +30,7 @@ member() {
         --listen-client-urls "$client" --advertise-client-urls "$client" \
         --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
         --initial-cluster "$cluster" --initial-cluster-token three-members \
-        --initial-cluster-state new --cors none "$@" >>"$directory/$name.log" 2>&1 &
+        --initial-cluster-state new "$@" >>"$directory/$name.log" 2>&1 &
     pids="$pids $!"
     echo "$name: pid $!, clients at $client, log in $directory/$name.log"
 }

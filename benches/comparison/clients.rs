@@ -70,7 +70,10 @@ impl KvClients {
         };
         let request = |number| {
             let key = v3::key(number);
-            format!("{method} /kv{} HTTP/1.1\r\nHost: bench\r\n{headers}{rest}", key.escape_ascii())
+            format!(
+                "{method} /kv{} HTTP/1.1\r\nHost: localhost\r\n{headers}{rest}",
+                key.escape_ascii()
+            )
         };
         let requests = (0..keys).map(|number| request(number).into()).collect();
         KvClients { idle: Rc::new(idle.into()), requests, is_put }

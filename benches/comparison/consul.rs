@@ -97,7 +97,7 @@ fn command(path: &Path) -> Command {
 
 /// A request that gets the key at `path` once its `ModifyIndex` exceeds `index`.
 pub fn get_after(path: &str, index: u64) -> Vec<u8> {
-    format!("GET /v1/kv{path}?index={index} HTTP/1.1\r\nHost: bench\r\n\r\n").into_bytes()
+    format!("GET /v1/kv{path}?index={index} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes()
 }
 
 /// Sets the key at `path`, and returns its `ModifyIndex`.
@@ -106,7 +106,7 @@ pub fn get_after(path: &str, index: u64) -> Vec<u8> {
 /// therefore hold its `previous` index, which also shows that a poll has missed no write.
 pub async fn set(connection: &mut Connection, path: &str, previous: u64) -> u64 {
     let request = format!(
-        "PUT /v1/kv{path}?flags={previous} HTTP/1.1\r\nHost: bench\r\n\
+        "PUT /v1/kv{path}?flags={previous} HTTP/1.1\r\nHost: localhost\r\n\
          Content-Length: {VALUE_BYTES}\r\n\r\n{}",
         "v".repeat(VALUE_BYTES)
     );

@@ -155,7 +155,7 @@ impl Poller {
             PollKind::Consul => format!("/v1/kv/{path}?recurse&index={revision}"),
             PollKind::Etcd => format!("/v2/keys/{path}{}&recursive=true", v2::wait_query(revision)),
         };
-        let request = format!("GET {target} HTTP/1.1\r\nHost: bench\r\n{condition}\r\n");
+        let request = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{condition}\r\n");
         self.connection.send(request.as_bytes()).await.expect("an open connection");
     }
 
@@ -187,7 +187,8 @@ impl Poller {
 
 fn put(target: &str, body: &str) -> Vec<u8> {
     let length = body.len();
-    format!("PUT {target} HTTP/1.1\r\nHost: bench\r\nContent-Length: {length}\r\n\r\n{body}").into()
+    format!("PUT {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
+        .into()
 }
 
 /// Returns the number that follows the first occurrence of `label`.

@@ -42,7 +42,7 @@ impl Api {
             Api::V2 => v2::get(PATH, &v2::wait_query(revision)),
             Api::Consul => consul::get_after(PATH, revision),
             Api::Kv => {
-                format!("GET /kv{PATH}?wait&since={revision} HTTP/1.1\r\nHost: bench\r\n\r\n")
+                format!("GET /kv{PATH}?wait&since={revision} HTTP/1.1\r\nHost: localhost\r\n\r\n")
                     .into()
             }
         };

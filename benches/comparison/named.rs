@@ -32,7 +32,7 @@ impl Poller {
     async fn send(&mut self) {
         let Poller { connection, parameter, etag } = self;
         let request = format!(
-            "GET /kv/app/?prefix&wait&etag={etag}{parameter} HTTP/1.1\r\nHost: bench\r\n\r\n"
+            "GET /kv/app/?prefix&wait&etag={etag}{parameter} HTTP/1.1\r\nHost: localhost\r\n\r\n"
         );
         connection.send(request.as_bytes()).await.expect("an open connection");
     }
@@ -73,7 +73,7 @@ impl Fleet {
 
     async fn write(&mut self) {
         self.changes += 1;
-        let head = "PUT /kv/app/version HTTP/1.1\r\nHost: bench\r\nContent-Length: 8";
+        let head = "PUT /kv/app/version HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8";
         let request = format!("{head}\r\n\r\n{:08}", self.changes);
         assert!(self.writer.call(request.as_bytes()).await.expect("a response").status < 300);
     }

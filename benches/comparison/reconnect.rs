@@ -103,8 +103,9 @@ impl Fleet {
     async fn poll(&self, poller: usize, revision: u64) -> io::Result<Connection> {
         let (endpoint, headers) = &self.users[poller % USERS];
         let mut connection = timeout(HANDSHAKE_TIMEOUT, endpoint.http1()).await??;
-        let request =
-            format!("GET /kv{PATH}?wait&since={revision} HTTP/1.1\r\nHost: bench\r\n{headers}\r\n");
+        let request = format!(
+            "GET /kv{PATH}?wait&since={revision} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"
+        );
         connection.send(request.as_bytes()).await?;
         Ok(connection)
     }

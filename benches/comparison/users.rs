@@ -68,7 +68,7 @@ async fn create_for_v2(root: &Endpoint, count: usize) {
     let mut put = async |path: &str, body: String| {
         let length = body.len();
         let request = format!(
-            "PUT /v2/auth/{path} HTTP/1.1\r\nHost: bench\r\nContent-Length: {length}\r\n\r\n{body}"
+            "PUT /v2/auth/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
         );
         let response = connection.call(request.as_bytes()).await.expect("a response");
         assert!(response.status < 300, "{path}: {}", connection.body_of(&response).escape_ascii());

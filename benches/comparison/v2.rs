@@ -49,7 +49,7 @@ pub fn set(path: &str) -> Vec<u8> {
     let value = "v".repeat(VALUE_BYTES);
     let length = value.len() + "value=".len();
     format!(
-        "PUT /v2/keys{path} HTTP/1.1\r\nHost: bench\r\nContent-Type: \
+        "PUT /v2/keys{path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: \
          application/x-www-form-urlencoded\r\nContent-Length: {length}\r\n\r\nvalue={value}"
     )
     .into_bytes()
@@ -57,7 +57,7 @@ pub fn set(path: &str) -> Vec<u8> {
 
 /// A request that gets the key at `path`.
 pub fn get(path: &str, query: &str) -> Vec<u8> {
-    format!("GET /v2/keys{path}{query} HTTP/1.1\r\nHost: bench\r\n\r\n").into_bytes()
+    format!("GET /v2/keys{path}{query} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes()
 }
 
 /// The query of a poll for the first change after `revision`.

@@ -398,7 +398,7 @@ fn prepare_member(parent: &Path, peer: SocketAddr) -> Member {
 /// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
 /// response is not chunked.
 pub fn get(address: SocketAddr, target: &str) -> Option<String> {
-    exchange(address, &format!("GET {target} HTTP/1.0\r\nHost: bench\r\n\r\n"))
+    exchange(address, &format!("GET {target} HTTP/1.0\r\nHost: localhost\r\n\r\n"))
 }
 
 fn exchange(address: SocketAddr, request: &str) -> Option<String> {

@@ -23,6 +23,7 @@ pub(crate) mod direct_body;
 mod find_byte;
 pub mod gateway;
 pub mod grpc;
+pub(crate) mod host_names;
 mod json;
 mod log_level;
 mod long_poll;

@@ -44,6 +44,7 @@ use crate::{
         cors::{HasCertificate, is_from_browser},
         direct_body::{WRITE_BUFFER_BYTES, direct_body},
         gateway,
+        host_names::{self, HostPolicy},
         server::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
             files_max, fit_connections,
@@ -131,10 +132,12 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
         .shutdown_timeout(SHUTDOWN_SECONDS_MAX)
         .disable_signals();
     for (listener, security) in listen(&config.listen_client_urls, tls.as_ref())? {
-        let address = listener.local_addr().map_err(system("listening"))?.to_string();
+        let address = listener.local_addr().map_err(system("listening"))?;
+        let hosts = HostPolicy::new(config, security.is_plain().then_some(address));
+        let address = address.to_string();
         info!(address, "serving HTTP as a proxy");
         let proxy = Arc::clone(&proxy);
-        let service = move || connection_service(&proxy, &security);
+        let service = move || connection_service(&proxy, &security, hosts.clone());
         server = server.listen(address, listener, service).map_err(system("serving HTTP"))?;
     }
     let server = server.run();
@@ -194,13 +197,16 @@ fn listen(urls: &[Url], tls: Option<&Tls>) -> Result<Vec<(TcpListener, Security)
 fn connection_service(
     proxy: &Arc<Proxy>,
     security: &Security,
+    hosts: HostPolicy,
 ) -> impl actix_web::dev::ServiceFactory<TcpStream, Config = (), Response = (), InitError = ()> + use<>
 {
     // Each of the closures below needs its own reference.
     let (for_shutdown, for_accept, proxy) =
         (Arc::clone(proxy), Arc::clone(proxy), Arc::clone(proxy));
     let requests = fn_service(move |request: Request| {
-        let response = respond(Arc::clone(&proxy), request);
+        // The proxy does not know whether the members require credentials.
+        let is_own_host = hosts.allows(request.head(), || false);
+        let response = respond(Arc::clone(&proxy), request, is_own_host);
         async move { Ok::<_, Infallible>(response.await) }
     });
     let body_bytes_max = for_accept.body_bytes_max;
@@ -257,12 +263,12 @@ fn connection_service(
 }
 
 /// Handles a request, and adapts the response to the HTTP version of the client.
-async fn respond(proxy: Arc<Proxy>, request: Request) -> Response<BoxBody> {
+async fn respond(proxy: Arc<Proxy>, request: Request, is_own_host: bool) -> Response<BoxBody> {
     let method = request.method().clone();
     let connection = request.conn_data::<Rc<ConnectionState>>().cloned();
     let is_http10 = request.version() == Version::HTTP_10;
     let watch_connection = connection.clone().filter(|_| awaits_event(request.head()));
-    let handling = Box::pin(handle(proxy, request)); // otherwise part of every connection
+    let handling = Box::pin(handle(proxy, request, is_own_host)); // otherwise part of every connection
     let mut response = match watch_connection {
         None => handling.await,
         // A client that half-closes the connection stops waiting for an event.
@@ -279,7 +285,7 @@ async fn respond(proxy: Arc<Proxy>, request: Request) -> Response<BoxBody> {
     response.map_body(|head, body| direct_body(&connection, &method, head, body))
 }
 
-async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
+async fn handle(proxy: Arc<Proxy>, mut request: Request, is_own_host: bool) -> ProxyResponse {
     let method = request.method().clone();
     proxy.metrics.request(&method);
     let payload = request.take_payload();
@@ -296,6 +302,10 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     {
         proxy.metrics.dropped(&method, "cross_origin");
         Some(local::message(StatusCode::FORBIDDEN, &error.to_string()))
+    } else if !is_own_host {
+        // The members cannot check this, because they get their own names.
+        proxy.metrics.dropped(&method, "host_name");
+        Some(local::message(StatusCode::MISDIRECTED_REQUEST, host_names::NOT_ALLOWED))
     } else if proxy.settings.proxy == ProxyMode::ReadOnly && method != Method::GET {
         proxy.metrics.dropped(&method, "readonly");
         Some(local::empty(StatusCode::NOT_IMPLEMENTED))

@@ -65,7 +65,7 @@ fn flags_become_typed_values() {
     assert_eq!(config.log_outputs, [LogOutput::Stderr, LogOutput::Stdout, file]);
     assert_eq!(config.log_format, LogFormat::Console);
     assert_eq!(config.cors, ["http://a.example", "http://b.example"]);
-    assert_eq!(config.host_whitelist, ["*"]);
+    assert_eq!(config.host_whitelist, [""; 0]);
     assert_eq!((config.mailbox_watch, config.http_workers), (1, 3));
     assert_eq!(config.auth_token_ttl_seconds, 60);
 }

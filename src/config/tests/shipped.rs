@@ -10,7 +10,7 @@ const HEAD: &str = "\
 #
 #   callboard serve --config-file /etc/callboard/callboard.toml
 #
-# To change an option, remove the # before its name. Only `merge-with-flags` and `cors` are already
+# To change an option, remove the # before its name. Only `merge-with-flags` is already
 # set. Each option is also a flag (--data-dir) and an environment variable (ETCD_DATA_DIR or
 # CALLBOARD_DATA_DIR), over which this file takes precedence. Names and meanings are etcd's, unless
 # marked \"Not in etcd\". etcd's YAML files work too. Durations are strings, such as \"100ms\" or
@@ -76,7 +76,6 @@ fn commented_toml() -> String {
         }
         lines.push(describe(setting));
         lines.push(match setting.name {
-            "cors" => "# The default is \"*\".\ncors = \"none\"".to_owned(),
             "merge-with-flags" => "# The default is false.\nmerge-with-flags = true".to_owned(),
             name => format!("#{name} = {}", literal(setting)),
         });
@@ -144,7 +143,7 @@ fn callboard_toml_has_every_other_option_with_its_default() {
     let text = commented_toml();
     assert_generated("config/callboard.toml", &text);
     let unchanged = from_file("callboard.toml", &text).unwrap();
-    let expected = Config { cors: vec!["none".to_owned()], ..Config::default() };
+    let expected = Config::default();
     assert_eq!((&unchanged.config, unchanged.notices.len()), (&expected, 0));
 
     // Uncommenting every option must not change the configuration, except that a `max-txn-ops` that is
@@ -183,10 +182,10 @@ fn the_single_member_example_loads_without_notices() {
 }
 
 #[test]
-fn the_local_example_protects_against_browsers_and_keeps_the_other_defaults() {
+fn the_local_example_watches_its_file_and_keeps_the_other_defaults() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/local.toml");
     let with_file = loaded(&["--config-file", path.to_str().unwrap()], &[]);
-    let flags = ["--cors=none", "--host-whitelist=localhost,127.0.0.1", "--watch-config-file"];
+    let flags = ["--watch-config-file"];
     assert_eq!(with_file.config, loaded(&flags, &[]).config);
     assert_eq!(with_file.notices, [""; 0]);
 }

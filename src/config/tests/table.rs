@@ -23,7 +23,7 @@ fn defaults_are_those_of_etcd_except_for_the_documented_ones() {
     assert_eq!(config.watch_progress_interval, Duration::from_secs(600));
     assert_eq!(config.grpc_keepalive_interval, Duration::from_secs(7200));
     assert!(config.http_workers >= 1);
-    assert_eq!(config.cors, ["*"]);
+    assert_eq!(config.cors, ["none"]);
     // Different from etcd:
     assert_eq!(config.max_snapshots, 2);
     assert!(config.enable_v2);

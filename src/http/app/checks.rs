@@ -10,17 +10,18 @@ use actix_web::{
     middleware::Next,
 };
 
-use super::host_names;
 use crate::{
     http::{
         caching,
         cors::{self, Cors, HasCertificate},
+        host_names::{self, HostPolicy},
         path, probes,
         response::{self, ApiResponse},
         rest,
         routing::{api_of, redirect},
     },
     published::Unavailable,
+    service::auth::guest,
 };
 
 /// Checks a request, and adds the cross-origin and caching headers to whatever response it gets.
@@ -62,8 +63,12 @@ fn early_response(request: &HttpRequest, cors: &Cors) -> Option<ApiResponse> {
     }
     let decoded = path::decode(request.path().as_bytes()).ok();
     let Some(path) = decoded.filter(|_| has_port(request.uri())) else { return Some(bad_target()) };
-    Some(if !host_names::is_allowed(&api.settings.host_whitelist, request.head()) {
-        host_names::not_allowed()
+    let hosts = request.app_data::<HostPolicy>().expect("the application has the policy");
+    let needs_credentials =
+        || api.published.state.load().auth().enabled() && !guest::is_in_use(api);
+    Some(if !hosts.allows(request.head(), needs_credentials) {
+        let text = format!("{}\n", host_names::NOT_ALLOWED);
+        response::error_text(StatusCode::MISDIRECTED_REQUEST, text)
     } else if request.method() == Method::OPTIONS {
         response::empty(StatusCode::OK)
     } else if path.is_empty() {

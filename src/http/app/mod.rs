@@ -6,7 +6,6 @@
 mod audit;
 mod checks;
 mod delivery;
-mod host_names;
 mod tracking;
 
 use std::sync::Arc;
@@ -20,8 +19,9 @@ use actix_web::{
 
 pub(super) use self::audit::handshake_rejected;
 use super::{
-    activity, api_set::ApiSet, cluster, context::WorkerContext, cors::Cors, gateway, log_level,
-    metrics_route, probes, response, rest, routing::Api, services, ui, v2,
+    activity, api_set::ApiSet, cluster, context::WorkerContext, cors::Cors, gateway,
+    host_names::HostPolicy, log_level, metrics_route, probes, response, rest, routing::Api,
+    services, ui, v2,
 };
 use crate::config::{Config, Dashboard};
 
@@ -29,6 +29,7 @@ use crate::config::{Config, Dashboard};
 pub(super) fn app(
     worker: &WorkerContext,
     apis: ApiSet,
+    hosts: HostPolicy,
 ) -> App<
     impl ServiceFactory<
         ServiceRequest,
@@ -43,6 +44,7 @@ pub(super) fn app(
         .app_data(worker.clone())
         .app_data(Api::from(Arc::clone(api)))
         .app_data(Cors::new(&api.settings.cors))
+        .app_data(hosts)
         .configure(|config| routes(config, Parts::of(apis, &api.settings)))
         .default_service(web::to(async || response::not_found()))
         .wrap(Condition::new(api.monitoring.audit.is_some(), from_fn(audit::record)))

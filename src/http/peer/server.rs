@@ -226,6 +226,10 @@ async fn route(
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         return response;
     }
+    // Browsers add this header to every request that can change something.
+    if request.headers().contains_key(header::ORIGIN) {
+        return text(StatusCode::FORBIDDEN, "web pages cannot use the peer port\n");
+    }
     if let Some(response) = respond_to_probe(request.uri(), request.headers()) {
         return response;
     }

@@ -38,6 +38,7 @@ use crate::{
         cors::HasCertificate,
         direct_body::WRITE_BUFFER_BYTES,
         gateway,
+        host_names::HostPolicy,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
             protocol::{PeekedStream, Protocol},
@@ -189,10 +190,13 @@ impl Handler<Start> for HttpServer {
             ListenerKind::Http => ApiSet::Http,
             ListenerKind::Probes => ApiSet::Probes,
         };
-        let mut listener_config = |apis, security, is_tcp| {
+        let mut listener_config = |apis, security: Security, address: Option<SocketAddr>| {
+            let is_tcp = address.is_some();
+            let hosts =
+                HostPolicy::new(&self.api.settings, address.filter(|_| security.is_plain()));
             let metrics = Arc::clone(&self.api.limits.connections);
             let limiter = self.limiters.add(matches!(apis, ApiSet::Probes), is_tcp, metrics);
-            ListenerConfig { apis, idle_timeout, tls: security, limiter }
+            ListenerConfig { apis, hosts, idle_timeout, tls: security, limiter }
         };
         let clients =
             start.clients.into_iter().map(|listener| (listener, apis(ListenerKind::Clients)));
@@ -206,15 +210,16 @@ impl Handler<Start> for HttpServer {
         };
         for (BoundListener { socket, security }, apis) in clients.chain(http).chain(probes) {
             rustix::net::listen(&socket, BACKLOG)?;
-            log(&socket.local_addr()?, &security);
-            listeners.push((socket, listener_config(apis, security, true)));
+            let address = socket.local_addr()?;
+            log(&address, &security);
+            listeners.push((socket, listener_config(apis, security, Some(address))));
         }
         let mut unix_listeners = Vec::new();
         for (of, BoundUnixListener { socket, path, security }) in start.local {
             rustix::net::listen(&socket, BACKLOG)?;
             log(&path.display(), &security);
             socket.set_nonblocking(true)?;
-            unix_listeners.push((socket, path, listener_config(apis(of), security, false)));
+            unix_listeners.push((socket, path, listener_config(apis(of), security, None)));
         }
         let (max, per_address) =
             (self.api.settings.max_connections, self.api.settings.max_connections_per_address);
@@ -272,6 +277,7 @@ pub fn fit_connections(connections_max: usize, files_max: u64) -> usize {
 #[derive(Clone)]
 pub(super) struct ListenerConfig {
     apis: ApiSet,
+    hosts: HostPolicy,
     idle_timeout: Duration,
     tls: Security,
     limiter: Arc<ConnectionLimiter>,
@@ -284,7 +290,7 @@ fn connections<C: Connection>(
 ) -> impl ServiceFactory<C, Config = (), Response = (), InitError = ()> + use<C> {
     let (api, config) = (Arc::clone(api), config.clone());
     fn_factory(move || {
-        let (api, ListenerConfig { apis, idle_timeout, tls, limiter }) =
+        let (api, ListenerConfig { apis, hosts, idle_timeout, tls, limiter }) =
             (Arc::clone(&api), config.clone());
         async move {
             // This runs on the worker's own thread.
@@ -293,7 +299,7 @@ fn connections<C: Connection>(
             send_batch::start(move || !published.peers.load().is_empty());
             wake_batch::start();
             let worker = WorkerContext::new(Arc::clone(&api));
-            let app = || map_config(app(&worker, apis), |()| AppConfig::default());
+            let app = || map_config(app(&worker, apis, hosts.clone()), |()| AppConfig::default());
             let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));
             let needs_name = is_user || api.monitoring.audit.is_some();
             let http1 = HttpService::build()

@@ -70,7 +70,7 @@ start_host() {
     local url=http://10.0.0 loopback=
     [ "$1" != 1 ] || loopback=,http://127.0.0.1:2379
     ip address replace 10.0.0.1/24 dev lo
-    callboard serve --name "n$1" --cors none \
+    callboard serve --name "n$1" \
         --initial-cluster n1=$url.1:2380,n2=$url.2:2380,n3=$url.3:2380 \
         --listen-client-urls "$url.$1:2379$loopback" --advertise-client-urls "$url.$1:2379" \
         --{listen,initial-advertise}-peer-urls="$url.$1:2380" "${@:2}" &>> "n$1.log" &

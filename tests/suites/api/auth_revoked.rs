@@ -383,7 +383,7 @@ fn permissions_are_checked_after_a_slow_body_arrives() {
         let mut stream = TcpStream::connect(server.client_addr()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let head = format!(
-            "{line} HTTP/1.1\r\nHost: h\r\nAuthorization: {basic}\r\nConnection: close\r\n\
+            "{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: {basic}\r\nConnection: close\r\n\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );

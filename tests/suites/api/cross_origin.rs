@@ -7,6 +7,7 @@ use std::{
 
 use callboard::http::v3::pb::etcdserverpb as pb;
 use test_support::{
+    commands::expect,
     grpc::Grpc,
     http::{Client, Request, TIMEOUT},
     server::Server,
@@ -119,12 +120,49 @@ fn listed_and_own_origins_are_accepted() {
 }
 
 #[test]
-fn every_origin_is_accepted_by_default_and_with_an_empty_list() {
-    for flags in [&[][..], &["--cors="]] {
+fn other_origins_are_accepted_only_with_an_explicit_wildcard() {
+    for (flags, expected, is_any) in
+        [(&[][..], REJECTED, 0), (&["--cors="], REJECTED, 0), (&["--cors=*"], ACCEPTED, 1)]
+    {
         let server = Server::start(flags);
-        assert_eq!(use_every_transport(server.client_addr(), FOREIGN), ACCEPTED, "{flags:?}");
-        assert!(reports_any_origin(&server, 1));
+        assert_eq!(use_every_transport(server.client_addr(), FOREIGN), expected, "{flags:?}");
+        assert!(reports_any_origin(&server, is_any));
+        assert_eq!(status(server.peer_addr(), Request::new("POST", "/raft/rejoin"), FOREIGN), 403);
     }
+}
+
+/// After DNS rebinding, a page has the member's origin, and can set any header but `Host`.
+#[test]
+fn a_foreign_host_name_is_rejected_until_credentials_are_needed() {
+    let server =
+        Server::start(&["--advertise-client-urls=http://db.example:2379", "--bcrypt-cost=4"]);
+    let addr = server.client_addr();
+    let rebound = [
+        ("Host", "evil.example:2379"),
+        ("Origin", "http://evil.example:2379"),
+        ("X-Forwarded-Host", "localhost"),
+        ("Forwarded", "host=localhost"),
+        ("Via", "1.1 proxy"),
+    ];
+    let get =
+        |path: &str, headers: &[(&str, &str)]| status(addr, Request::new("GET", path), headers);
+    for path in ["/kv/?prefix", "/v2/keys/", "/services", "/ui/", "/metrics"] {
+        assert_eq!(get(path, &rebound), 421, "{path}");
+        assert_eq!(get(path, &[("Host", "db.example:2379")]), 200, "{path}");
+    }
+    for path in ["/health", "/livez", "/readyz", "/version"] {
+        assert_eq!(get(path, &rebound), 200, "{path}");
+    }
+    let put = Request::new("POST", "/v3/kv/put").body(PUT_BODY).header("Host", "evil.example");
+    assert!(Client::new(addr).send(&put).unwrap().text().contains("host-whitelist"));
+
+    // The guest role of an empty store leaves all keys open.
+    expect(&server, "user add root:secret", "created");
+    assert_eq!(status(addr, Request::new("PUT", "/v2/auth/enable"), &[]), 200);
+    assert_eq!(get("/v2/keys/", &rebound), 421);
+    expect(&server, "--user=root:secret role delete guest", "deleted");
+    assert_eq!(get("/v2/keys/", &rebound), 401);
+    assert_eq!(get("/v2/keys/", &[&rebound[..], &[ROOT]].concat()), 200);
 }
 
 /// Authentication is off, so the certificate is the only access control.

@@ -297,7 +297,7 @@ fn sent_and_received_bytes_are_counted_like_grpc_bytes() {
 
 #[test]
 fn wrong_paths_and_methods_are_rejected() {
-    let gateway = Gateway::start(&[]);
+    let gateway = Gateway::start(&["--cors=*"]);
     for (method, target, status, allow) in [
         ("GET", "/v3/kv/range", 405, Some("POST")),
         ("HEAD", "/v3/kv/range", 405, Some("POST")),

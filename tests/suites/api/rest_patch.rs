@@ -107,7 +107,7 @@ fn invalid_changes_are_rejected_with_their_cause() {
 
 #[test]
 fn a_web_page_may_use_the_method() {
-    let server = Server::start(&[]);
+    let server = Server::start(&["--cors=*"]);
     let preflight = Request::new("OPTIONS", "/kv/app/?prefix").header("Origin", "http://a.example");
     let response = server.client().send(&preflight).unwrap();
     assert!(response.header("Access-Control-Allow-Methods").unwrap().contains("PATCH"));

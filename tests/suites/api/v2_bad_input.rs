@@ -128,7 +128,7 @@ fn describe(response: &RawResponse) -> String {
 }
 
 fn get(target: impl AsRef<[u8]>) -> Vec<u8> {
-    [b"GET ", target.as_ref(), b" HTTP/1.1\r\nHost: x\r\n\r\n"].concat()
+    [b"GET ", target.as_ref(), b" HTTP/1.1\r\nHost: localhost\r\n\r\n"].concat()
 }
 
 /// Returns a PUT of `/v2/keys/k` with this form.
@@ -139,7 +139,7 @@ fn put_form(form: impl AsRef<[u8]>) -> Vec<u8> {
 /// Returns a PUT of `/v2/keys/k` with these header lines and this body.
 fn put(headers: &str, body: &[u8]) -> Vec<u8> {
     let head = format!(
-        "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {}\r\n\r\n",
+        "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {}\r\n\r\n",
         body.len()
     );
     [head.as_bytes(), body].concat()
@@ -170,7 +170,11 @@ fn malformed_paths_are_rejected() {
         ("no leading slash", get("v2/keys/a"), Outcome::Rejected),
         ("only a query", get("?recursive=true"), Outcome::Rejected),
         ("empty target", get(""), Outcome::Rejected),
-        ("no target at all", b"GET HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        (
+            "no target at all",
+            b"GET HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
+            Outcome::Rejected,
+        ),
         ("non-numeric port", get("http://a:b/v2/keys"), Outcome::Rejected),
         ("climbing out", get("/v2/keys/../../../../etc/passwd"), Outcome::Status(301)),
         ("climbing out, escaped", get("/v2/keys/%2e%2e/%2e%2e/etc/passwd"), Outcome::Status(301)),
@@ -242,7 +246,8 @@ fn wrong_content_types_are_rejected() {
 fn malformed_member_requests_are_rejected() {
     let target = Target::start(&[]);
     let members = |kind: &str, body: &str| {
-        let head = format!("POST /v2/members HTTP/1.1\r\nHost: x\r\nContent-Type: {kind}\r\n");
+        let head =
+            format!("POST /v2/members HTTP/1.1\r\nHost: localhost\r\nContent-Type: {kind}\r\n");
         format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
     };
     let json = |body: &str| members("application/json", body);
@@ -264,7 +269,8 @@ fn malformed_member_requests_are_rejected() {
 #[test]
 fn unknown_methods_are_rejected() {
     let target = Target::start(&[]);
-    let method = |name: &str| format!("{name} /v2/keys/k?value=x HTTP/1.1\r\nHost: x\r\n\r\n");
+    let method =
+        |name: &str| format!("{name} /v2/keys/k?value=x HTTP/1.1\r\nHost: localhost\r\n\r\n");
     target.check_all(&[
         ("lower case", method("put").into(), Outcome::Status(405)),
         ("unknown", method("BREW").into(), Outcome::Status(405)),
@@ -288,12 +294,20 @@ fn other_protocols_are_rejected() {
             Outcome::Rejected,
         ),
         ("TLS on a plain port", [hello, b"\r\n\r\n".to_vec()].concat(), Outcome::Rejected),
-        ("HTTP/3.0", b"GET /v2/keys HTTP/3.0\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
-        ("HTTP/1.1x", b"GET /v2/keys HTTP/1.1x\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
-        ("no version", b"GET /v2/keys\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        (
+            "HTTP/3.0",
+            b"GET /v2/keys HTTP/3.0\r\nHost: localhost\r\n\r\n".to_vec(),
+            Outcome::Rejected,
+        ),
+        (
+            "HTTP/1.1x",
+            b"GET /v2/keys HTTP/1.1x\r\nHost: localhost\r\n\r\n".to_vec(),
+            Outcome::Rejected,
+        ),
+        ("no version", b"GET /v2/keys\r\nHost: localhost\r\n\r\n".to_vec(), Outcome::Rejected),
         (
             "another protocol",
-            b"GET /v2/keys FTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
+            b"GET /v2/keys FTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
             Outcome::Rejected,
         ),
         ("JSON", b"{\"action\":\"set\"}\r\n\r\n".to_vec(), Outcome::Rejected),
@@ -312,16 +326,16 @@ fn other_protocols_are_rejected() {
 #[test]
 fn malformed_headers_are_rejected() {
     let target = Target::start(&[]);
-    let host = "Host: x\r\n";
+    let host = "Host: localhost\r\n";
     target.check_all(&[
         ("no host", with_headers(""), Outcome::Rejected),
-        ("two hosts", with_headers("Host: x\r\nHost: y\r\n"), Outcome::Rejected),
+        ("two hosts", with_headers("Host: localhost\r\nHost: y\r\n"), Outcome::Rejected),
         ("no colon", with_headers(format!("{host}Colon\r\n")), Outcome::Rejected),
         ("space in a name", with_headers(format!("{host}A B: c\r\n")), Outcome::Rejected),
         ("space before the colon", with_headers(format!("{host}A : c\r\n")), Outcome::Rejected),
         ("no name", with_headers(format!("{host}: c\r\n")), Outcome::OnlyCallboardRejects),
         ("NUL in a value", with_headers(format!("{host}A: b\0c\r\n")), Outcome::Rejected),
-        ("bytes in a name", with_headers(b"Host: x\r\nA\xff: b\r\n"), Outcome::Rejected),
+        ("bytes in a name", with_headers(b"Host: localhost\r\nA\xff: b\r\n"), Outcome::Rejected),
         (
             "a header of 2 MiB",
             with_headers(format!("{host}A: {}\r\n", "b".repeat(2 << 20))),
@@ -340,8 +354,8 @@ fn malformed_headers_are_rejected() {
 #[test]
 fn smuggled_requests_are_not_processed() {
     let target = Target::start(&[]);
-    let form = "Host: x\r\nContent-Type: application/x-www-form-urlencoded\r\n";
-    let hidden = "PUT /v2/keys/smuggled?value=x HTTP/1.1\r\nHost: x\r\n\r\n";
+    let form = "Host: localhost\r\nContent-Type: application/x-www-form-urlencoded\r\n";
+    let hidden = "PUT /v2/keys/smuggled?value=x HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let put = |headers: &str, body: &str| {
         format!("PUT /v2/keys/k?ttl=x HTTP/1.1\r\n{form}{headers}\r\n{body}").into_bytes()
     };
@@ -411,8 +425,9 @@ fn huge_bodies_are_rejected() {
     let target = Target::start(&[]);
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
     let large = vec![b'x'; 11 << 20];
-    let head =
-        format!("PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}Transfer-Encoding: chunked\r\n\r\n");
+    let head = format!(
+        "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{form}Transfer-Encoding: chunked\r\n\r\n"
+    );
     let chunk = [b"100000\r\n".as_slice(), &large[..1 << 20], b"\r\n"].concat();
     let in_chunks = [head.as_bytes(), &chunk.repeat(11), b"0\r\n\r\n"].concat();
     target.check_all(&[
@@ -424,7 +439,7 @@ fn huge_bodies_are_rejected() {
     // The declared length never arrives: no memory is reserved for it and nothing is stored.
     let before = target.index();
     let announced = format!(
-        "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}Content-Length: 109951162777600\r\n\r\nvalue=x"
+        "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{form}Content-Length: 109951162777600\r\n\r\nvalue=x"
     );
     let response = exchange_raw(target.addr, announced.as_bytes(), true, QUIET).unwrap();
     assert_eq!(check(&response, Outcome::Rejected), Ok(()), "{}", describe(&response));
@@ -488,7 +503,7 @@ fn abandoned_watches_are_removed() {
     for query in ["", "&recursive=true", "&stream=true", "&waitIndex=18446744073709551615"] {
         for _ in 0..50 {
             StreamingResponse::open(target.addr, &watch(query), TIMEOUT).unwrap().hangup();
-            let bytes = watch(query).to_bytes("x");
+            let bytes = watch(query).to_bytes("localhost");
             // This client disconnects before the response head arrives.
             TcpStream::connect(target.addr).unwrap().write_all(&bytes).unwrap();
         }
@@ -508,7 +523,7 @@ fn keys_deeper_than_the_limit_are_rejected() {
     let key = |components: usize| "/d".repeat(components);
     let put = |components| {
         let request = Request::new("PUT", &format!("/v2/keys{}", key(components)));
-        request.form(&[("value", "x")]).to_bytes("x")
+        request.form(&[("value", "x")]).to_bytes("localhost")
     };
     target.check_all(&[
         ("257 components", put(257), Outcome::Code(209)),

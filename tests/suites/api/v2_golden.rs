@@ -27,6 +27,9 @@ use test_support::{
 /// How many servers run in parallel: most of the time is spent waiting for keys to expire.
 const SERVERS: usize = 4;
 
+/// etcd's default, with which the files were recorded.
+const ETCD_CORS: &str = "--cors=*";
+
 /// How long an `eventually` step repeats its request.
 const EVENTUALLY: Duration = Duration::from_secs(10);
 
@@ -40,7 +43,7 @@ fn v2_responses_match_the_golden_files() {
     let failures = Mutex::new(Vec::new());
     let replay_files = || {
         // etcd's v2 API accepts forms of this size regardless of its own limit.
-        let flags = ["--max-request-bytes=10485760"];
+        let flags = ["--max-request-bytes=10485760", ETCD_CORS, "--host-whitelist=*"];
         let mut server = endpoint.is_none().then(|| Server::start(&flags));
         let addr = match (&server, &endpoint) {
             (Some(server), _) => server.client_addr(),
@@ -75,13 +78,13 @@ fn v2_responses_match_the_golden_files() {
 /// These files leave the server without a quorum, so each gets its own server.
 #[test]
 fn v2_membership_responses_match_the_golden_files() {
-    replay_on_own_servers("v2_growing", &[]);
+    replay_on_own_servers("v2_growing", &[ETCD_CORS]);
 }
 
 /// Users and roles apply to all requests, so each file gets its own server.
 #[test]
 fn v2_auth_responses_match_the_golden_files() {
-    replay_on_own_servers("v2_auth", &["--bcrypt-cost=4"]);
+    replay_on_own_servers("v2_auth", &["--bcrypt-cost=4", ETCD_CORS]);
 }
 
 /// Replays each file of a folder on its own server.

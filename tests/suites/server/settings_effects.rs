@@ -105,7 +105,7 @@ fn a_stalled_log_output_blocks_no_request() {
 
 #[test]
 fn a_member_that_is_open_to_web_pages_warns_at_startup() {
-    for (flags, has_warning) in [(&[][..], true), (&["--cors=none"], false)] {
+    for (flags, has_warning) in [(&["--cors=*"][..], true), (&[], false)] {
         let server = Server::start(flags);
         server.wait_for_log("ready to serve");
         assert_eq!(server.log().contains("any web page can"), has_warning, "{flags:?}");

@@ -55,7 +55,7 @@ fn a_request_hidden_in_a_body_is_never_processed_on_the_peer_port() {
     ];
     for path in ["/members", "/raft/snapshot/0000000000000001-0000000000000001", "/nope"] {
         for (name, headers, body) in &shapes {
-            let request = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}\r\n{body}");
+            let request = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n{body}");
             let quiet = Duration::from_millis(300);
             let response =
                 exchange_raw(server.peer_addr(), request.as_bytes(), false, quiet).unwrap();
@@ -78,7 +78,7 @@ fn connections_that_stall_are_closed() {
     let [client, peer, tls] = free_addrs();
     let urls = format!("--listen-client-urls=http://{client},https://{tls}");
     let _server = Server::at([client, peer]).alone().with([&urls, "--auto-tls"]).started();
-    let head = &b"GET /version HTTP/1.1\r\nHost: x\r\nX-Long: "[..];
+    let head = &b"GET /version HTTP/1.1\r\nHost: localhost\r\nX-Long: "[..];
     // The first bytes of a ClientHello; the rest is never sent.
     let hello = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..];
     let cases = [

@@ -14,17 +14,17 @@ async fn malformed_requests_do_no_harm() {
         b"\r\n\r\n".to_vec(),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
-        b"GET /v2/keys/\xff\xfe HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
-        b"GET * HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
-        b"GET /v2/keys/a b HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
-        b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n".to_vec(),
-        b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999999999\r\n\r\n".to_vec(),
-        b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n".to_vec(),
-        b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\n"
+        b"GET /v2/keys/\xff\xfe HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
+        b"GET * HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
+        b"GET /v2/keys/a b HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n".to_vec(),
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999999999999\r\n\r\n".to_vec(),
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n".to_vec(),
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\n"
             .to_vec(),
-        format!("GET /v2/keys/{long} HTTP/1.1\r\nHost: x\r\n\r\n").into_bytes(),
-        format!("GET /v2/keys HTTP/1.1\r\nHost: x\r\nX-Long: {long}\r\n\r\n").into_bytes(),
-        format!("GET /v2/keys HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(500)).into_bytes(),
+        format!("GET /v2/keys/{long} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes(),
+        format!("GET /v2/keys HTTP/1.1\r\nHost: localhost\r\nX-Long: {long}\r\n\r\n").into_bytes(),
+        format!("GET /v2/keys HTTP/1.1\r\nHost: localhost\r\n{}\r\n", "A: b\r\n".repeat(500)).into_bytes(),
     ];
     for bytes in inputs {
         let mut client = Client::connect(member.clients).await;
@@ -40,8 +40,8 @@ async fn malformed_requests_do_no_harm() {
 async fn several_requests_may_arrive_in_one_packet() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
-    let put = "PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: x\r\n\r\n";
-    let get = "GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n";
+    let put = "PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let get = "GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
     client.send_bytes(format!("{put}{get}{get}").as_bytes()).await;
     assert_eq!(client.read_response("PUT").await.status, 201);
     assert_eq!(client.read_response("GET").await.status, 200);

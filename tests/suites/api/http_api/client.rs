@@ -66,8 +66,10 @@ impl Client {
             format!("{kind}\r\nContent-Length: {len}\r\n\r\n{form}")
         };
         let end = if body.is_empty() { "\r\n" } else { "" };
-        self.send_bytes(format!("{method} {path} HTTP/1.1\r\nHost: x\r\n{body}{end}").as_bytes())
-            .await;
+        self.send_bytes(
+            format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{body}{end}").as_bytes(),
+        )
+        .await;
     }
 
     pub async fn request(&mut self, method: &str, path: &str, form: &str) -> Response {

@@ -24,7 +24,7 @@ const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 /// Returns a request with a body and its length.
 fn with_body(line: &str, headers: &str, body: &str) -> String {
     let len = body.len();
-    format!("{line} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
+    format!("{line} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {len}\r\n\r\n{body}")
 }
 
 #[actix::test]
@@ -36,9 +36,9 @@ async fn an_upgrade_offer_is_ignored() {
             (with_body("PUT /v2/keys/a", &format!("{FORM}{offer}"), "value=1"), 2),
             (with_body("POST /v3/kv/range", offer, r#"{"key":"L2E="}"#), 2),
             (with_body("PUT /kv/b", offer, "1"), 2),
-            (format!("GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n{offer}\r\n"), 2),
-            (format!("GET /none HTTP/1.1\r\nHost: x\r\n{offer}\r\n"), 4),
-            (format!("GET /version HTTP/1.1\r\nHost: x\r\n{offer}\r\n"), 2),
+            (format!("GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\n{offer}\r\n"), 2),
+            (format!("GET /none HTTP/1.1\r\nHost: localhost\r\n{offer}\r\n"), 4),
+            (format!("GET /version HTTP/1.1\r\nHost: localhost\r\n{offer}\r\n"), 2),
         ] {
             client.send_bytes(request.as_bytes()).await;
             let response = client.read_response("").await;
@@ -62,8 +62,8 @@ async fn a_half_closed_connection_gets_all_responses() {
         );
     }
     let put = |number: usize| with_body(&format!("PUT /v2/keys/{number}"), FORM, "value=1");
-    let get = "GET /v2/keys/large?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n";
-    let small = "GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
+    let get = "GET /v2/keys/large?recursive=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let small = "GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let many: String = (0..200).map(|number| put(number) + small + small).collect();
     let upload = with_body("PUT /kv/upload", "", &"x".repeat(1_000_000));
     for (requests, responses, bytes) in [
@@ -96,21 +96,21 @@ async fn watches_end_when_the_client_half_closes() {
     let open_requests =
         || member.api.limits.class(callboard::service::limits::RequestClass::Held).used();
     for (request, expected) in [
-        ("GET /v2/keys/b?wait=true HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "0\r\n\r\n"),
+        ("GET /v2/keys/b?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), "0\r\n\r\n"),
         ("GET /v2/keys/b?wait=true HTTP/1.0\r\n\r\n".to_owned(), "\r\n\r\n"),
         (
-            "GET /v2/keys/b?wait=true&stream=true HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
+            "GET /v2/keys/b?wait=true&stream=true HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(),
             "0\r\n\r\n",
         ),
         // Events that have already happened are sent first.
         (
-            "GET /v2/keys/a?wait=true&stream=true&waitIndex=1 HTTP/1.1\r\nHost: x\r\n\r\n"
+            "GET /v2/keys/a?wait=true&stream=true&waitIndex=1 HTTP/1.1\r\nHost: localhost\r\n\r\n"
                 .to_owned(),
             "\"value\":\"old\"",
         ),
-        ("GET /kv/b?wait HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "HTTP/1.1 408"),
+        ("GET /kv/b?wait HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), "HTTP/1.1 408"),
         (
-            "GET /kv/b HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n".to_owned(),
+            "GET /kv/b HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n".to_owned(),
             "0\r\n\r\n",
         ),
         (with_body("POST /v3/watch", "", watch), "created"),
@@ -168,11 +168,11 @@ async fn streams_forbid_proxies_to_buffer_them() {
     Client::connect(member.clients).await.request("PUT", "/v2/keys/a", "value=1").await;
     let watch = with_body("POST /v3/watch", "", r#"{"create_request":{"key":"L2I="}}"#);
     for (request, expected) in [
-        ("GET /v2/keys/b?wait=true HTTP/1.1\r\nHost: x\r\n\r\n", Some("no")),
+        ("GET /v2/keys/b?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n", Some("no")),
         ("GET /v2/keys/b?wait=true&stream=true HTTP/1.0\r\n\r\n", Some("no")),
-        ("GET /kv/b HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n", Some("no")),
+        ("GET /kv/b HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n", Some("no")),
         (&watch, Some("no")),
-        ("GET /v2/keys HTTP/1.1\r\nHost: x\r\n\r\n", None),
+        ("GET /v2/keys HTTP/1.1\r\nHost: localhost\r\n\r\n", None),
     ] {
         let mut client = Client::connect(member.clients).await;
         client.send_bytes(request.as_bytes()).await;
@@ -186,16 +186,16 @@ async fn streams_forbid_proxies_to_buffer_them() {
 async fn unusual_requests_get_a_response() {
     let member = Member::start(Limits::default()).await;
     for (request, status) in [
-        ("CONNECT 127.0.0.1:2379 HTTP/1.1\r\nHost: x\r\n\r\n", 404),
-        ("CONNECT /v2/keys HTTP/1.1\r\nHost: x\r\n\r\n", 405),
-        ("OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n", 200),
-        ("NONSENSE /v2/keys HTTP/1.1\r\nHost: x\r\n\r\n", 405),
-        ("NONSENSE /version HTTP/1.1\r\nHost: x\r\n\r\n", 405),
-        ("GET http://other.example/v2/keys HTTP/1.1\r\nHost: x\r\n\r\n", 200),
+        ("CONNECT 127.0.0.1:2379 HTTP/1.1\r\nHost: localhost\r\n\r\n", 404),
+        ("CONNECT /v2/keys HTTP/1.1\r\nHost: localhost\r\n\r\n", 405),
+        ("OPTIONS * HTTP/1.1\r\nHost: localhost\r\n\r\n", 200),
+        ("NONSENSE /v2/keys HTTP/1.1\r\nHost: localhost\r\n\r\n", 405),
+        ("NONSENSE /version HTTP/1.1\r\nHost: localhost\r\n\r\n", 405),
+        ("GET http://other.localhost/v2/keys HTTP/1.1\r\nHost: localhost\r\n\r\n", 200),
         ("GET /version HTTP/1.1\nHost: x\n\n", 200),
-        ("\r\n\r\nGET /version HTTP/1.1\r\nHost: x\r\n\r\n", 200),
-        ("GET /version HTTP/1.1\r\nHost: x\r\nX-A: b\r\n  folded\r\n\r\n", 200),
-        ("GET /version HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\n\r\n", 200),
+        ("\r\n\r\nGET /version HTTP/1.1\r\nHost: localhost\r\n\r\n", 200),
+        ("GET /version HTTP/1.1\r\nHost: localhost\r\nX-A: b\r\n  folded\r\n\r\n", 200),
+        ("GET /version HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n\r\n", 200),
     ] {
         let mut client = Client::connect(member.clients).await;
         for _ in 0..2 {
@@ -209,11 +209,11 @@ async fn unusual_requests_get_a_response() {
 async fn different_requests_may_arrive_in_one_packet() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
-    let get = "GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n";
+    let get = "GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\n";
     let expecting = format!("{FORM}Expect: 100-continue\r\n");
     let requests = [
         &with_body("PUT /v2/keys/a", FORM, "value=1"),
-        "HEAD /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n",
+        "HEAD /v2/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n",
         &format!("{get}\r\n"),
         &with_body("PUT /v2/keys/a", &expecting, "value=2"),
         &format!("{get}Connection: close\r\n\r\n"),
@@ -242,7 +242,8 @@ async fn an_endless_body_closes_the_connection() {
     let member = Member::start(Limits::default()).await;
     for line in ["GET /version", "DELETE /v2/keys/none", "PUT /kv/a", "POST /v3/kv/none"] {
         let mut client = Client::connect(member.clients).await;
-        let head = format!("{line} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+        let head =
+            format!("{line} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n");
         client.send_bytes(head.as_bytes()).await;
         let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x10000));
         let mut sent = 0;
@@ -262,7 +263,9 @@ async fn an_announced_body_that_is_too_long_is_rejected_at_once() {
         let mut client = Client::connect(member.clients).await;
         let headers = "Expect: 100-continue\r\nContent-Length: 7000000000\r\n";
         client
-            .send_bytes(format!("{line} HTTP/1.1\r\nHost: x\r\n{headers}\r\nvalue=").as_bytes())
+            .send_bytes(
+                format!("{line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\nvalue=").as_bytes(),
+            )
             .await;
         // A server that waited for the body would do so for at least 5 seconds.
         let response =

@@ -65,7 +65,7 @@ fn set_state(member: &Member, state: FreshnessState) {
 async fn open(member: &Member, line: &str, header: &str, body: &str) -> Client {
     let header = if header.is_empty() { "Accept: */*" } else { header };
     let text = format!(
-        "{line} HTTP/1.1\r\nHost: a\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}",
+        "{line} HTTP/1.1\r\nHost: localhost\r\n{header}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     let mut client = Client::connect(member.clients).await;

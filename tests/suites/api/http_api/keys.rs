@@ -222,8 +222,9 @@ async fn only_form_bodies_are_read_as_parameters() {
         ("Content-Type: application/x-www-form-urlencoded; a=b\r\n", r#""value":"1""#),
         ("Content-Type: a b\r\n", r#""cause":"mime: expected slash after first token""#),
     ] {
-        let request =
-            format!("PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{head}Content-Length: 7\r\n\r\nvalue=1");
+        let request = format!(
+            "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{head}Content-Length: 7\r\n\r\nvalue=1"
+        );
         client.send_bytes(request.as_bytes()).await;
         let response = client.read_response("PUT").await;
         assert!(response.body.contains(expected), "{head}: {}", response.body);
@@ -235,11 +236,12 @@ async fn a_body_above_the_limit_is_rejected() {
     let limits = Limits { request_bytes: 100, ..Limits::default() };
     let member = Member::start(limits).await;
     let form = "Content-Type: application/x-www-form-urlencoded";
-    let announced =
-        format!("PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}\r\nContent-Length: 101\r\n\r\n");
+    let announced = format!(
+        "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{form}\r\nContent-Length: 101\r\n\r\n"
+    );
     let chunk = format!("40\r\n{}\r\n", "x".repeat(64));
     let chunked = format!(
-        "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}{chunk}"
+        "PUT /v2/keys/k HTTP/1.1\r\nHost: localhost\r\n{form}\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}{chunk}"
     );
     for request in [announced, chunked] {
         let mut client = Client::connect(member.clients).await;

@@ -271,6 +271,7 @@ impl Member {
         )
         .start();
         let settings = Config {
+            cors: vec!["*".to_owned()], // as in etcd, whose responses these tests expect
             http_workers: 2,
             mailbox_watch: limits.watch_capacity,
             election_timeout: limits.election_timeout,

@@ -26,7 +26,8 @@ pub async fn send_json(member: &Member, method: &str, path: &str, body: &str) ->
     let mut client = Client::connect(member.clients).await;
     let kind = "Content-Type: application/json";
     let len = body.len();
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\n{kind}\r\nContent-Length: {len}");
+    let head =
+        format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{kind}\r\nContent-Length: {len}");
     client.send_bytes(format!("{head}\r\n\r\n{body}").as_bytes()).await;
     client.read_response(method).await
 }

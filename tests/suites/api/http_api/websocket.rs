@@ -22,7 +22,7 @@ use super::{
 pub fn handshake(target: &str, headers: &str) -> String {
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13";
     let key = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
-    format!("GET {target} HTTP/1.1\r\nHost: x\r\n{upgrade}\r\n{key}\r\n{headers}\r\n")
+    format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{upgrade}\r\n{key}\r\n{headers}\r\n")
 }
 
 struct Socket {

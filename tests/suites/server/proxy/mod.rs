@@ -519,7 +519,7 @@ fn connections_are_reused_and_may_be_half_closed() {
     use std::io::{Read as _, Write as _};
     let server = Server::start(&[]);
     let proxy = Proxy::start(&[server.client_addr()], &[]);
-    let headers = "Host: x\r\nConnection: upgrade\r\nUpgrade: h2c";
+    let headers = "Host: localhost\r\nConnection: upgrade\r\nUpgrade: h2c";
     let put = format!("PUT /v2/keys/k?value=1 HTTP/1.1\r\n{headers}\r\n\r\n");
     let wait = format!("GET /v2/keys/k?wait=true HTTP/1.1\r\n{headers}\r\n\r\n");
     let mut tcp = std::net::TcpStream::connect(proxy.addr).unwrap();
@@ -537,7 +537,8 @@ fn connections_are_reused_and_may_be_half_closed() {
 #[test]
 fn an_unlisted_origin_is_rejected_through_a_proxy() {
     let listed = &["--cors=http://page"][..];
-    for (member_flags, proxy_flags) in [(listed, &[][..]), (&[], listed)] {
+    let any = &["--cors=*"][..];
+    for (member_flags, proxy_flags) in [(listed, any), (any, listed)] {
         let server = Server::start(member_flags);
         let proxy = Proxy::start(&[server.client_addr()], proxy_flags);
         let put_from = |origin: &str| proxy.send(&put("v").header("Origin", origin)).status();
@@ -549,6 +550,17 @@ fn an_unlisted_origin_is_rejected_through_a_proxy() {
         let _shared = proxy.open(target);
         let watch = Request::new("GET", target).header("Origin", "http://other");
         assert_eq!(StreamingResponse::open(proxy.addr, &watch, TIMEOUT).unwrap().head.status, 403);
+    }
+}
+
+#[test]
+fn a_foreign_host_name_is_rejected_although_the_member_would_not_see_it() {
+    let server = Server::start(&[]);
+    for (flags, expected) in [(&[][..], 421), (&["--host-whitelist=db.example,127.0.0.1"], 201)] {
+        let proxy = Proxy::start(&[server.client_addr()], flags);
+        assert_eq!(proxy.send(&put("v").header("Host", "db.example")).status(), expected);
+        let health = Request::new("GET", "/health").header("Host", "db.example");
+        assert_eq!(proxy.send(&health).status(), 200);
     }
 }
 

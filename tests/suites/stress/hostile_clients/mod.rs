@@ -50,7 +50,7 @@ fn connect_from(from: Ipv4Addr, to: SocketAddr) -> io::Result<TcpStream> {
 
 /// Sends one request on an open connection and returns whether the response has status 200.
 fn is_served(tcp: &mut TcpStream) -> bool {
-    const REQUEST: &[u8] = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
+    const REQUEST: &[u8] = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let (mut response, mut buffer) = (Vec::new(), [0; 1024]);
     if tcp.write_all(REQUEST).is_err() {
         return false;
@@ -141,10 +141,10 @@ fn slow_and_silent_clients_are_disconnected() {
     let partial_requests: [&[u8]; 7] = [
         b"",
         b"GET /v2/ke",
-        b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\nX-Slow: ",
-        b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nval",
-        b"PUT /kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
-        b"GET /version HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n64\r\nabc",
+        b"GET /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nX-Slow: ",
+        b"PUT /v2/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nval",
+        b"PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
+        b"GET /version HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n64\r\nabc",
         b"PRI * HTTP/2.0\r\n\r\n",
     ];
     let open = |bytes: &&[u8]| {
@@ -216,7 +216,7 @@ fn connections_are_limited_per_listener_and_address() {
     }
     // One address cannot take all connections of the metrics listener either.
     let mut probes: Vec<_> = (0..32).map(|_| connect_from(second, metrics).unwrap()).collect();
-    let ready = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n";
+    let ready = b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let mut has_response = |tcp: &mut TcpStream| {
         tcp.write_all(ready).is_ok() && tcp.read(&mut [0; 1000]).is_ok_and(|len| len > 0)
     };
@@ -256,7 +256,7 @@ fn unread_responses_use_bounded_memory() {
     for call in &mut calls {
         call.send_bytes(framed(&range("/big/", "/big0")), true);
     }
-    let request = b"GET /v2/keys/big?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n";
+    let request = b"GET /v2/keys/big?recursive=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let unread: Vec<TcpStream> = (0..40)
         .map(|_| {
             let mut tcp = TcpStream::connect(addr).unwrap();
@@ -382,13 +382,15 @@ fn invalid_data_on_the_peer_port_is_harmless() {
             .collect()
     };
     let post = |path: &str, body: &[u8]| {
-        let head =
-            format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         [head.as_bytes(), body].concat()
     };
     let upgrade = |headers: &str, body: &[u8]| {
         let head = format!(
-            "GET /raft/stream HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: callboard-peer\r\n{headers}\r\n"
+            "GET /raft/stream HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: callboard-peer\r\n{headers}\r\n"
         );
         [head.as_bytes(), body].concat()
     };
