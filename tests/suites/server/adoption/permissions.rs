@@ -62,7 +62,9 @@ fn a_permission_with_an_empty_key_grants_nothing() {
 #[test]
 fn a_v3_permission_for_a_prefix_does_not_reach_the_key_above_it() {
     let mut member = Member::single(&["--bcrypt-cost=4"]);
-    retry(&member, "kv/put", json!({"key": b64("/team"), "value": b64("secret")}));
+    for key in ["/team", "/team/a"] {
+        retry(&member, "kv/put", json!({"key": b64(key), "value": b64("secret")}));
+    }
     retry(&member, "auth/role/add", json!({"name": "team"}));
     let prefix = json!({"permType": "READWRITE", "key": b64("/team/"), "range_end": b64("/team0")});
     retry(&member, "auth/role/grant", json!({"name": "team", "perm": prefix}));
@@ -84,7 +86,7 @@ fn a_v3_permission_for_a_prefix_does_not_reach_the_key_above_it() {
         for (method, target, status) in [
             ("GET", "/v2/keys/team/", 401),
             ("DELETE", "/v2/keys/team/?recursive=true", 401),
-            ("GET", "/v2/keys/team/a", 404),
+            ("GET", "/v2/keys/team/a", 200),
         ] {
             let ann = format!("Basic {}", b64("ann:secret"));
             let request = Request::new(method, target).header("Authorization", &ann);
