@@ -47,8 +47,8 @@ paths:
           in: query
           allowEmptyValue: true
           description: >
-            Waits for the next change. With `tag` or `If-None-Match`, waits until the key's entity tag differs; the tag `"0"`
-            stands for a key that does not exist. With `prefix` too, returns the list once the folder's tag differs;
+            Waits for the next change. With `tag` or `If-None-Match`, waits until the key's entity tag differs; the tags `"0"`
+            and `"0@REVISION"` stand for a key that does not exist. With `prefix` too, returns the list once the folder's tag differs;
             `"0"` matches no folder.
           schema: { type: boolean }
         - { name: tag, in: query, description: "With `wait`, the `ETag` of the last response, or 0 at first. It replaces `If-None-Match`.", schema: { type: string } }
@@ -56,21 +56,21 @@ paths:
         - { $ref: "#/components/parameters/watcher" }
         - { $ref: "#/components/parameters/rejected" }
         - { $ref: "#/components/parameters/timeout" }
-        - { name: since, in: query, description: Returns changes after this revision., schema: { type: integer, format: int64, minimum: 0 } }
+        - { name: since, in: query, description: "Returns changes after this revision. The status is 410 if it has been compacted, or is newer than the store.", schema: { type: integer, format: int64, minimum: 0 } }
         - { name: list, in: query, allowEmptyValue: true, description: "Begins an event stream with the existing keys.", schema: { type: boolean } }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - { name: If-None-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - name: Last-Event-ID
           in: header
           description: >
-            Continues an event stream after this revision. If the changes since then have been compacted, the stream
+            Continues an event stream after this revision. If it has been compacted, or is newer than the store, the stream
             begins with the event `reset` and all existing keys.
           schema: { type: string }
       responses:
         "200":
           description: The value, a list of keys, or changes.
           headers: &readHeaders
-            ETag: { description: "The revision that last changed the key, in quotes, or the opaque tag of a polled folder.", schema: { type: string } }
+            ETag: { description: "The revision that last changed the key, in quotes, or the opaque tag of a polled folder or missing key.", schema: { type: string } }
             Callboard-Stale: &stale { description: "With `max_stale`, the seconds since this member last knew that it was current. Absent if it is current.", schema: { type: integer } }
             Callboard-Revision: { description: "The current revision of the store. For changes, that of the last one.", schema: { type: integer, format: int64 } }
             Callboard-Create-Revision: { schema: { type: integer, format: int64 } }

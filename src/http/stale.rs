@@ -51,10 +51,10 @@ pub fn mark_not_modified(api: &ApiContext, response: &mut ApiResponse) {
     }
 }
 
-/// Returns the end of an entity tag for a poll with `max_stale`: the revision of the client's copy. It
-/// keeps a stale member from replacing that copy with an older one, and is ignored otherwise.
-pub fn tag_suffix(revision: Option<Revision>) -> String {
-    revision.map(|revision| format!("@{revision}")).unwrap_or_default()
+/// Returns the end of an entity tag that is no revision itself: the revision of the client's copy. It
+/// keeps a member that is behind from replacing that copy with an older one.
+pub fn tag_suffix(revision: Revision) -> String {
+    format!("@{revision}")
 }
 
 /// Separates an entity tag from the revision in its [suffix](tag_suffix).

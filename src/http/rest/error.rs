@@ -37,6 +37,12 @@ impl RestError {
         RestError::new(StatusCode::BAD_REQUEST, text)
     }
 
+    /// Returns the error for a client's revision that the cluster has not reached.
+    pub(super) fn future_revision() -> RestError {
+        let text = "the revision is newer than the store, which may have been restored";
+        RestError::new(StatusCode::GONE, text)
+    }
+
     /// Adds what to do next, if this is a 410. The first line remains etcd's message.
     pub(super) fn with_listing_advice(mut self) -> RestError {
         if self.status == StatusCode::GONE {

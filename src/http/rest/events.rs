@@ -9,15 +9,11 @@
 //!
 //! The events `stale` and `current` tell when the member is cut off, and when it has caught up.
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use actix_http::{ConnectionType, StatusCode};
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use tokio::{
     sync::mpsc,
     time::{Interval, MissedTickBehavior, interval},
@@ -28,7 +24,7 @@ use super::{
     params::ValueFormat,
 };
 use crate::{
-    command::{KeyRange, V3Range},
+    command::KeyRange,
     http::{
         json,
         response::{self, ApiBody, ApiResponse},
@@ -84,14 +80,17 @@ impl RestRequest {
         if is_compacted && last_event_revision.is_none() {
             return Err(RpcError::Compacted.into());
         }
-        // `EventSource` reconnects automatically, but an error response stops it permanently.
-        let unchecked =
-            last_event_revision.filter(|_| self.api.published.freshness.state().is_stale());
-        let is_reset = is_compacted
-            || match last_event_revision.filter(|_| unchecked.is_none()) {
-                Some(revision) => self.is_newer_than_store(revision).await.unwrap_or(false),
-                None => false,
-            };
+        let is_newer = match since {
+            // An error response would stop `EventSource` permanently, so the check is postponed.
+            Some(_) if self.api.published.freshness.state().is_stale() => None,
+            Some(revision) => self.is_newer_than_store(revision).await.ok().flatten(),
+            None => Some(false),
+        };
+        if is_newer == Some(true) && last_event_revision.is_none() {
+            return Err(RestError::future_revision());
+        }
+        let is_reset = is_compacted || is_newer == Some(true);
+        let unchecked = since.filter(|_| is_newer.is_none());
         if is_reset {
             (since, list) = (None, true);
         }
@@ -128,21 +127,6 @@ impl RestRequest {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
         Ok(response)
-    }
-
-    /// Whether the client has seen revisions that do not exist yet, which means the store was
-    /// replaced by an older one.
-    pub(super) async fn is_newer_than_store(&self, revision: i64) -> Result<bool, RpcError> {
-        if revision <= self.api.published.state.load().revision.0 as i64 {
-            return Ok(false);
-        }
-        // This member may just be lagging; check with a linearizable read.
-        let query = V3Range { keys: self.key_range(), count_only: true, ..V3Range::default() };
-        // If the read is rejected, as on a learner, the client can still wait for the revision.
-        let range = pin!(self.read_range(query, false).map(|range| Ok(range.ok())));
-        let range = self.poll.read(&self.api, self.max_stale(), range).await?;
-        Ok(self.caller.stale_age().is_none()
-            && range.is_some_and(|range| revision > range.revision.0 as i64))
     }
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further

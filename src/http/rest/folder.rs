@@ -63,7 +63,7 @@ impl FolderTag {
 impl fmt::Display for FolderTag {
     /// Writes a weak tag, because the list also has the revision of the store.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = stale::tag_suffix(self.revision);
+        let suffix = self.revision.map(stale::tag_suffix).unwrap_or_default();
         write!(f, "W/\"{}-{}-{:08x}{suffix}\"", self.modified, self.keys, self.checksum)
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct FreshnessEvents {
     api: Arc<ApiContext>,
     max_stale: Option<Arc<MaxStale>>,
     is_stale: bool,
-    /// The revision in `Last-Event-ID`, unless a linearizable read has checked it.
+    /// The client's revision in `Last-Event-ID` or `since`, unless a linearizable read has checked it.
     unchecked: Option<Revision>,
 }
 
@@ -78,14 +78,18 @@ impl FreshnessEvents {
     /// Returns the next change, or `None` if the stream must end.
     async fn next(&mut self) -> Option<Change> {
         let (published, was_stale) = (&self.api.published, self.is_stale);
+        // The store may have been restored, which the client learns when it reconnects.
+        let is_unreached = || self.unchecked > Some(published.state.load().revision);
+        if !published.freshness.state().is_stale() && is_unreached() {
+            return None;
+        }
         let bound = self.max_stale.as_ref().filter(|_| was_stale);
         tokio::select! {
             biased;
             () = published.freshness.until(|it| it.state.is_stale() != was_stale) => {}
             Some(()) = OptionFuture::from(bound.map(|it| it.exceeded(&self.api))) => return None,
         }
-        // The store may have been restored, which the client learns when it reconnects.
-        if was_stale && self.unchecked > Some(published.state.load().revision) {
+        if was_stale && is_unreached() {
             return None;
         }
         self.is_stale = !was_stale;

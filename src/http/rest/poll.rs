@@ -1,7 +1,7 @@
 //! Long polls: for the changes after a revision, or for a key or a folder to differ from the
 //! client's copy.
 
-use std::{net::SocketAddr, pin::pin, rc::Rc, sync::Once};
+use std::{pin::pin, rc::Rc};
 
 use actix_http::{StatusCode, header};
 use futures_util::TryFutureExt as _;
@@ -43,12 +43,10 @@ impl RestRequest {
         let has_timeout = self.params.timeout.is_some();
         let current = self.api.published.state.load().revision.0 as i64;
         let mut since = self.params.since.unwrap_or(current);
-        // Otherwise the client would get timeouts, and miss changes, until the store catches up. A
-        // named one would even confirm them.
-        let is_checked = has_timeout || self.confirmation.is_some();
-        if is_checked && since > current && Box::pin(self.is_newer_than_store(since)).await? {
-            let text = "the revision is newer than the store, which may have been restored";
-            return Err(RestError::new(StatusCode::GONE, text));
+        // Otherwise the client would miss the changes until the store has reached that revision. On a
+        // stale member, the poll ends when the member is current, and the next one is checked.
+        if since > current && Box::pin(self.is_newer_than_store(since)).await? == Some(true) {
+            return Err(RestError::future_revision());
         }
         loop {
             match self.next_events(since).await {
@@ -59,6 +57,22 @@ impl RestRequest {
                 result => return Ok(result?),
             }
         }
+    }
+
+    /// Whether the client has seen a revision that does not exist yet, which means that the store was
+    /// replaced by an older one. `None` if the request has accepted a stale copy, which cannot tell.
+    pub(super) async fn is_newer_than_store(
+        &self,
+        revision: i64,
+    ) -> Result<Option<bool>, RpcError> {
+        let is_newer = || revision > self.api.published.state.load().revision.0 as i64;
+        if !is_newer() {
+            return Ok(Some(false));
+        }
+        // This member may just be lagging.
+        let caught_up = pin!(self.api.wait_until_readable(&self.caller).err_into());
+        self.poll.read(&self.api, self.max_stale(), caught_up).await?;
+        Ok(self.caller.stale_age().is_none().then(is_newer))
     }
 
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
@@ -152,7 +166,7 @@ impl RestRequest {
             let is_ahead = |known: &Revision| self.caller.is_ahead_of(revision, *known);
             let written =
                 self.conditions.known_after(revision.0 as i64).map(|tag| Revision(tag as u64));
-            let absent = self.conditions.absent_at.filter(is_ahead).map(|at| absent_tag(Some(at)));
+            let absent = self.conditions.absent_at.filter(is_ahead).map(absent_tag);
             absent.or_else(|| written.filter(is_ahead).map(|tag| tag.to_string()))
         };
         let revision = loop {
@@ -185,14 +199,7 @@ impl RestRequest {
             } else {
                 not_found(revision)
             };
-            // Clients of `If-None-Match` rely on the plain tag, unless they have sent another.
-            let knows_suffix = self.params.tag.is_some() || self.conditions.absent_at.is_some();
-            let has_suffix = knows_suffix && self.max_stale().is_some();
-            if !knows_suffix && self.max_stale().is_some() && !self.conditions.is_known_state(None)
-            {
-                warn_of_plain_tag(self.caller.remote);
-            }
-            set_etag(&mut response, absent_tag(has_suffix.then_some(revision)));
+            set_etag(&mut response, absent_tag(revision));
             set_revision(&mut response, revision);
             response
         } else {
@@ -251,7 +258,7 @@ impl RestRequest {
             (tag, response::empty(StatusCode::NOT_MODIFIED))
         } else {
             let start = format!(r#"{{"revision":{},"#, list.revision.0).into_bytes();
-            let tag = list.tag.at(self.max_stale().map(|_| list.revision));
+            let tag = list.tag.at(Some(list.revision));
             (tag, response::shared_json(start, list.json.expect("the JSON was requested")))
         };
         response::set_header(&mut response, &header::ETAG, tag.to_string().into_bytes());
@@ -271,21 +278,9 @@ impl RestRequest {
     }
 }
 
-/// Returns the tag of a key that does not exist. With a revision, no stale member brings the key back.
-fn absent_tag(revision: Option<Revision>) -> String {
+/// Returns the tag of a key that does not exist at `revision`.
+fn absent_tag(revision: Revision) -> String {
     format!("0{}", stale::tag_suffix(revision))
-}
-
-/// Logs, once per process, that a client has learned of a deletion without its revision.
-fn warn_of_plain_tag(client: Option<SocketAddr>) {
-    static WARNING: Once = Once::new();
-    WARNING.call_once(|| {
-        tracing::warn!(
-            remote = client.map(|address| address.to_string()),
-            "a client polls a key with If-None-Match and max_stale, and can get the deleted key back \
-             from a member that is behind; it should send its tag in the parameter etag"
-        );
-    });
 }
 
 fn too_large(limit: usize) -> RestError {

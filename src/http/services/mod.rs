@@ -140,7 +140,9 @@ impl ServicesRequest {
         let mut auth_change = query.waits.then(|| api.polls().next_auth_change());
         let mut shared = self.shared_view()?;
         let mut view = shared.view(self.api.connection(), false).await?;
-        let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
+        let is_required = |tag: &String| {
+            tag == "*" || (!self.is_etag_weak() && *stale::split_tag(tag).0 == *view.etag)
+        };
         if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
             let text = "the result does not match If-Match\n";
             let response = response::error_text(StatusCode::PRECONDITION_FAILED, text);
@@ -292,8 +294,8 @@ impl ServicesRequest {
     }
 
     fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {
-        let revision = self.query.max_stale.filter(|_| self.query.waits).map(|_| view.revision);
-        let own = || format!("{}{}", view.etag, stale::tag_suffix(revision));
+        // Unlike the store's revision, this one leaves the tag the same while other keys change.
+        let own = || format!("{}{}", view.etag, stale::tag_suffix(view.changed_at));
         let tag = self.known_tag(view).cloned().unwrap_or_else(own);
         let etag = format!("{}\"{tag}\"", if self.is_etag_weak() { "W/" } else { "" });
         response::set_header(&mut response, &header::ETAG, etag.into_bytes());

@@ -135,7 +135,9 @@ fn a_folder_is_returned_whenever_it_differs_from_the_tag() {
     let unchanged = send(addr, &folder_poll("&timeout=1", tag.trim_start_matches("W/")));
     assert_eq!((unchanged.status(), revision_of(&unchanged)), (304, revision));
     assert_eq!(tag_of(&unchanged), tag);
-    assert_eq!(tag_of(&send(addr, &folder_poll("", &tag_of(&empty)))), tag);
+    let (contents, _) = tag.split_once('@').expect("a revision");
+    let again = send(addr, &folder_poll("", &tag_of(&empty)));
+    assert_eq!(tag_of(&again), format!("{contents}@{revision}\""));
     assert_eq!(send(addr, &folder_poll("&since=1", &tag)).status(), 400);
 }
 

@@ -60,9 +60,17 @@ fn a_timeout_reports_a_revision_that_outlasts_compaction() {
 
     // A compacted revision, and one from before the store was restored.
     for since in [2, 99] {
-        let gone = get(addr, &format!("/kv/quiet/?prefix&wait&since={since}&timeout=1"));
-        assert_eq!(gone.status(), 410);
-        assert!(gone.text().contains("\nlist the keys again"), "{}", gone.text());
+        for (target, accept) in [
+            ("/kv/quiet/?prefix&wait&timeout=1", "*/*"),
+            ("/kv/quiet/?prefix&wait", "*/*"),
+            ("/kv/quiet/a?wait", "*/*"),
+            ("/kv/quiet/?prefix", "text/event-stream"),
+        ] {
+            let request = Request::new("GET", &format!("{target}&since={since}"));
+            let gone = send(addr, &request.header("Accept", accept));
+            assert_eq!(gone.status(), 410, "{target} since {since}");
+            assert!(gone.text().contains("\nlist the keys again"), "{}", gone.text());
+        }
     }
 }
 
@@ -128,7 +136,7 @@ fn a_poll_with_an_entity_tag_waits_for_a_different_state() {
         assert_eq!(response.text(), body);
     };
     let waiting = |tag| wait_for_state("/a", tag, "10m");
-    check(send(addr, &wait_for_state("/a", "\"0\"", "1")), 304, "\"0\"", "");
+    check(send(addr, &wait_for_state("/a", "\"0\"", "1")), 304, "\"0@1\"", "");
     let created = while_waiting(addr, &waiting("\"0\""), || _ = put(addr, "/kv/a", "one"));
     check(created, 200, "\"2\"", "one");
     let changed = while_waiting(addr, &waiting("W/\"2\""), || {
@@ -143,8 +151,8 @@ fn a_poll_with_an_entity_tag_waits_for_a_different_state() {
     check(send(addr, &waiting("\"2\"")), 200, "\"4\"", "two");
     check(send(addr, &wait_for_state("/a", "\"4\"", "1")), 304, "\"4\"", "");
     let delete = || _ = send(addr, &Request::new("DELETE", "/kv/a"));
-    check(while_waiting(addr, &waiting("\"4\""), delete), 404, "\"0\"", "there is no such key\n");
-    check(send(addr, &waiting("\"4\"")), 404, "\"0\"", "there is no such key\n");
+    check(while_waiting(addr, &waiting("\"4\""), delete), 404, "\"0@8\"", "there is no such key\n");
+    check(send(addr, &waiting("\"4\"")), 404, "\"0@8\"", "there is no such key\n");
 }
 
 #[test]

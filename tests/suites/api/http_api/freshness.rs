@@ -199,6 +199,31 @@ async fn a_poll_does_not_go_backward_while_its_member_catches_up() {
 }
 
 #[actix::test]
+async fn no_tag_lets_a_member_that_is_behind_bring_back_a_deleted_key() {
+    let [current, behind] = [(); 2].map(|()| Member::start(Limits::default()));
+    let (current, behind) = tokio::join!(current, behind);
+    for member in [&current, &behind] {
+        put(member, "/services/db/1").await;
+    }
+    assert_eq!(send(&current, "DELETE /kv/services/db/1", "", "").await.status, 204);
+    set_state(&behind, CutOff);
+    let (key, folder) = ("/kv/services/db/1?wait", "/kv/services/?prefix&wait");
+    let polls = [
+        (key, "/kv/services/db/1?wait&max_stale=1h"),
+        ("/kv/services/db/1?wait&max_stale=1h", "/kv/services/db/1?wait&max_stale=1h"),
+        (folder, "/kv/services/?prefix&wait&max_stale=1h"),
+        ("/services/db", "/services/db?wait&max_stale=1h"),
+    ];
+    let polls = polls.map(async |(first, second)| {
+        let seen = send(&current, &format!("GET {first}"), "If-None-Match: \"2\"", "").await;
+        let tag = format!("If-None-Match: {}", seen.header("etag").expect(first));
+        let response = send(&behind, &format!("GET {second}&timeout=1"), &tag, "").await;
+        assert_eq!(response.status, 304, "{first}, and then {second} with {tag}");
+    });
+    join_all(polls).await;
+}
+
+#[actix::test]
 async fn needless_credentials_make_no_request_wait_for_the_leader() {
     let member = Member::start(Limits::default()).await;
     _ = prepare_revocation(&member).await;
@@ -245,12 +270,20 @@ async fn a_write_waits_for_a_password_that_it_is_about_to_need() {
 async fn a_stream_from_before_a_restore_ends_when_its_member_is_current() {
     let member = Member::start(Limits::default()).await;
     set_state(&member, CutOff);
-    let header = "Accept: text/event-stream\r\nLast-Event-ID: 42";
-    let mut stream = open(&member, "GET /kv/a", header, "").await;
-    stream.read_head().await;
-    assert!(stream.read_chunk().await.unwrap().contains("event: stale"));
+    let mut streams = Vec::new();
+    for (line, header) in [
+        ("GET /kv/a", "Accept: text/event-stream\r\nLast-Event-ID: 42"),
+        ("GET /kv/a?since=42", "Accept: text/event-stream"),
+    ] {
+        let mut stream = open(&member, line, header, "").await;
+        stream.read_head().await;
+        assert!(stream.read_chunk().await.unwrap().contains("event: stale"));
+        streams.push(stream);
+    }
     set_state(&member, Current);
-    while let Some(chunk) = stream.read_chunk().await {
-        assert!(!chunk.contains("event: current"));
+    for mut stream in streams {
+        while let Some(chunk) = stream.read_chunk().await {
+            assert!(!chunk.contains("event: current"));
+        }
     }
 }
