@@ -237,7 +237,6 @@ fn commands_read_their_keys_again_after_a_restore() {
     let followers = [
         &["render", "app.j2", "out", "--reload=cat out"][..],
         &[&["run", "--restart", "/env/", "--"][..], &program].concat(),
-        &["watch", "--rev=1", "/env/debug", "--", "sh", "-c", "echo value $(cat)"],
     ]
     .map(|args| running::start(&server, args));
     let set = |server: &Server, value| {

@@ -86,3 +86,30 @@ fn an_error_says_where_a_compacted_watch_can_resume() {
     assert!(output.stderr.contains("--rev 3 starts at the oldest"), "{}", output.stderr);
     assert_eq!(next_event(&start_watch(&server, &["watch", "k", "--rev=3"])), ["PUT", "k", "2"]);
 }
+
+#[test]
+fn a_watch_does_not_continue_past_a_restore() {
+    for bump in [&[][..], &["--bump-revision=1000", "--mark-compacted"]] {
+        let mut server = Server::start(&[]);
+        assert_eq!(run(&server, &["snapshot", "save", "empty.db"]).status, 0);
+        run(&server, &["put", "k", "discarded"]);
+        let mut watch = start_watch(&server, &["watch", "k", "--rev=1"]);
+        assert_eq!(next_event(&watch), ["PUT", "k", "discarded"]);
+
+        server.kill();
+        fs::remove_dir_all(server.data_dir()).unwrap();
+        let peer_urls = format!("--initial-advertise-peer-urls={}", server.peer_url());
+        let restore =
+            ["snapshot", "restore", "empty.db", "--data-dir=data", "--name=n1", &peer_urls];
+        let members = format!("--initial-cluster=n1={}", server.peer_url());
+        let restored = run(&server, &[&restore[..], &[&members], bump].concat());
+        assert_eq!(restored.status, 0, "{restored:?}");
+        server.restart();
+        assert_eq!(watch.wait_exit().code(), Some(5), "{bump:?}");
+        let notes = fs::read_to_string(server.dir().join("notes")).unwrap();
+        assert!(notes.contains("the cluster was restored"), "{notes}");
+        // Neither does a script that resumes it.
+        let resumed = run(&server, &["watch", "k", "--rev=3"]);
+        assert!(resumed.status == 5 && resumed.stderr.contains("restored"), "{resumed:?}");
+    }
+}

@@ -25,7 +25,7 @@ use callboard_client::{
 };
 use tokio::sync::mpsc;
 
-use self::{event_program::run_program, responses::WatchReport};
+use self::{event_program::run_program, responses::WatchReport, restore::Position};
 use crate::keys::{
     range,
     stale::StaleArgs,
@@ -221,20 +221,13 @@ async fn follow(
         };
         let response = match update {
             Ok(WatchUpdate::Response(response)) if !response.canceled => response,
-            Ok(WatchUpdate::Reconnected { before: Some(before), now })
-                if context.program == Program::Callboard && !restore::continues(before, now) =>
+            Ok(WatchUpdate::Reconnected { before, now })
+                if context.program == Program::Callboard =>
             {
-                let Some(keys) = restore::keys_if_restored(context, &watch.request, before).await?
-                else {
-                    continue;
-                };
-                let start_revision = keys.header.map_or(0, |header| header.revision + 1);
-                let request = WatchCreateRequest { start_revision, ..watch.request.clone() };
-                watcher = Watcher::new(context, client, request);
-                if keys.events.is_empty() {
-                    continue;
-                }
-                keys
+                let cluster_id = before.map(|header| header.cluster_id);
+                let position = Position { cluster_id, next_revision: watcher.next_revision() };
+                restore::require_same_history(context, &watch.request, position, now).await?;
+                continue;
             }
             Ok(WatchUpdate::Reconnected { .. }) => continue,
             Ok(WatchUpdate::Response(ended)) => {
@@ -309,7 +302,8 @@ fn print_end(
             format!("the server ended the watch: {cause}{denial}{next_step}")
         }
         oldest => format!(
-            "revision {next_revision} has been compacted\n\
+            "revision {next_revision} has been compacted, or the cluster was restored\n\
+             keys may have been changed or removed since then, so read them again\n\
              --rev {oldest} starts at the oldest available revision"
         ),
     };
