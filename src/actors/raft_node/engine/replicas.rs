@@ -1,7 +1,8 @@
 //! Treats replicas, which are learners that stay learners, so that they cannot burden the voters.
 //!
 //! The leader sends only a few snapshots to them at a time, divides a fixed amount of unacknowledged
-//! entries among them, and measures their lag. A replica gives up on a silent leader, like a follower.
+//! entries among them, and measures their lag. A replica gives up on a silent leader like a follower,
+//! and so does any other learner.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +25,7 @@ const STALLED_TIMEOUTS: u64 = 5;
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 /// The ticks for which commit indexes are kept. A lag beyond that is overestimated.
 const COMMITS_MAX: usize = 1024;
-/// The election timeouts after which a replica gives up on its leader: the longest that a follower waits.
+/// The election timeouts after which a learner gives up on its leader: the longest that a follower waits.
 const SILENT_TIMEOUTS_MAX: usize = 2;
 
 /// What the leader knows about the replicas.
@@ -49,7 +50,9 @@ impl RaftEngine {
     pub(super) fn tick_replicas(&mut self) {
         let is_silent =
             self.node.election_elapsed() >= SILENT_TIMEOUTS_MAX * self.config.election_ticks;
-        if is_silent && self.node.leader().is_some() && self.membership.is_replica(self.config.id) {
+        // A voter forgets its leader when it campaigns, which a learner never does.
+        let is_learner = || self.membership.member(self.config.id).is_none_or(|own| own.learner);
+        if is_silent && self.node.leader().is_some() && !self.is_leader() && is_learner() {
             self.node.step_down();
         }
         // A new leader's commit index is too low until it has committed an entry.
