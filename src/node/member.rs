@@ -284,6 +284,7 @@ fn start_maintenance(api: &Arc<ApiContext>) {
     actix::spawn(api.monitoring.maintain());
     actix::spawn(service::memory::count_catalog(Arc::clone(api)));
     actix::spawn(service::login::renew_tokens(Arc::clone(api)));
+    actix::spawn(service::token_exchange::fetch_missed_logins(Arc::clone(api)));
 }
 
 /// Tells the log, the terminal and systemd that the member is ready.

@@ -123,6 +123,7 @@ impl Wiring<'_> {
         let status = Arc::new(WalStatus::default());
         status.snapshot_index.store(snapshot_index.0, Ordering::Release);
 
+        published.sessions.snapshot_loaded(snapshot_index, &published.state.load());
         for login in recovered.logins.drain(..) {
             let session =
                 TokenSession { user: login.user.into(), auth_revision: login.auth_revision };

@@ -2,7 +2,8 @@
 //!
 //! A token is added when its login is applied, so a token from one member is valid on all. The table
 //! is in no snapshot. A member that sees a token in use replicates its login again, which restarts
-//! the token's time to live on the others.
+//! the token's time to live on the others. A member that has loaded a snapshot has a *gap*: it has not
+//! applied the logins before it, and fetches them from its peers.
 //!
 //! A token may stay here after it became invalid, because its user was deleted or has another
 //! password. Callers must compare its auth revision with the current users.
@@ -13,7 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{command::TokenHash, types::UnixNanos};
+use tokio::sync::{Notify, watch};
+
+use crate::{
+    command::TokenHash,
+    storage::mvcc::State,
+    types::{Index, UnixNanos},
+};
 
 /// The number of tokens, at most. When it is reached, the least recently used quarter is removed.
 const SESSIONS_MAX: usize = 1 << 16;
@@ -33,6 +40,11 @@ pub struct TokenSession {
 #[derive(Debug, Default)]
 pub struct Sessions {
     entries: Mutex<BTreeMap<TokenHash, SessionEntry>>,
+    /// The index of the snapshot whose logins have yet to be fetched. Also wakes its subscribers
+    /// whenever tokens have been fetched.
+    pub gap: watch::Sender<Option<Index>>,
+    /// Notified when a request cannot wait until this member has applied its login.
+    pub wanted: Notify,
 }
 
 #[derive(Debug)]
@@ -44,9 +56,16 @@ struct SessionEntry {
     used: Option<Instant>,
     /// Whether the other members have yet to learn of that use.
     has_unreplicated_use: bool,
+    /// Whether a snapshot has been taken since the login, which may therefore leave the log soon.
+    precedes_snapshot: bool,
 }
 
 impl SessionEntry {
+    fn new(session: TokenSession, replicated: UnixNanos) -> SessionEntry {
+        let (has_unreplicated_use, precedes_snapshot) = (false, false);
+        SessionEntry { session, replicated, used: None, has_unreplicated_use, precedes_snapshot }
+    }
+
     fn age(&self, wall: UnixNanos) -> Duration {
         Duration::from_nanos(wall.0.saturating_sub(self.replicated.0))
     }
@@ -60,16 +79,42 @@ impl SessionEntry {
 impl Sessions {
     /// Adds or renews a token whose login was proposed at this time.
     pub fn add(&self, token: TokenHash, session: TokenSession, replicated: UnixNanos) {
-        self.insert(
-            token,
-            SessionEntry { session, replicated, used: None, has_unreplicated_use: false },
-        );
+        self.insert(token, SessionEntry::new(session, replicated));
+    }
+
+    /// Adds or renews a token from a peer's table, unless this one has a login that is as recent.
+    pub fn merge(&self, token: TokenHash, session: TokenSession, replicated: UnixNanos) {
+        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(entry) = known.get_mut(&token) {
+            entry.replicated = entry.replicated.max(replicated);
+            return;
+        }
+        drop(known);
+        self.add(token, session, replicated);
+    }
+
+    /// Returns the tokens, each with the time at which its login was last replicated.
+    pub fn list(&self) -> Vec<(TokenHash, TokenSession, UnixNanos)> {
+        let known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        known.iter().map(|(token, it)| (*token, it.session.clone(), it.replicated)).collect()
+    }
+
+    /// Records that `state` builds on a snapshot at `index`. Call this before any request sees the state.
+    pub fn snapshot_loaded(&self, index: Index, state: &State) {
+        // Disabling authentication invalidates all tokens.
+        self.gap.send_replace(Some(index).filter(|_| index.0 > 0 && state.auth().enabled()));
+    }
+
+    /// Makes the tokens due as soon as they are used, so that their logins stay in the log for a restart.
+    pub fn snapshot_taken(&self) {
+        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values_mut().for_each(|entry| entry.precedes_snapshot = true);
     }
 
     /// Adds a token whose login could not be committed.
     pub fn add_unreplicated(&self, token: TokenHash, session: TokenSession, now: Instant) {
-        let (replicated, used) = (UnixNanos(0), Some(now));
-        self.insert(token, SessionEntry { session, replicated, used, has_unreplicated_use: true });
+        let entry = SessionEntry::new(session, UnixNanos(0));
+        self.insert(token, SessionEntry { used: Some(now), has_unreplicated_use: true, ..entry });
     }
 
     fn insert(&self, token: TokenHash, mut entry: SessionEntry) {
@@ -119,8 +164,10 @@ impl Sessions {
     ) -> Vec<(TokenHash, TokenSession)> {
         let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, known| known.is_alive(now, wall, ttl));
-        let is_due =
-            |it: &SessionEntry| it.has_unreplicated_use && it.age(wall) >= ttl / RENEWALS_PER_TTL;
+        let is_due = |it: &SessionEntry| {
+            it.has_unreplicated_use
+                && (it.precedes_snapshot || it.age(wall) >= ttl / RENEWALS_PER_TTL)
+        };
         let due = known.iter().filter(|(_, entry)| is_due(entry));
         due.map(|(token, entry)| (*token, entry.session.clone())).collect()
     }
@@ -186,6 +233,21 @@ mod tests {
         // Another member has renewed a token that was last used here long ago.
         sessions.add(token(1), ann(), at(250).1);
         assert_eq!([1, 2, 3].map(|number| touch(number, 400).is_some()), [true, false, false]);
+    }
+
+    #[test]
+    fn a_token_in_use_is_replicated_again_after_a_snapshot() {
+        let (sessions, now, wall) = (Sessions::default(), start(), UnixNanos(10 * SECOND));
+        (1..=2).for_each(|number| sessions.add(token(number), ann(), UnixNanos(0)));
+        sessions.touch(&token(1), now, wall, TTL);
+        sessions.snapshot_taken();
+        // A peer's older record neither cancels that nor shortens the token's life.
+        sessions.merge(token(1), ann(), UnixNanos(0));
+        assert_eq!(sessions.sweep(now, wall, TTL), [(token(1), ann())]);
+        sessions.add(token(1), ann(), wall);
+        sessions.merge(token(1), ann(), UnixNanos(0));
+        assert!(sessions.sweep(now, wall, TTL).is_empty());
+        assert_eq!(sessions.list()[0], (token(1), ann(), wall));
     }
 
     #[test]

@@ -65,6 +65,7 @@ pub mod shutdown;
 pub(crate) mod sizes;
 mod stale_reads;
 pub mod staleness;
+pub(crate) mod token_exchange;
 pub(crate) mod v2_access;
 pub mod watchers;
 

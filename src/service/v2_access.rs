@@ -129,8 +129,8 @@ impl Credentials {
                 return Err(V2AccessError::Unauthorized);
             }
             (Some(token), None, Accepted::PasswordOrToken) => {
-                if api.authenticator.is_ahead(&api.published, token) {
-                    _ = api.read_index().await; // on failure, the token is rejected
+                if api.authenticator.may_have_missed(&api.published, token) {
+                    Box::pin(api.wait_for_login(token)).await;
                 }
                 let (found, state) =
                     (api.authenticator.identify(&api.published, token), state.load());

@@ -31,6 +31,7 @@ pub mod fingerprints;
 pub mod frame;
 pub mod freshness_record;
 pub mod known_peers;
+pub mod logins;
 pub mod member_init;
 pub mod mvcc;
 pub mod record_file;

@@ -16,6 +16,7 @@ use super::{
     apply::Applied,
     cutoff::Cutoff,
     disk::{Disk, DiskError, read_ahead},
+    logins::{self, ReplayedLogin},
     mvcc::{Member, State},
     snapshot::{InvalidSnapshot, SnapshotDir, SnapshotError, SnapshotMeta},
     state_file::{self, StateFileError},
@@ -26,12 +27,9 @@ use super::{
     },
 };
 use crate::{
-    command::{AuthChange, Command, Proposal, TokenHash, UnsupportedCommand, V3Command, V3Op},
-    types::{ClusterId, Index, Term, UnixNanos},
+    command::{Proposal, UnsupportedCommand},
+    types::{ClusterId, Index, Term},
 };
-
-/// The number of logins that recovery retains.
-const LOGINS_MAX: usize = 1 << 16;
 
 /// The reason that a member cannot start from its data.
 #[derive(Debug, thiserror::Error)]
@@ -135,19 +133,8 @@ pub struct Recovered {
     pub report: RecoveryReport,
     /// Number of entries that were applied from the log.
     pub replayed: u64,
-    /// The most recent logins among those entries, oldest first. The state holds no tokens.
+    /// The most recent logins in the log, oldest first. The state holds no tokens.
     pub logins: Vec<ReplayedLogin>,
-}
-
-/// A successful login in the log. Its token may have expired or been revoked since.
-#[derive(Debug)]
-pub struct ReplayedLogin {
-    pub token: TokenHash,
-    pub user: String,
-    /// The auth revision at which the password was checked.
-    pub auth_revision: u64,
-    /// When the login was proposed.
-    pub time: UnixNanos,
 }
 
 /// Reads the snapshot and the log without modifying them. `initial_state` returns the state before
@@ -188,8 +175,13 @@ pub fn recover(
     on_progress: impl FnMut(Stage),
 ) -> Result<(Recovered, Wal), RecoveryError> {
     snapshots.prepare()?;
-    let (recovered, replay, in_replaced_log) =
+    let (mut recovered, replay, in_replaced_log) =
         read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress, None)?;
+    if let Some(snapshot) = recovered.snapshot.as_ref().filter(|_| recovered.state.auth().enabled())
+    {
+        let earlier = logins::before(snapshot, disk, wal_dir, options);
+        recovered.logins.splice(..0, earlier);
+    }
     let (mut wal, _) = replay.finish()?;
     if let Some(meta) = recovered.snapshot.as_ref().filter(|_| in_replaced_log) {
         // The crash occurred after a peer's snapshot was renamed to its final name but before its
@@ -436,29 +428,12 @@ impl<'a> Applier<'a> {
             if let (Some(proposal), Applied::V3(V3Applied { result: Ok(_), .. })) =
                 (proposal, applied)
             {
-                self.keep_login(proposal);
+                logins::keep(&mut self.logins, proposal);
             }
             self.free_compacted();
             self.keep_recent(entry);
         }
         Ok(())
-    }
-
-    /// Retains a successful proposal if it is a login.
-    fn keep_login(&mut self, proposal: Proposal) {
-        if let Command::V3(V3Command { op: V3Op::Auth(change), .. }) = proposal.command
-            && let AuthChange::Login { user, token, auth_revision } = change
-        {
-            if self.logins.len() == LOGINS_MAX {
-                self.logins.pop_front();
-            }
-            self.logins.push_back(ReplayedLogin {
-                token,
-                user,
-                auth_revision,
-                time: proposal.time,
-            });
-        }
     }
 
     /// Frees memory no later than the running member did, so that the replay needs no more of it.

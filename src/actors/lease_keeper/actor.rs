@@ -22,8 +22,12 @@ use crate::{
         store::LocalLeaseRequest,
     },
     published::PublishedState,
-    wire::LeaseState,
+    types::{MemberId, Version},
+    wire::{LeaseRequest, LeaseState},
 };
+
+/// The first release that checks a client's permission for the key of an alias before it forwards it.
+const ALIAS_RELEASE: Version = Version(0, 10, 0);
 
 /// The actors and the state that LeaseKeeper uses.
 pub struct LeaseKeeperDeps {
@@ -60,6 +64,20 @@ impl LeaseKeeper {
                 self.perform(effect, ctx);
             }
         });
+    }
+
+    /// Finds the leases of keys whose registration the peer may not have applied.
+    fn resolve_aliases(&self, peer: MemberId, requests: &mut [LeaseRequest]) {
+        let published = &self.deps.published;
+        if published.peer_version(peer) < Some(ALIAS_RELEASE) {
+            return;
+        }
+        let state = published.state.load();
+        for request in requests {
+            if let LeaseRequest::Renew(id) = request {
+                *id = state.resolve_lease_alias(*id);
+            }
+        }
     }
 
     fn perform(&mut self, effect: LeaseKeeperEffect, ctx: &mut Context<Self>) {
@@ -144,7 +162,10 @@ impl Handler<PeerLeaseMessageReceived> for LeaseKeeper {
         let PeerLeaseMessageReceived { from, message, permit } = message;
         drop(permit);
         let input = match message {
-            PeerLeaseMessage::Requests(batch) => LeaseKeeperInput::PeerRequests { from, batch },
+            PeerLeaseMessage::Requests(mut batch) => {
+                self.resolve_aliases(from, &mut batch.requests);
+                LeaseKeeperInput::PeerRequests { from, batch }
+            }
             PeerLeaseMessage::Responses(batch) => LeaseKeeperInput::PeerResponses { from, batch },
         };
         self.handle_input(input, ctx);

@@ -125,6 +125,7 @@ impl StoreDriver {
     /// Replaces the state with that of a peer's snapshot.
     pub fn install(&mut self, state: State, output: &mut impl StoreOutput) {
         self.timer.metrics.installing_snapshot.set(1);
+        self.published.sessions.snapshot_loaded(state.applied_index, &state);
         wake_batch::batch_wakes(|| self.handle(StoreInput::Install(Box::new(state)), output));
         self.timer.metrics.installing_snapshot.set(0);
     }

@@ -2,6 +2,8 @@
 //! discovery read `/members`, which encodes IDs as numbers. `/metrics` and `/activity` are specific
 //! to Callboard.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Response, StatusCode, header::HeaderValue};
@@ -10,7 +12,7 @@ use super::{MetricsPage, PeerApiContext, PeerResponse, text, whole};
 use crate::{
     clock::wall_clock,
     http::{activity::members, json, probes::version_json, scrape},
-    service::jobs::JOBS,
+    service::{jobs::JOBS, token_exchange},
     storage::mvcc::Member,
     types::ConnectionId,
 };
@@ -42,6 +44,16 @@ pub async fn activity(api: &PeerApiContext, head: &http::request::Parts) -> Peer
     match members::serve(api, head.uri.path(), query, &head.headers).await {
         (StatusCode::OK, body) => whole(StatusCode::OK, "application/json", body),
         (status, reason) => text(status, reason),
+    }
+}
+
+/// Serves this member's simple tokens to a member that has missed their logins.
+pub async fn tokens(api: &PeerApiContext) -> PeerResponse {
+    let published = Arc::clone(&api.published);
+    let encode = move || token_exchange::encode_table(&published);
+    match JOBS.encodings.run(ConnectionId::MEMBER, encode).await {
+        Ok(table) => whole(StatusCode::OK, "application/msgpack", table),
+        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }
 }
 

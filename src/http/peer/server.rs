@@ -40,7 +40,7 @@ use crate::{
             unix::Listener,
         },
     },
-    service::limits::connections::ConnectionLimiter,
+    service::{limits::connections::ConnectionLimiter, token_exchange::TOKENS_PATH},
     tls::MaybeTlsStream,
     types::MemberId,
     wire::{
@@ -234,7 +234,9 @@ async fn route(
         return response;
     }
     match request.uri().path() {
-        STREAM_PATH | REVERSE_STREAM_PATH | REPORT_PATH if request.method() != Method::GET => {
+        STREAM_PATH | REVERSE_STREAM_PATH | REPORT_PATH | TOKENS_PATH
+            if request.method() != Method::GET =>
+        {
             pages::method_not_allowed("GET")
         }
         REPORT_PATH => api.registry.report(&api.published).await,
@@ -251,6 +253,10 @@ async fn route(
                 *accepted_upgrade.borrow_mut() = upgrade;
                 response
             }
+            Err(error) => rejection(api, address, &error),
+        },
+        TOKENS_PATH => match accepted(api, request.headers()).await {
+            Ok(_) => pages::tokens(api).await,
             Err(error) => rejection(api, address, &error),
         },
         path if snapshot::is_here(path) => match accepted(api, request.headers()).await {

@@ -114,6 +114,12 @@ impl Conditions {
         self.matches(revision) && !revision.is_some_and(|revision| self.is_not_modified(revision))
     }
 
+    /// Whether the request can be a heartbeat for a key that was written after `revision`. One with
+    /// `If-None-Match` competes for the key, and must not keep it alive.
+    pub fn may_match_write_after(&self, revision: i64) -> bool {
+        self.if_none_match.is_none() && self.newest_match().is_none_or(|tag| tag > revision)
+    }
+
     /// Returns the newest revision in `If-Match`, if any.
     pub fn newest_match(&self) -> Option<i64> {
         match &self.if_match {

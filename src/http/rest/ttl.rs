@@ -7,13 +7,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    future::pending,
     pin::pin,
+    time::Duration,
 };
 
 use actix_http::StatusCode;
 use bytes::Bytes;
-use callboard_common::lease_id::{is_key_lease, key_lease_id};
-use futures_util::{TryFutureExt as _, future::OptionFuture};
+use callboard_common::lease_id::{is_key_lease, key_lease_alias, key_lease_id};
+use futures_util::{
+    TryFutureExt as _,
+    future::{OptionFuture, maybe_done},
+};
+use tokio::time::sleep;
 
 use super::{
     RestError, RestRequest,
@@ -36,6 +43,8 @@ use crate::{
 
 /// After this many lost races with other writers of the key, a write no longer checks for them.
 const GUARDED_ATTEMPTS_MAX: usize = 3;
+/// How long a heartbeat waits for this member's Store before it leaves finding the lease to the leader.
+const SLOW_READ: Duration = Duration::from_millis(100);
 
 /// A write of a key with a TTL.
 struct TtlPut {
@@ -120,9 +129,7 @@ impl RestRequest {
         // The renewal does not wait for this member's Store, which may be busy until the lease has
         // expired. If the copy is outdated, the worst effect is that a lease lasts longer.
         let expected = self.renewable_lease(&self.api.published.state.load(), put, is_guarded);
-        let early_renewal = OptionFuture::from(expected.map(|lease| self.renew(lease)));
-        let (early_renewal, read_index) = tokio::join!(early_renewal, self.api.read_index());
-        read_index?;
+        let early_renewal = self.renew_while_catching_up(&put.key, expected).await?;
         let state = self.api.sound_state()?;
         let revision = state.revision;
         let current = state.key(&put.key);
@@ -146,6 +153,34 @@ impl RestRequest {
         }
         let lease = if is_renewed { old_lease } else { self.grant(put).await? };
         self.write(put, lease, old_lease, is_guarded).await
+    }
+
+    /// Waits for a read index, and returns the outcome of renewing `expected` in the meantime. If that
+    /// is not the key's lease and the wait is long, renews the one that the leader finds for the key.
+    async fn renew_while_catching_up(
+        &self,
+        key: &[u8],
+        expected: Option<i64>,
+    ) -> Result<Option<Result<bool, RpcError>>, RpcError> {
+        let mut renewal = pin!(maybe_done(OptionFuture::from(expected.map(|id| self.renew(id)))));
+        let fallback = async {
+            renewal.as_mut().await;
+            let is_renewed = matches!(renewal.as_mut().output_mut(), Some(Some(Ok(true))));
+            let revision = self.api.published.state.load().revision.0 as i64;
+            if !is_renewed && self.conditions.may_match_write_after(revision) {
+                sleep(SLOW_READ).await;
+                _ = Box::pin(self.renew(key_lease_alias(key))).await;
+            }
+            pending::<Infallible>().await
+        };
+        let read_index = tokio::select! {
+            biased;
+            never = fallback => match never {},
+            read_index = self.api.read_index() => read_index,
+        };
+        renewal.as_mut().await;
+        read_index?;
+        Ok(renewal.take_output().flatten())
     }
 
     /// Returns the key's lease if, according to `state`, the write renews it instead of granting one.

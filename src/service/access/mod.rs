@@ -203,16 +203,17 @@ impl ApiContext {
         self.published.state.load().auth().enabled()
     }
 
-    /// Waits until the login that issued the caller's token is applied on this member.
+    /// Waits until this member knows the login that issued the caller's token, if it can learn of it.
     pub async fn wait_for_token(&self, caller: &RequestContext) {
         if let Some(token) = &caller.token
-            && self.authenticator.is_ahead(&self.published, token)
+            && self.authenticator.may_have_missed(&self.published, token)
         {
             // Boxed because this path is rare and would enlarge the future of every call.
-            if self.is_auth_enabled() {
-                _ = Box::pin(self.read_index()).await; // on failure, the token is rejected
-            } else {
+            if !self.is_auth_enabled() {
                 Box::pin(self.wait_for_new_credentials(caller)).await;
+            }
+            if self.is_auth_enabled() {
+                Box::pin(self.wait_for_login(token)).await;
             }
         }
     }
@@ -404,7 +405,8 @@ impl ApiContext {
         leases: &[i64],
     ) -> Result<(), AccessError> {
         self.recheck(user, |state, held| {
-            leases.iter().try_for_each(|&id| v3::permits_lease(state, held, LeaseId(id)))
+            let mut leases = leases.iter().map(|&id| state.resolve_lease_alias(LeaseId(id)));
+            leases.try_for_each(|id| v3::permits_lease(state, held, id))
         })
     }
 

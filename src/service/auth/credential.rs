@@ -58,7 +58,7 @@ impl Credential {
         self.login.as_ref().map(|(user, password)| (&**user, &**password))
     }
 
-    pub(super) fn simple_token(&self) -> Option<&(TokenHash, Index)> {
+    pub(in crate::service) fn simple_token(&self) -> Option<&(TokenHash, Index)> {
         self.simple_token.as_ref()
     }
 }

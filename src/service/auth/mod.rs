@@ -2,9 +2,8 @@
 //! runs on the blocking pool with limited concurrency. Guessing is throttled.
 //!
 //! A simple token is random. Its hash is replicated through the log, so every member recognizes it.
-//! It expires after a period of inactivity or when its user changes; after a restart, a member only
-//! accepts recently replicated tokens. A JWT is self-contained and is valid as long as its
-//! signature is. Passwords and tokens never appear in logs, errors or `Debug` output.
+//! It expires after a period of inactivity or when its user changes. A JWT is self-contained and
+//! is valid as long as its signature is. Passwords and tokens never appear in logs, errors or `Debug` output.
 
 use std::{
     fmt,
@@ -279,11 +278,14 @@ impl Authenticator {
         }
     }
 
-    /// Whether the token was issued by a log entry that this member has not applied yet.
-    pub fn is_ahead(&self, published: &PublishedState, token: &Credential) -> bool {
+    /// Whether the token is unknown, but may come from a login that this member has not applied:
+    /// one that is still to come, or one that a snapshot has replaced.
+    pub fn may_have_missed(&self, published: &PublishedState, token: &Credential) -> bool {
         let Tokens::Simple { ttl } = &self.tokens else { return false };
         let Some((hash, issued_at)) = token.simple_token() else { return false };
-        *issued_at > published.state.load().applied_index
+        // In this order, because a gap opens before its state is published.
+        let is_ahead = *issued_at > published.state.load().applied_index;
+        (is_ahead || published.sessions.gap.borrow().is_some())
             && published.sessions.touch(hash, now(), wall_clock(), *ttl).is_none()
     }
 }

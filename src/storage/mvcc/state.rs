@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
+use callboard_common::lease_id::{aliased_ids, key_lease_alias};
 
 use super::{
     auth::{AuthState, KeySpan},
@@ -144,6 +145,18 @@ impl State {
     /// Returns a lease. `None` if it does not exist or has ended.
     pub fn lease(&self, id: LeaseId) -> Option<&Arc<LeaseRecord>> {
         self.leases.get(&id)
+    }
+
+    /// Returns the lease for which an [alias](key_lease_alias) stands, or else `id` itself. A lease
+    /// that has other keys too has no alias.
+    pub fn resolve_lease_alias(&self, id: LeaseId) -> LeaseId {
+        let Some(ids) = aliased_ids(id.0).filter(|_| self.lease(id).is_none()) else { return id };
+        let is_aliased = |lease: &LeaseId| {
+            let mut keys = self.keys_of_lease(*lease);
+            keys.next().is_some_and(|key| key_lease_alias(key) == id.0) && keys.next().is_none()
+        };
+        let leases = self.leases.from(&LeaseId(*ids.start())).map(|lease| lease.id);
+        leases.take_while(|lease| ids.contains(&lease.0)).find(is_aliased).unwrap_or(id)
     }
 
     /// Returns all leases, ordered by ID.

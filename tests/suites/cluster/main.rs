@@ -18,6 +18,7 @@ mod fixed_leader;
 mod frozen_store;
 mod histories;
 mod idle;
+mod lagging_member;
 mod large_values;
 mod lost_data;
 mod members_v3;

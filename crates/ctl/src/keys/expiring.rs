@@ -28,13 +28,13 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
-use callboard_common::lease_id::{is_key_lease, key_lease_id};
+use callboard_common::lease_id::{is_key_lease, key_lease_alias, key_lease_id};
 
 use crate::keys::lease_session::renew_with_failover;
 
 /// How often to start over because a new lease expired before the key was written.
 const ATTEMPTS_MAX: usize = 3;
-/// How long a heartbeat waits for the current key before it renews the lease that the member knows.
+/// How long a heartbeat waits for the current key before it renews the lease anyway.
 const SLOW_READ: Duration = Duration::from_millis(250);
 
 /// Writes `request`, whose lease is ignored, so that the key expires in `ttl` seconds.
@@ -110,10 +110,16 @@ async fn try_put(
 /// the TTL. The heartbeat itself reports any error.
 async fn renew_during_slow_read(context: &Context, read: RangeRequest) -> Infallible {
     tokio::time::sleep(SLOW_READ).await;
-    if let Ok(local) = context.call(RangeRequest { serializable: true, ..read }).await
-        && let Some(old) = local.kvs.first().filter(|old| is_key_lease(&old.key, old.lease))
-    {
-        _ = renew(context, old.lease).await;
+    let alias = key_lease_alias(&read.key);
+    if let Ok(local) = context.call(RangeRequest { serializable: true, ..read }).await {
+        let known = local.kvs.first().filter(|old| is_key_lease(&old.key, old.lease));
+        let is_renewed = match known {
+            Some(old) => renew(context, old.lease).await.is_ok_and(|ttl| ttl > 0),
+            None => false,
+        };
+        if !is_renewed {
+            _ = renew(context, alias).await; // the member may not have applied the registration
+        }
     }
     pending().await
 }

@@ -255,6 +255,9 @@ impl SnapshotterDriver {
     fn take_or_log(&mut self, output: &mut impl SnapshotterOutput) -> bool {
         let result = self.take(output);
         self.failed_at = result.is_err().then(&self.clock);
+        if result.is_ok() {
+            self.deps.published.sessions.snapshot_taken();
+        }
         if let Err(error) = &result {
             tracing::error!(%error, "snapshot failed; the log is kept until one succeeds");
             if matches!(error, SnapshotError::Disk(error) if error.is_no_space()) {
