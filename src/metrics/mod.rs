@@ -193,6 +193,8 @@ define_metrics! {
         pub problems: IntGaugeVec = add.gauges("callboard_backup_problem",
             "1 while the backup has this problem.", &["reason"]),
         pub enabled: IntGauge = add.gauge("callboard_backup_enabled", "1 if backup-to is set."),
+        pub interval_seconds: IntGauge = add.gauge("callboard_backup_interval_seconds",
+            "The value of backup-interval, or 0 if backup-to is not set."),
         pub lag_seconds: IntGauge = add.gauge("callboard_backup_lag_seconds",
             "Age of the oldest change that is not in the backup."),
         pub last_success: IntGauge = add.gauge("callboard_backup_last_success_seconds",
