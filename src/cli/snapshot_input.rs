@@ -1,8 +1,12 @@
-//! Recognizes snapshots that must be saved to a file or decompressed before they can be read.
+//! Recognizes inputs that cannot be read as a snapshot: streams, compressed files, and copies of the
+//! marker that takes the place of etcd's database.
 
 use std::{fs, os::unix::fs::FileTypeExt as _, path::Path};
 
-use crate::storage::disk::{Disk as _, RealDisk};
+use crate::storage::{
+    adoption_record::ADOPTION_RECORD_START,
+    disk::{Disk as _, RealDisk},
+};
 
 /// The first bytes of each compressed format, and the program that decompresses it.
 const COMPRESSED_FORMATS: [(&[u8], &str); 4] =
@@ -15,9 +19,15 @@ pub(super) enum SnapshotInputError {
     Stream,
     #[error("the file is compressed; decompress it first with `{0} -dk`")]
     Compressed(&'static str),
+    #[error(
+        "this is a copy of a Callboard member's member/snap/db, which is only a marker and holds no \
+         data; use a file from `callboard snapshot save`, a .snap file from member/snap, or a \
+         continuous backup, and replace the job that has made this copy"
+    )]
+    Marker,
 }
 
-/// Fails for a stream or a compressed file. Reading the snapshot reports all other problems.
+/// Fails for a stream, a compressed file or a marker. Reading the snapshot reports all other problems.
 pub(super) fn check(path: &Path) -> Result<(), SnapshotInputError> {
     let is_stream = match fs::metadata(path).map(|metadata| metadata.file_type()) {
         Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
@@ -26,8 +36,11 @@ pub(super) fn check(path: &Path) -> Result<(), SnapshotInputError> {
     if is_stream {
         return Err(SnapshotInputError::Stream);
     }
-    let mut start = [0; 4];
+    let mut start = [0; ADOPTION_RECORD_START.len()];
     _ = RealDisk.open_read_only(path).and_then(|file| file.read_at(&mut start, 0));
+    if start == ADOPTION_RECORD_START {
+        return Err(SnapshotInputError::Marker);
+    }
     match COMPRESSED_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
         Some((_, program)) => Err(SnapshotInputError::Compressed(program)),
         None => Ok(()),

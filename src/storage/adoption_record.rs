@@ -17,6 +17,8 @@ use crate::types::MemberId;
 
 /// The name of etcd's database, and of the record, in the snapshot directory.
 pub(super) const DATABASE_FILE: &str = "db";
+/// The first bytes of every version of the record.
+pub const ADOPTION_RECORD_START: &[u8] = b"callboard adoption record";
 /// The pledge in a directory that was not adopted.
 pub(super) const NO_PLEDGE: MemberId = MemberId(0);
 
@@ -54,12 +56,11 @@ impl AdoptionRecord {
     /// Reads the record. Returns `None` if the file is missing, is corrupt, or is something else, such
     /// as a database. The other files then show whose directory it is.
     pub fn find(disk: &dyn Disk, path: &Path) -> Result<Option<AdoptionRecord>, RecordError> {
-        const START: &[u8] = b"callboard adoption record";
-        let mut start = [0; START.len()];
+        let mut start = [0; ADOPTION_RECORD_START.len()];
         if disk.exists(path)? {
             disk.open_read_only(path)?.read_at(&mut start, 0)?;
         }
-        match (start == START).then(|| AdoptionRecord::read(disk, path)) {
+        match (start == ADOPTION_RECORD_START).then(|| AdoptionRecord::read(disk, path)) {
             None | Some(Err(RecordError::Invalid(_))) => Ok(None),
             Some(read) => read,
         }

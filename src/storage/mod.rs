@@ -13,7 +13,7 @@
 //! threads. The formats are described in `docs/internals/on-disk-format.md`.
 
 pub mod adoption;
-mod adoption_record;
+pub(crate) mod adoption_record;
 pub mod alarm_record;
 pub mod apply;
 pub mod aside;

@@ -115,11 +115,16 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
 }
 
 #[test]
-fn a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
+fn a_marker_or_a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
     let server = Server::start(&[]);
     fs::write(server.dir().join("a.db.gz"), b"\x1f\x8b\x08\x00").unwrap();
-    for (file, remedy) in [("a.db.gz", "gzip -d"), ("-", "to a file"), ("/dev/stdin", "to a file")]
-    {
+    fs::copy(server.data_dir().join("member/snap/db"), server.dir().join("copy.db")).unwrap();
+    for (file, remedy) in [
+        ("a.db.gz", "gzip -d"),
+        ("-", "to a file"),
+        ("/dev/stdin", "to a file"),
+        ("copy.db", "only a marker"),
+    ] {
         for args in
             [["restore", file, "new"], ["snapshot", "restore", file], ["snapshot", "status", file]]
         {
