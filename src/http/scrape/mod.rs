@@ -76,6 +76,7 @@ pub(super) fn write(page: &mut Page, api: &ApiContext, shows_users: bool) {
     peers::write_port(page, &api.published.peer_port);
     peers::write_conflicts(page, &api.published.history_conflicts());
     peers::write_orphans(page, &api.published);
+    peers::write_origin(page, &api.published);
     store::write(page, api);
     services::write(page, api);
     named_watchers(page, api);

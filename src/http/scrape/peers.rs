@@ -114,6 +114,13 @@ pub fn write_port(page: &mut Page, metrics: &PeerPortMetrics) {
     family.sample(&[("beyond", "handshakes")], load(&metrics.evicted_handshakes));
 }
 
+/// Writes how the cluster's history began, which members learn from their peers.
+pub fn write_origin(page: &mut Page, published: &PublishedState) {
+    let is_adopted = published.history.update(|known| known.roster().adopted_at().is_some());
+    let help = "1 if the cluster began by adopting etcd's data directories.";
+    page.gauge("callboard_cluster_adopted", help, u64::from(is_adopted));
+}
+
 /// Writes the metrics for the peers that have a different history.
 pub fn write_conflicts(page: &mut Page, conflicts: &[(MemberId, StoreSummary)]) {
     let help = "The number of peers that have a different history under the same cluster ID.";

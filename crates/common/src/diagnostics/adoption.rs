@@ -27,9 +27,30 @@ pub fn unfinished(state: &ClusterState) -> Vec<Problem> {
 pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
     if problems.iter().any(|problem| problem.check == CHECK) {
         problems.retain(|problem| {
-            !["peer-connection", "lag", "versions", "etcd-files"].contains(&problem.check)
+            !["peer-connection", "lag", "versions", "etcd-files", "no-backup"]
+                .contains(&problem.check)
         });
     }
+}
+
+/// A backup job from the time of etcd may copy `member/snap/db`, and now saves only a marker. This is
+/// advice, because members know neither of volume snapshots nor of downloads before their restart.
+pub fn missing_backup(state: &ClusterState) -> Vec<Problem> {
+    let is_reported =
+        |name| state.members.iter().any(|member| member.metrics.value(name) > Some(0.0));
+    if !is_reported("callboard_cluster_adopted")
+        || is_reported("callboard_backup_enabled")
+        || is_reported("etcd_disk_backend_snapshot_duration_seconds_count")
+    {
+        return Vec::new();
+    }
+    let message = "the cluster was adopted from etcd, and has no known backup";
+    let problem = Problem::new(Severity::Advice, "no-backup", message).because(
+        "A job that copies member/snap/db no longer saves any data. backup-to is not set, and no \
+         snapshot has been saved since the members started. Set backup-to, or schedule `callboard \
+         snapshot save`",
+    );
+    vec![problem]
 }
 
 /// The files that an adoption has moved aside take up space, and hold deleted secrets.
@@ -79,6 +100,20 @@ mod tests {
         (state.members[2].version, state.members[2].role) =
             (Some("etcd 3.5.1".to_owned()), Role::NoLeader);
         assert_eq!(described(&state), ["error: etcd is still running on n3"]);
+    }
+
+    #[test]
+    fn an_adopted_cluster_needs_some_backup() {
+        let adopted = "callboard_cluster_adopted 1";
+        for (lines, is_reported) in [
+            (&[adopted][..], true),
+            (&["callboard_cluster_adopted 0"], false),
+            (&[adopted, "callboard_backup_enabled 1"], false),
+            (&[adopted, "etcd_disk_backend_snapshot_duration_seconds_count 1"], false),
+        ] {
+            let problems = find(&cluster(lines));
+            assert_eq!(problems.iter().any(|it| it.check == "no-backup"), is_reported, "{lines:?}");
+        }
     }
 
     #[test]

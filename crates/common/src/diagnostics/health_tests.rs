@@ -58,6 +58,7 @@ const METRICS: &[Row<&str>] = &[
     ("scrubbing", FAULT, "callboard_scrub_corrupt_files_total 1\ncallboard_scrub_repair_pending 1"),
     ("scrubbing", ADVICE, "callboard_scrub_corrupt_files_total 1"),
     ("corrupt-files", ADVICE, "callboard_disk_kept_corrupt_bytes 9"),
+    ("no-backup", ADVICE, "callboard_cluster_adopted 1"),
     ("etcd-files", ADVICE, "callboard_disk_kept_etcd_bytes 9"),
     ("backup", VOTER_FAULT, r#"callboard_backup_problem{reason="destination"} 1"#),
     ("backup", VOTER_FAULT, r#"callboard_backup_problem{reason="not_shared"} 1"#),

@@ -129,6 +129,7 @@ const CHECKS: &[Check] = &[
     storage::full_disk,
     storage::slow_disk,
     storage::scrubbing,
+    adoption::missing_backup,
     adoption::kept_etcd_files,
     adoption::kept_corrupt_files,
     backup::check,

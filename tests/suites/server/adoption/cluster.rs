@@ -156,6 +156,7 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
         report.lines().any(|line| line.contains("of etcd's files") && line.contains(name))
     };
     assert!(mentions("n1"));
+    assert!(run(CALLBOARD, &[&endpoint, "doctor"]).1.contains("has no known backup"));
     for kept in ["member/snap/etcd", "member/wal/etcd"] {
         fs::remove_dir_all(members[1].server.data_dir().join(kept)).unwrap();
     }
