@@ -1,6 +1,5 @@
 //! Encodes the parts of a state that an etcd database cannot hold. The records are the same as in a
-//! snapshot, but without keys. A revision is included only if its changes do not fully describe it,
-//! and the changes themselves are omitted.
+//! snapshot, but without keys. A revision has its time and action, but not its changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +24,7 @@ pub fn encode_extras<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>)
     let mut put = buffered(sink);
     encode_front(state, &mut put)?;
     let mut revisions = 0;
-    for record in state.history_from(Revision(0)).filter(|record| !is_plain(record)) {
+    for record in state.history_from(Revision(0)) {
         // A file that the directory replaced is already among the revision's changes.
         let file = |_: &_| KeyWire { at: None, inline: None };
         put(&RevisionWire {
@@ -42,11 +41,6 @@ pub fn encode_extras<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>)
     let (leases, dirs) = (state.leases.len() as u64, state.dirs.len() as u64);
     let kept = kept::encode(state, &mut put)?;
     put(&Tail { kind: TAIL, leases, dirs, revisions, keys: 0, kept })
-}
-
-/// Returns whether the changes describe the revision completely, apart from its time.
-fn is_plain(record: &RevisionRecord) -> bool {
-    record.dir.is_none() && !record.refresh && record.action == Action::of(&record.changes)
 }
 
 /// The parts of a revision that its changes do not describe.
