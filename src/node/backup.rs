@@ -1,6 +1,11 @@
 //! Starts BackupWriter and connects it to this member.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use actix::Addr;
 use crossbeam_channel::Sender;
@@ -19,6 +24,7 @@ use crate::{
         raft_node::{ReadIndex, actor::RaftNode},
     },
     backup_target::{BackupKey, Destination, KeyId, Keyring, MountGuard},
+    clock::wall_clock,
     config::Config,
     metrics::Metrics,
     published::PublishedState,
@@ -27,7 +33,7 @@ use crate::{
         data_dir::{BACKUP_MOUNT_FILE, DataDir},
         disk::Disk,
     },
-    types::MemberId,
+    types::{MemberId, UnixNanos},
 };
 
 /// How long shutdown waits for the last changes to be uploaded.
@@ -74,6 +80,7 @@ impl BackupHandle {
             Ok(JobRunner {
                 cluster,
                 member,
+                member_since: member_since(data_dir),
                 target: keyring.clone().wrap(target),
                 verify: Box::new(move |target, backup| verifier.verify(target, backup)),
                 read_barrier: read_barrier(raft_node.clone()),
@@ -105,6 +112,7 @@ impl BackupHandle {
         let key_label = key_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
         metrics.backup.key.with_label_values(&[key_label]).set(1);
         metrics.backup.enabled.set(1);
+        metrics.backup.interval_seconds.set(config.backup_interval.as_secs_f64().ceil() as i64);
         let (full_backups, requests) = crossbeam_channel::bounded(8);
         let (flushes, flush_requests) = crossbeam_channel::bounded(1);
         writer.spawn(requests, flush_requests)?;
@@ -132,6 +140,13 @@ pub(super) fn check_settings(config: &Config) -> io::Result<()> {
     config.backup_key_file.as_deref().map(read_key).transpose()?;
     let target = Destination::parse(to).map_err(io::Error::other)?.open_writer(MemberId(0), None);
     target.map(drop).map_err(|error| io::Error::other(format!("{to}: {error}")))
+}
+
+/// Returns when the member's log was created. A copy of the directory may yield a later time.
+fn member_since(data_dir: &DataDir) -> UnixNanos {
+    let created = fs::metadata(data_dir.log_marker()).and_then(|marker| marker.modified()).ok();
+    let nanos = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    nanos.map_or_else(wall_clock, |since| UnixNanos(since.as_nanos() as u64).min(wall_clock()))
 }
 
 fn read_key(path: &Path) -> io::Result<BackupKey> {

@@ -18,7 +18,7 @@ use crate::{
     storage::{
         backup::{
             BackupError, BackupTarget, Chain, FileName, FileReader, Listing,
-            archive::encode_full,
+            archive::{encode_full, stream_log},
             check_key,
             lineage::{self, Lineage},
             retention::{Retention, RetentionClock},
@@ -44,6 +44,8 @@ pub struct JobRunner {
     /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
     pub member: MemberId,
+    /// The earliest time at which this member is known to have belonged to the cluster.
+    pub member_since: UnixNanos,
     /// The backup destination.
     pub target: Box<dyn BackupTarget>,
     /// Verifies a full backup.
@@ -85,6 +87,7 @@ impl JobRunner {
                 }
                 return JobOutcome::MadeRoom;
             }
+            Job::Scrub(files) => return self.scrub(&files),
             Job::Survey => self
                 .list(Index(0))
                 .map(|listing| Finding::Surveyed((self.read_barrier)().then_some(listing))),
@@ -123,6 +126,23 @@ impl JobRunner {
         Ok(true)
     }
 
+    /// Reads log files to their checksums. Other checks report files that are missing or unavailable.
+    fn scrub(&mut self, files: &[FileName]) -> JobOutcome {
+        let mut bytes = 0;
+        for name in files.iter().map(FileName::to_string) {
+            let read = self.target.get(&name).and_then(|content| {
+                let mut file = ChecksumReader { content, sum: Checksum::default() };
+                stream_log(&mut file, |_| Ok(())).map(|()| file.sum.len)
+            });
+            match read.map_err(BackupError::of(&name)) {
+                Ok(len) => bytes += len,
+                Err(error @ BackupError::Corrupt(..)) => return JobOutcome::Scrubbed(Err(error)),
+                Err(error) => tracing::debug!(%error, "cannot scrub a backup file"),
+            }
+        }
+        JobOutcome::Scrubbed(Ok(bytes))
+    }
+
     fn compare(
         &mut self,
         listing: &Listing,
@@ -134,6 +154,7 @@ impl JobRunner {
             listing,
             state,
             last_entry,
+            self.member_since,
             &self.disk,
             &self.scratch,
         )?;

@@ -3,7 +3,8 @@
 //! The cluster ID does not settle this: it is derived from the configuration, so a cluster that has
 //! lost all its data comes back with the same ID, and so does an unrelated cluster with the same
 //! peer URLs and token. Instead, the backup is compared with the leader's log and with the
-//! timestamps in its history, which have nanosecond precision.
+//! timestamps in its history, which have nanosecond precision. If those are compacted or the backup is
+//! unreadable, the cluster must at least have existed when the backup's last file was written.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -26,7 +27,7 @@ use crate::{
 pub enum Lineage {
     /// The cluster's log continues the backup.
     Continues,
-    /// The latest files are corrupt or have another key, as this error says.
+    /// The backup is the cluster's, but a file is corrupt or has another key, as this error says.
     Unreadable(String),
     /// The cluster shares a history with the backup but has lost its latest changes, or the backup
     /// has no keys to lose.
@@ -37,12 +38,14 @@ pub enum Lineage {
 
 /// Compares a backup with the state of a leader that has applied all committed entries.
 /// `last_entry` is the leader's entry at the backup's last index, if it is still in memory.
-/// `scratch` is an existing directory on `disk` for a temporary file.
+/// `member_since` is a time at which the leader already belonged to the cluster. `scratch` is an
+/// existing directory on `disk` for a temporary file.
 pub fn compare(
     target: &mut dyn BackupTarget,
     listing: &Listing,
     state: &State,
     last_entry: Option<&Entry>,
+    member_since: UnixNanos,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Lineage, BackupError> {
@@ -74,7 +77,11 @@ pub fn compare(
         },
     };
     // The evidence for a conflict is eventually compacted, but the marker remains.
-    if evidence.unwrap_or_else(|| !listing.markers.contains(&end.conflict_marker())) {
+    let is_plausible = || {
+        !listing.markers.contains(&end.conflict_marker())
+            && (member_since <= end.time || predates(state, end))
+    };
+    if evidence.unwrap_or_else(is_plausible) {
         return Ok(unreadable.map_or(Lineage::Continues, Lineage::Unreadable));
     }
     let is_empty = catalog.files.iter().all(|file| file.revision <= Revision(1));
@@ -82,6 +89,22 @@ pub fn compare(
         return Ok(Lineage::RolledBack);
     }
     Ok(Lineage::Unrelated)
+}
+
+/// Returns whether the cluster's history began before a file was written. Revisions without times,
+/// as after a restore, count only if they end at the file's revision.
+fn predates(state: &State, file: &FileName) -> bool {
+    let history = state.history_from(Revision(0));
+    let mut records = state.compacted_record().into_iter().chain(history);
+    match records.find(|record| record.time.0 != 0) {
+        Some(oldest)
+            if state.compacted < oldest.revision && oldest.revision == file.revision.next() =>
+        {
+            true
+        }
+        Some(oldest) => FileName { time: oldest.time, ..*file }.rounded().time <= file.time,
+        None => state.revision == file.revision,
+    }
 }
 
 /// Checks that the latest chain has the target's key, and returns the last entry of `end` if that

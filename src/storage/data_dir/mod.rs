@@ -213,6 +213,11 @@ impl DataDir {
         disk.sync_dir(&member)
     }
 
+    /// Returns the path of the file that [`Self::create_log_marker`] creates.
+    pub fn log_marker(&self) -> PathBuf {
+        self.member().join(LOG_MARKER_FILE)
+    }
+
     /// Ensures that etcd fails to start on this directory before it changes anything.
     pub fn lock_out_etcd(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
         Ok(AdoptionRecord::ensure(disk, &self.snap, &self.wal)?)

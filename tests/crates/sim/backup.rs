@@ -22,7 +22,7 @@ use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::codec;
 use callboard::storage::sim_disk::SimDisk;
 use callboard::storage::wal::Entry;
-use callboard::types::{ClusterId, Index};
+use callboard::types::{ClusterId, Index, UnixNanos};
 
 use super::invariants::{Invariant, Violation};
 use super::random::Random;
@@ -213,6 +213,7 @@ impl World {
         let runner = JobRunner {
             cluster,
             member: self.members[m].id,
+            member_since: UnixNanos(0),
             target: Box::new(target.clone()),
             verify: Box::new(move |_, full| {
                 let catalog = target.catalog(cluster)?;

@@ -106,7 +106,7 @@ pub enum FullBackupError {
 pub enum Lane {
     /// Uploads the log and checks the destination.
     Log,
-    /// Takes and verifies full backups, and deletes expired files.
+    /// Takes and verifies full backups, scrubs log files, and deletes expired files.
     Full,
 }
 
@@ -135,6 +135,8 @@ pub enum Job {
     UploadFull(FileName, Arc<State>),
     /// Verifies a full backup and marks it as verified.
     Verify(FileName),
+    /// Verifies the checksums of log files.
+    Scrub(Vec<FileName>),
     /// Deletes the files that have expired at this time.
     Prune(UnixNanos),
     /// Like [`Job::Prune`], but after a failed upload, because the destination may be full.
@@ -149,9 +151,11 @@ pub enum Job {
 impl Job {
     pub fn lane(&self) -> Lane {
         match self {
-            Job::UploadFull(..) | Job::Verify(_) | Job::Prune(_) | Job::MakeRoom { .. } => {
-                Lane::Full
-            }
+            Job::UploadFull(..)
+            | Job::Verify(_)
+            | Job::Scrub(_)
+            | Job::Prune(_)
+            | Job::MakeRoom { .. } => Lane::Full,
             _ => Lane::Log,
         }
     }
@@ -166,6 +170,8 @@ pub enum JobOutcome {
     LogUploaded(FileName, Result<(), BackupError>),
     /// A step of a full backup has finished.
     Full(FullStep, Result<(), BackupError>),
+    /// [`Job::Scrub`] has read this many bytes, or has found a corrupt file.
+    Scrubbed(Result<u64, BackupError>),
     /// [`Job::MakeRoom`] has finished. Its failure is no news: that of the upload has been reported.
     MadeRoom,
 }

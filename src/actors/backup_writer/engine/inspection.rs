@@ -120,17 +120,21 @@ impl BackupEngine {
         let end = listing.catalog.files.last();
         // A generation that another writer started during this term is not this member's history.
         let is_superseded = self.generation.zip(end).is_some_and(|(own, end)| end.generation > own);
-        let lineage = match lineage {
-            Lineage::Continues | Lineage::Unreadable(_) if is_superseded => Lineage::RolledBack,
-            lineage => lineage,
+        let corrupt = self.corrupt.take().filter(|it| Some(it.0) == end.map(|end| end.generation));
+        let lineage = match (lineage, corrupt) {
+            (Lineage::Continues | Lineage::Unreadable(_), _) if is_superseded => {
+                Lineage::RolledBack
+            }
+            (Lineage::Continues, Some((_, error))) => Lineage::Unreadable(error),
+            (lineage, _) => lineage,
         };
         let session = match (lineage, end) {
             (Lineage::Continues, _) | (_, None) => Session::resume(self.options, listing, applied),
             (Lineage::Unreadable(error), Some(end)) => {
                 tracing::warn!(
                     error,
-                    "cannot read the existing backup with this member's backup-key-file setting; \
-                     starting a new full backup (all members need the same key)"
+                    "the existing backup is corrupt, or cannot be read with this member's \
+                     backup-key-file setting; starting a new full backup"
                 );
                 next_generation(end)
             }
@@ -156,7 +160,7 @@ impl BackupEngine {
             }
         };
         self.problems.resolve(Problem::Unrelated);
-        if session.restorable().is_some() {
+        if session.completed_full().is_some() {
             self.problems.resolve(Problem::FullBackup);
             self.problems.resolve(Problem::Verification);
         }

@@ -3,7 +3,8 @@
 //! A new leader surveys the destination and compares the backup with its own history. It then
 //! continues the backup, starts a new generation, or declines to write if the backup belongs to
 //! another cluster. While it writes, it checks once per interval that the files are still there,
-//! and surveys the destination again if they are not.
+//! and surveys the destination again if they are not. It also scrubs the log files in turn, and
+//! starts a new generation if one is corrupt.
 
 pub mod contract;
 mod inspection;
@@ -40,6 +41,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// The number of files for which a listing may take another second.
 const FILES_PER_SECOND: usize = 500;
+/// The average number of bytes that are scrubbed per check, at most.
+const SCRUB_BYTES_PER_CHECK: u64 = 1 << 20;
 
 /// What the engine is doing.
 enum Phase {
@@ -84,6 +87,10 @@ pub struct BackupEngine {
     upload_at: Duration,
     check_at: Duration,
     list_at: Duration,
+    /// When the next log files are scrubbed.
+    scrub_at: Duration,
+    /// A generation that must not be continued, and the error that its corrupt file has caused.
+    corrupt: Option<(u64, String)>,
     /// The number of files in the last complete listing.
     file_count: usize,
     /// The generation that this member has been writing in its current term.
@@ -116,6 +123,8 @@ impl BackupEngine {
             upload_at: Duration::ZERO,
             check_at: Duration::ZERO,
             list_at: Duration::ZERO,
+            scrub_at: Duration::ZERO,
+            corrupt: None,
             file_count: 0,
             generation: None,
             diverged_at: None,
@@ -334,9 +343,12 @@ impl BackupEngine {
     }
 
     fn start_full_job(&mut self, now: &Observation) {
-        if let (Phase::Writing(session), None) = (&mut self.phase, self.full_job)
-            && let Some(job) = session.next_full_job(now, !self.waiting.is_empty())
-        {
+        let (Phase::Writing(session), None) = (&mut self.phase, self.full_job) else { return };
+        let mut job = session.next_full_job(now, !self.waiting.is_empty());
+        if job.is_none() && now.uptime >= self.scrub_at && !self.is_flushing {
+            job = session.next_scrub();
+        }
+        if let Some(job) = job {
             if let Job::UploadFull(..) = job {
                 self.serving.append(&mut self.waiting);
             }
@@ -365,6 +377,11 @@ impl BackupEngine {
             JobOutcome::Full(step, result) => {
                 if self.full_job.take() == Some(self.epoch) {
                     self.finish_full_step(now, step, result);
+                }
+            }
+            JobOutcome::Scrubbed(result) => {
+                if self.full_job.take() == Some(self.epoch) {
+                    self.finish_scrub(now, result);
                 }
             }
             JobOutcome::MadeRoom => self.full_job = None,
@@ -398,6 +415,16 @@ impl BackupEngine {
                     Err(error) => self.fail_inspection(now, &error),
                 }
             }
+        }
+    }
+
+    fn finish_scrub(&mut self, now: &Observation, result: Result<u64, BackupError>) {
+        let checks = result.as_ref().map_or(1, |bytes| bytes.div_ceil(SCRUB_BYTES_PER_CHECK));
+        self.scrub_at = now.uptime + self.check_interval().saturating_mul(checks.max(1) as u32);
+        if let Err(error) = result {
+            self.corrupt = self.generation.map(|generation| (generation, error.to_string()));
+            self.failures += 1;
+            self.start_over();
         }
     }
 

@@ -6,7 +6,7 @@ use super::contract::{BackupOptions, FullStep, Job, Observation};
 use crate::{
     storage::{
         backup::{
-            BackupCatalog, FileName, Listing,
+            BackupCatalog, Chain, FileName, Listing,
             log_file::{LogEncoder, LogFile},
         },
         wal::Entry,
@@ -19,6 +19,8 @@ const FILE_BYTES: usize = 8 << 20;
 /// The delay before expired files are deleted again after a failure, in multiples of `backoff_max`.
 /// Every attempt lists all files.
 const PRUNE_BACKOFF_FACTOR: u32 = 6;
+/// The number of log files that are scrubbed at a time. It exceeds the number that are added meanwhile.
+const SCRUB_FILES: usize = 8;
 
 /// A leader's progress, from when it has found the end of the backup.
 pub(super) struct Session {
@@ -27,8 +29,10 @@ pub(super) struct Session {
     /// The entries after `base` and up to `archived` are in the destination without a gap.
     base: Index,
     archived: Index,
-    /// The file that ends at `archived`, if it is a log file.
-    last_log: Option<FileName>,
+    /// The log files up to `archived`, from the last verified full backup on.
+    logs: Vec<FileName>,
+    /// The position in `logs` of the next file to scrub.
+    scrubbed: usize,
     /// The last entry that has been added to a file.
     collected: Index,
     open: Option<OpenFile>,
@@ -83,7 +87,8 @@ impl Session {
             generation,
             base: index,
             archived: index,
-            last_log: None,
+            logs: Vec::new(),
+            scrubbed: 0,
             collected: index,
             open: None,
             full: None,
@@ -101,12 +106,16 @@ impl Session {
         let Some(chain) = chain.filter(|chain| chain.full.generation == generation) else {
             return Session::after(options, generation, applied);
         };
-        let is_verified = listing.markers.contains(&chain.full.verified_marker());
+        let is_verified = |chain: &Chain| listing.markers.contains(&chain.full.verified_marker());
+        // Until the latest full backup is verified, an earlier one may reach the same changes.
+        let mut chains = listing.catalog.chains.iter().rev();
+        let verified =
+            chains.find(|it| is_verified(it) && it.end().position() == chain.end().position());
         Session {
             base: chain.full.last,
-            last_log: chain.logs.last().copied(),
-            full: Some((chain.full, if is_verified { Stage::Done } else { Stage::Verify })),
-            verified: is_verified.then_some(chain.full),
+            logs: verified.unwrap_or(chain).logs.clone(),
+            full: Some((chain.full, if is_verified(chain) { Stage::Done } else { Stage::Verify })),
+            verified: verified.map(|chain| chain.full),
             ..Session::after(options, generation, chain.end().last)
         }
     }
@@ -166,7 +175,8 @@ impl Session {
     /// Records that a log file is stored. It may be from an earlier session.
     pub(super) fn log_uploaded(&mut self, file: FileName) {
         if file.generation == self.generation && file.first == Some(self.archived.next()) {
-            (self.archived, self.last_log) = (file.last, Some(file));
+            self.archived = file.last;
+            self.logs.push(file);
         }
     }
 
@@ -183,7 +193,20 @@ impl Session {
     /// Returns the first and the last file that a restore needs.
     pub(super) fn chain_ends(&self) -> Vec<FileName> {
         let Some(full) = self.verified else { return Vec::new() };
-        std::iter::once(full).chain(self.last_log.filter(|log| log.last > full.last)).collect()
+        let last_log = self.logs.last().filter(|log| log.last > full.last);
+        std::iter::once(full).chain(last_log.copied()).collect()
+    }
+
+    /// Returns the next of the log files that a restore needs, starting over after the last one.
+    pub(super) fn next_scrub(&mut self) -> Option<Job> {
+        self.completed_full()?;
+        let files: Vec<_> = self.logs[self.scrubbed..].iter().take(SCRUB_FILES).copied().collect();
+        self.scrubbed += files.len();
+        // A pass that has reached the end must not follow the new files forever.
+        if self.scrubbed == self.logs.len() {
+            self.scrubbed = 0;
+        }
+        (!files.is_empty()).then_some(Job::Scrub(files))
     }
 
     /// Returns whether the latest restore point in `catalog` includes what `expected` promised.
@@ -249,6 +272,8 @@ impl Session {
             (FullStep::Verify(name), Some((full, stage))) if name == *full => {
                 (*stage, self.verified) = (Stage::Prune(Duration::ZERO), Some(name));
                 (self.backoff.0, self.cleanup) = (0, Cleanup::default());
+                self.logs.retain(|log| log.last > name.last);
+                self.scrubbed = 0;
             }
             (FullStep::Prune, Some((_, stage))) => *stage = Stage::Done,
             _ => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::fixture::{Cluster, Fixture};
 use crate::{
     actors::backup_writer::engine::contract::{Problem, Role},
-    storage::backup::BackupTarget as _,
+    storage::backup::{BackupTarget as _, RestorePoint},
     types::Index,
 };
 
@@ -33,6 +33,24 @@ fn file_of_the_wrong_size_is_replaced_at_the_next_check() {
         assert!(!backup.commit(0, 4), "the loss counts as a failure");
         assert_eq!(backup.ranges().last().unwrap().1, 4);
         assert!(backup.restore_points() > 0);
+    }
+}
+
+#[test]
+fn corrupt_log_file_is_superseded_by_a_full_backup() {
+    for (corrupt, is_new_leader) in [(1, false), (13, false), (20, false), (13, true)] {
+        let mut backup = Fixture::new();
+        assert!((0..=20).all(|_| backup.commit(1, 1)));
+        backup.corrupt(&backup.catalog().files[corrupt]);
+        assert!(backup.restore(RestorePoint::Latest).is_err());
+        if is_new_leader {
+            backup.change_leader();
+        }
+        // The scrub overtakes the new files.
+        let failures = (0..5).filter(|_| !backup.commit(1, 2)).count();
+        let restored = backup.restore(RestorePoint::Latest).unwrap().state;
+        assert_eq!(restored.revision, backup.cluster.state.revision, "file {corrupt}");
+        assert_eq!((failures, backup.problems(), backup.engine().lag_seconds()), (1, vec![], 0));
     }
 }
 
@@ -139,6 +157,31 @@ fn empty_or_unrelated_cluster_does_not_write() {
         catalog.files.iter().for_each(|file| backup.open().delete(&file.to_string()).unwrap());
         assert!(backup.commit(0, 6));
         assert_eq!((backup.problems(), backup.engine().lag_seconds()), (vec![], 0));
+    }
+}
+
+#[test]
+fn backup_that_cannot_be_compared_is_continued_only_by_an_older_cluster() {
+    for (is_readable, is_successor) in [(true, true), (false, true), (true, false), (false, false)]
+    {
+        let mut backup = Fixture::new();
+        assert!(backup.commit(1, 1) && backup.commit(4, 2));
+        let catalog = backup.catalog();
+        if is_successor {
+            backup.cluster = Cluster::new();
+        }
+        (0..20).for_each(|_| backup.cluster.put(4));
+        backup.cluster.in_memory = 0;
+        if is_readable {
+            backup.cluster.compact();
+        } else {
+            backup.corrupt(catalog.files.last().unwrap());
+        }
+        // Without a compaction, the history shows the age of a cluster whose leader is new.
+        backup.elect_member_since(if is_successor || !is_readable { 3 } else { 1 });
+        assert_eq!(backup.commit(0, 5), !is_successor, "readable: {is_readable}");
+        assert_eq!(backup.engine().has_problem(Problem::Unrelated), is_successor);
+        assert_eq!(backup.catalog() == catalog, is_successor);
     }
 }
 

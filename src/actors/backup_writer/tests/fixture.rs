@@ -15,7 +15,7 @@ use crate::{
             driver::{BackupDriver, BackupOutput},
             engine::{
                 BackupEngine,
-                contract::{BackupInput, BackupOptions, Job, Observation, Problem, Role},
+                contract::{BackupInput, BackupOptions, Job, Lane, Observation, Problem, Role},
             },
             jobs::JobRunner,
         },
@@ -25,8 +25,8 @@ use crate::{
     metrics::Metrics,
     storage::{
         backup::{
-            BackupCatalog, BackupError, BackupTarget, DirectoryTarget, Listing, RestorePoint,
-            Restored, restore, retention::Retention,
+            BackupCatalog, BackupError, BackupTarget, DirectoryTarget, FileName, Listing,
+            RestorePoint, Restored, restore, retention::Retention,
         },
         disk::Disk,
         mvcc::{State, codec},
@@ -210,6 +210,7 @@ impl Fixture {
         let runner = JobRunner {
             cluster: OPTIONS.cluster,
             member: MemberId(1),
+            member_since: UnixNanos(0),
             target: Box::new(FaultyTarget(open(disk), Arc::clone(&faults))),
             verify: Box::new(move |_, full| {
                 if verifier.lock().unwrap().cannot_verify {
@@ -280,6 +281,15 @@ impl Fixture {
         }
     }
 
+    /// Runs the jobs of the log lane, and leaves that of the other lane in progress.
+    pub fn run_log_lane(&mut self) {
+        self.tick(Duration::ZERO);
+        while let Some(at) = self.jobs.iter().position(|job| job.lane() == Lane::Log) {
+            let outcome = self.runner.run(self.jobs.remove(at).unwrap());
+            self.handle(BackupInput::Finished(outcome));
+        }
+    }
+
     /// Commits entries with the wall clock at `second`, lets 3 seconds of uptime pass, and runs all
     /// jobs. Returns whether nothing failed.
     pub fn commit(&mut self, entries: usize, second: u64) -> bool {
@@ -310,6 +320,20 @@ impl Fixture {
     pub fn change_leader(&mut self) {
         self.driver = BackupDriver::new(OPTIONS, Metrics::new());
         self.jobs.clear();
+    }
+
+    /// Replaces BackupWriter with that of a member which has joined or founded its cluster at `second`.
+    pub fn elect_member_since(&mut self, second: u64) {
+        self.change_leader();
+        self.runner.member_since = UnixNanos(second * SECOND);
+    }
+
+    /// Flips a bit in a file, without changing its size.
+    pub fn corrupt(&self, file: &FileName) {
+        let (name, mut bytes) = (file.to_string(), Vec::new());
+        self.open().get(&name).unwrap().read_to_end(&mut bytes).unwrap();
+        bytes[40] ^= 1;
+        self.open().put(&name, &mut &bytes[..]).unwrap();
     }
 
     pub fn open(&self) -> DirectoryTarget {

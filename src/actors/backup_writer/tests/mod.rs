@@ -189,6 +189,17 @@ fn new_leader_verifies_an_unverified_full_backup() {
 }
 
 #[test]
+fn new_leader_relies_on_the_previous_full_backup_during_a_verification() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1) && backup.commit(1, 11));
+    backup.open().delete(&backup.catalog().chains[1].full.verified_marker()).unwrap();
+    backup.change_leader();
+    backup.run_log_lane();
+    backup.tick(Duration::from_mins(1));
+    assert_eq!((backup.engine().restorable(), backup.problems()), (Some(Index(2)), vec![]));
+}
+
+#[test]
 fn full_backup_that_cannot_be_verified_is_replaced_only_once() {
     let mut backup = Fixture::new();
     backup.faults().cannot_verify = true;
