@@ -20,12 +20,15 @@ use crate::storage::{
 };
 use crate::types::{Index, Revision};
 
+/// The default of `--bump-revision` for Callboard's own data.
+pub(super) const BUMP_DEFAULT: u64 = 1_000_000_000;
+
 /// Restore a snapshot as the first member of a new cluster
 #[derive(clap::Args)]
 #[command(after_help = "\
-    The new cluster has the keys, revisions, leases, users and roles of the snapshot. The cluster \
-    and the member get new IDs, so that they cannot be confused with the old ones. Add further \
-    members with `callboard member add`.")]
+    The new cluster has the keys, leases, users and roles of the snapshot. The cluster and the \
+    member get new IDs, so that they cannot be confused with the old ones. Add further members \
+    with `callboard member add`.")]
 pub(super) struct RestoreArgs {
     /// A .snap file, the output of `snapshot save` from Callboard or etcd, or a copy of etcd's
     /// member/snap/db. For a v2 store, an etcd data directory or the output of `etcdctl backup`.
@@ -69,19 +72,19 @@ pub(super) struct MemberArgs {
     /// Token that goes into the new IDs, which differ from the old ones in any case
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Increase the revision by N. Choose N greater than the number of changes since the snapshot,
-    /// so that no revision is reused
-    #[arg(long, value_name = "N", requires = "mark_compacted")]
-    #[arg(value_parser = value_parser!(u64).range(1..))]
-    bump_revision: Option<u64>,
-    /// Compact everything up to the new revision, so that existing watches fail instead of
-    /// silently missing changes
+    /// Increase the revision by N and compact the history, so that no revision is reused and
+    /// watchers read their keys again. 0 keeps the revision and the history [default: 1000000000;
+    /// from etcd: 0]
+    #[arg(long, value_name = "N")]
+    pub(super) bump_revision: Option<u64>,
+    /// Compact the history up to the new revision. Implied by --bump-revision
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
 }
 
 pub(super) fn run(args: &RestoreArgs, streams: &mut StdStreams<'_>) -> ToolResult {
     let (file, shown) = (&args.file, args.file.display());
+    args.member.check()?;
     snapshot_input::check(file).map_err(|error| format!("{shown}: {error}"))?;
     let summary = restore(args).map_err(|error| format!("{shown}: {error}"))?;
     if let Ok(false) = member_init::has_checksum(&RealDisk, file) {
@@ -109,15 +112,32 @@ fn restore(args: &RestoreArgs) -> Result<String, Box<dyn Error>> {
         let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
         (loaded, source)
     };
-    Ok(args.member.restore_alone(loaded, source, &args.dir)?)
+    // A migration needs the same revisions as in etcd.
+    let default = if loaded.is_from_etcd { 0 } else { BUMP_DEFAULT };
+    let bump = args.member.bump_revision.unwrap_or(default);
+    Ok(args.member.restore_alone(loaded, source, bump, &args.dir)?)
 }
 
+/// `--mark-compacted` contradicts `--bump-revision 0`.
+#[derive(Debug, thiserror::Error)]
+#[error("--bump-revision 0 keeps the history, so it cannot be used with --mark-compacted")]
+pub(super) struct CompactionConflict;
+
 impl MemberArgs {
+    /// Checks the combinations of values that clap cannot.
+    pub(super) fn check(&self) -> Result<(), CompactionConflict> {
+        if self.mark_compacted && self.bump_revision == Some(0) {
+            return Err(CompactionConflict);
+        }
+        Ok(())
+    }
+
     /// Writes the data directory of the only member of a new cluster. Returns a summary for the user.
     pub(super) fn restore_alone(
         &self,
         loaded: ImportedDatabase,
         source: &str,
+        bump: u64,
         dir: &Path,
     ) -> Result<String, MemberInitError> {
         let members = loaded.state.membership();
@@ -131,7 +151,7 @@ impl MemberArgs {
         };
         let (members, notices) = (vec![(name.to_owned(), peer_urls)], loaded.notice_lines());
         let seed = IdSeed::Time(clock::wall_clock());
-        Ok(notices + &summary(source, &self.restore(loaded.state, members, 0, seed, dir)?))
+        Ok(notices + &summary(source, &self.restore(loaded.state, members, 0, seed, bump, dir)?))
     }
 
     /// Writes the data directory of the member at the position `own` in `members`.
@@ -141,12 +161,13 @@ impl MemberArgs {
         members: Vec<(String, Vec<String>)>,
         own: usize,
         seed: IdSeed,
+        bump: u64,
         dir: &Path,
     ) -> Result<RestoredMember, MemberInitError> {
         memory_check::warn_if_full(&state);
         callboard_common::file_owner::follow(dir);
         let token = &self.initial_cluster_token;
-        let bump_revision = self.bump_revision;
+        let bump_revision = (bump > 0).then_some(bump);
         let cluster = NewCluster { members, own, token, seed, bump_revision };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         member_init::restore(&disk, state, cluster, dir, self.wal_dir.as_deref())

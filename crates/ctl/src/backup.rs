@@ -9,7 +9,7 @@ use callboard_client::{
 use clap::Parser;
 
 pub use crate::commands::{
-    backup_compare::BackupCompareArgs,
+    backup_compare::{BackupCompareArgs, Expectation},
     backup_prefix::{PrefixContents, PrefixOptions, RestoredKey},
 };
 use crate::{
@@ -49,7 +49,7 @@ impl BackupClient<'_> {
         self.run(&[], |_| AnyCommand::Client(Command::BackupNow(BackupNowArgs {})))
     }
 
-    /// Reports how far a backup is behind the cluster.
+    /// Checks a backup against the running cluster.
     pub fn compare(&self, args: BackupCompareArgs) -> u8 {
         self.run(&[], |_| AnyCommand::Client(Command::BackupCompare(args)))
     }

@@ -37,7 +37,7 @@ pub(super) enum BackupCommand {
     Restore(Box<RestoreArgs>),
 }
 
-/// Check that a restore point can be restored, and how far the latest is behind the cluster
+/// Check that a restore point can be restored, and that the backup keeps up with the cluster
 #[derive(clap::Args)]
 pub(super) struct VerifyArgs {
     #[command(flatten)]
@@ -80,8 +80,8 @@ pub(super) struct RestoreArgs {
     /// With --only, show the differences without applying them
     #[arg(long, conflicts_with = "data_dir")]
     pub(super) dry_run: bool,
-    /// With --only, accept an earlier state if the backup does not reach the restore point
-    #[arg(long, conflicts_with = "data_dir")]
+    /// Accept an earlier state if the backup does not reach the restore point
+    #[arg(long)]
     pub(super) accept_earlier: bool,
     // Version 0.1.0 accepts client options only after `--`.
     #[arg(

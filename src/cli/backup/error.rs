@@ -4,6 +4,7 @@ use std::{io, path::Path};
 
 use crate::{
     backup_target::UnsupportedScheme,
+    cli::restore::CompactionConflict,
     storage::{backup::BackupError, member_init::MemberInitError},
     types::ClusterId,
 };
@@ -23,6 +24,10 @@ pub(super) enum CommandError {
     OutOfRange(String, String),
     #[error("{0}")]
     Shortfall(String),
+    #[error("nothing was restored: {0}; --accept-earlier restores the last state before that")]
+    Earlier(String),
+    #[error(transparent)]
+    Compaction(#[from] CompactionConflict),
     #[error("--{0}: {1}")]
     InvalidFlag(&'static str, String),
     #[error("cannot create a temporary directory in {0}: {1}; choose another with --scratch-dir")]

@@ -14,8 +14,9 @@ mod source;
 use std::ffi::OsString;
 
 use callboard_common::sizes::format_size;
-use callboard_ctl::backup::{BackupClient, BackupCompareArgs, PrefixOptions};
+use callboard_ctl::backup::{BackupClient, BackupCompareArgs, Expectation, PrefixOptions};
 use clap::ArgMatches;
+use jiff::Timestamp;
 
 pub(super) use self::arguments::{BackupArgs, after_client_options};
 use self::{
@@ -29,7 +30,7 @@ use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
-    storage::backup::{FileName, RestorePoint, Restored, lineage},
+    storage::backup::{BackupError, FileName, RestorePoint, Restored, lineage},
     types::ClusterId,
 };
 
@@ -70,20 +71,23 @@ pub(super) fn run(
         BackupCommand::Verify(args) => {
             // A member that verifies its own backup may not be able to read those of other clusters.
             let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
-            verify(open(&args.source, own, streams)?, args, streams, &client)?
+            let listed = Timestamp::now();
+            verify(open(&args.source, own, streams)?, listed, args, streams, &client)?
         }
         BackupCommand::Restore(args) => {
             let source = open(&args.source, None, streams)?;
             match &args.only {
                 Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
-                None => restore_member(source, args, streams)?,
+                None => restore_member(source, args, streams, &client)?,
             }
         }
     })
 }
 
+/// Verifies a backup whose files were listed at the time `listed`.
 fn verify(
     mut source: Source,
+    listed: Timestamp,
     args: &VerifyArgs,
     streams: &mut StdStreams<'_>,
     client: &BackupClient<'_>,
@@ -105,18 +109,13 @@ fn verify(
     }
     let (point, scratch) = (arguments::restore_point(&args.point)?, Scratch::create(scratch_dir)?);
     let mut source = source.with_progress();
-    let full = point::resolve(&source.catalog()?, point)?.0.full;
-    source.verify(&full, scratch.path())?;
-    let (restored, warning) = restore(source, point, &scratch)?;
+    let catalog = source.catalog()?;
+    let (chain, _) = point::resolve(&catalog, point)?;
+    source.verify(&chain.full, scratch.path())?;
+    let (restored, warning) = restore(&mut source, point, &scratch)?;
+    drop(source); // clears the progress line
     streams.print(&format!("{} can be restored\n", describe(&restored)));
-    let made = lineage::time_of(&restored.state, restored.state.revision);
-    let mut compare = BackupCompareArgs {
-        cluster: full.cluster.0,
-        revision: restored.state.revision.0 as i64,
-        made: made.map(|time| time.0 as i64),
-        until: None,
-    };
-    match warning {
+    let expectation = match warning {
         Some(Warning { text, has_keys: true, .. }) => {
             streams.print_error(format_args!("warning: {text}"));
             return Ok(0);
@@ -124,17 +123,27 @@ fn verify(
         Some(Warning { text, after_end: None, .. }) => return Err(CommandError::Shortfall(text)),
         Some(Warning { text, after_end: Some(time), .. }) => {
             streams.print_error(format_args!("warning: {text}"));
-            compare.until = Some(time);
+            Expectation::Reaches(time)
         }
         None if point != RestorePoint::Latest => return Ok(0),
-        None => {}
+        None => Expectation::KeepsUp { written: point::timestamp(chain.end().time), listed },
+    };
+    Ok(client.compare(comparison(&restored, expectation)))
+}
+
+fn comparison(restored: &Restored, expectation: Expectation) -> BackupCompareArgs {
+    let made = lineage::time_of(&restored.state, restored.state.revision);
+    BackupCompareArgs {
+        cluster: restored.meta.cluster_id.0,
+        revision: restored.state.revision.0 as i64,
+        made: made.map(|time| time.0 as i64),
+        expectation,
     }
-    Ok(client.compare(compare))
 }
 
 /// Returns the state at `point`, or an earlier state and a warning that says so.
 fn restore(
-    mut source: Source,
+    source: &mut Source,
     point: RestorePoint,
     scratch: &Scratch,
 ) -> Result<(Restored, Option<Warning>), CommandError> {
@@ -155,30 +164,69 @@ fn restore(
     Ok((restored, warning))
 }
 
-/// Restores the selected point, and prints and returns any warning.
+/// Restores the selected point, and returns any warning. With `--accept-earlier`, a corrupt log file
+/// counts as missing.
 fn restore_selected(
-    source: Source,
+    source: &mut Source,
     args: &RestoreArgs,
     streams: &mut StdStreams<'_>,
 ) -> Result<(Restored, Scratch, Option<Warning>), CommandError> {
     let point = arguments::restore_point(&args.point)?;
     let scratch = Scratch::create(args.point.scratch_dir.as_ref())?;
-    let (restored, warning) = restore(source.with_progress(), point, &scratch)?;
-    if let Some(warning) = &warning {
-        streams.print_error(format_args!("warning: {}", warning.text));
+    loop {
+        let error = match restore(source, point, &scratch) {
+            Ok((restored, warning)) => return Ok((restored, scratch, warning)),
+            Err(error) => error,
+        };
+        let CommandError::Backup(BackupError::Corrupt(name, _)) = &error else { return Err(error) };
+        match FileName::parse(name).filter(|file| !file.is_full()) {
+            Some(_) if !args.accept_earlier => {
+                return Err(CommandError::Earlier(error.to_string()));
+            }
+            Some(log) if source.omit(&log) => streams.print_error(format_args!("warning: {error}")),
+            _ => return Err(error),
+        }
     }
-    Ok((restored, scratch, warning))
+}
+
+/// Fails if the keys are known to be earlier than the requested ones, unless that is accepted.
+fn reject_gap(warning: Option<&Warning>, args: &RestoreArgs) -> Result<(), CommandError> {
+    match warning {
+        Some(Warning { text, after_end: None, has_keys: false }) if !args.accept_earlier => {
+            Err(CommandError::Earlier(text.clone()))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn restore_member(
     source: Source,
     args: &RestoreArgs,
     streams: &mut StdStreams<'_>,
+    client: &BackupClient<'_>,
 ) -> Result<u8, CommandError> {
-    let members = member::initial_members(args)?; // before the download, which can take long
-    let (restored, ..) = restore_selected(source, args, streams)?;
+    // These checks precede the download, which can take long.
+    args.member.check()?;
+    let members = member::initial_members(args)?;
+    let point = arguments::restore_point(&args.point)?;
+    reject_gap(point::resolve(&source.catalog()?, point)?.1.as_ref(), args)?;
+
+    let mut source = source.with_progress();
+    let (restored, _, warning) = restore_selected(&mut source, args, streams)?;
+    let bump = member::bump(args, &mut source, &restored)?;
+    drop(source); // clears the progress line
+    reject_gap(warning.as_ref(), args)?;
+    if let Some(Warning { text, after_end, .. }) = warning {
+        streams.print_error(format_args!("warning: {text}"));
+        if let Some(time) = after_end.filter(|_| !args.accept_earlier) {
+            let status = client.compare(comparison(&restored, Expectation::Restores(time)));
+            if status != 0 {
+                return Ok(status);
+            }
+        }
+    }
     let found = describe(&restored);
-    let summary = member::write_data_dir(args, members, restored)?;
+    let summary = member::write_data_dir(args, members, restored, bump)?;
     streams.print(&format!("{found}\n{summary}"));
     Ok(0)
 }
@@ -196,14 +244,18 @@ fn restore_prefix(
     }
     // A time in the wrong zone would otherwise restore the state after the accident.
     if let RestorePoint::Time(time) = arguments::restore_point(&args.point)?
-        && i128::from(time.0) > jiff::Timestamp::now().as_nanosecond()
+        && i128::from(time.0) > Timestamp::now().as_nanosecond()
         && !args.accept_earlier
     {
         let text = format!("nothing was changed: {} is in the future", format_time(time));
         return Err(CommandError::Shortfall(text));
     }
     let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
-    let (restored, _scratch, warning) = restore_selected(source, args, streams)?;
+    let (restored, _scratch, warning) =
+        restore_selected(&mut source.with_progress(), args, streams)?;
+    if let Some(warning) = &warning {
+        streams.print_error(format_args!("warning: {}", warning.text));
+    }
     let revision = restored.state.revision;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
     let contents = prefix::contents(&restored.state, prefix.as_bytes());

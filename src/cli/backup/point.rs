@@ -40,7 +40,7 @@ pub(super) fn resolve(
         ),
         Shortfall::Gap(last) => format!(
             "the changes after revision {revision} of {time}, up to revision {}, cannot be \
-             restored: a file is missing, or a full backup is still in progress",
+             restored: a file is missing or corrupt, or a full backup is still in progress",
             last.revision
         ),
         Shortfall::AfterEnd => format!(
@@ -81,6 +81,6 @@ pub(super) fn format_time(time: UnixNanos) -> String {
     revision_times::format_time(timestamp(time))
 }
 
-fn timestamp(time: UnixNanos) -> jiff::Timestamp {
+pub(super) fn timestamp(time: UnixNanos) -> jiff::Timestamp {
     jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default()
 }

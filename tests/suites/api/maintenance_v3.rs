@@ -293,7 +293,8 @@ fn snapshot(grpc: &Grpc) -> Vec<u8> {
 }
 
 fn restore(from: &Path, to: &Path) -> (bool, String) {
-    let output = callboard_command().args([Path::new("restore"), from, to]).output().unwrap();
+    let mut command = callboard_command();
+    let output = command.args(["restore", "--bump-revision=0"]).args([from, to]).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

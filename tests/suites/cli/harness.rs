@@ -35,12 +35,13 @@ pub fn start_cluster<const N: usize>(flags: &[&str]) -> [Server; N] {
 }
 
 /// Replaces the data of a single-member cluster with a snapshot or with a copy of etcd's data
-/// directory, and starts the server again.
+/// directory, and starts the server again. The revisions and the history are those of the source.
 pub fn restore_from(server: &mut Server, source: &str) {
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
     let peer_urls = format!("--initial-advertise-peer-urls={}", server.peer_url());
-    let restored = run(server, &["restore", source, "data", "--name=n1", &peer_urls]);
+    let args = ["restore", source, "data", "--name=n1", "--bump-revision=0", &peer_urls];
+    let restored = run(server, &args);
     assert_eq!(restored.status, 0, "{}", restored.stderr);
     server.restart();
 }

@@ -187,7 +187,7 @@ fn check_final_state() {
     }
     let restore = format!(
         "callboard backup restore --from backup --revision {revision} --data-dir restored \
-         --name default --initial-advertise-peer-urls http://localhost:2380"
+         --bump-revision 0 --name default --initial-advertise-peer-urls http://localhost:2380"
     );
     expect("the backup reaches the final state", || try_sh(&restore));
     let _server = Daemon::start("restored", "exec callboard serve --data-dir restored");

@@ -40,8 +40,10 @@ fn leaders_of_both_versions_continue_one_encrypted_backup() {
         let response = cluster.put(next, &format!("/round{round}"), "x");
         let revision = format!("revision {}", response.header("X-Etcd-Index").unwrap());
         for binary in &binaries {
-            let verify =
-                || run(binary, &["backup", "verify", "--from", &target, "--key-file", &key]);
+            let point = format!("--{}", revision.replace(' ', "="));
+            let verify = || {
+                run(binary, &["backup", "verify", "--from", &target, "--key-file", &key, &point])
+            };
             poll(SETTLE, || verify().filter(|said| said.starts_with(&revision)))
                 .unwrap_or_else(|| panic!("{} does not verify {revision}", binary.display()));
         }

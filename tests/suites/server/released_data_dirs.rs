@@ -196,8 +196,9 @@ fn a_saved_snapshot_of_the_release_is_restored() {
     let mut database = Vec::new();
     flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut database).unwrap();
     fs::write(&file, database).unwrap();
-    let restore =
-        callboard_command().arg("restore").args([&file, &server.data_dir()]).output().unwrap();
+    let mut restore = callboard_command();
+    restore.args(["restore", "--bump-revision=0"]).args([&file, &server.data_dir()]);
+    let restore = restore.output().unwrap();
     assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
     server.spawn();
     server.wait_ready();

@@ -1,6 +1,6 @@
-//! The last step of `callboard backup verify`: reports how far a backup is behind the cluster.
+//! The last step of `callboard backup verify`: checks that a backup keeps up with the cluster.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, time::Duration};
 
 use callboard_client::{
     context::Context,
@@ -14,6 +14,7 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
+use callboard_common::cluster::Metrics;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
@@ -23,6 +24,10 @@ use crate::{
 };
 
 const DOCTOR_HINT: &str = "`callboard doctor` shows whether the cluster is being backed up";
+/// The default of `backup-interval`, which is assumed unless a member reports a longer one.
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
+/// How much longer than the interval a change may take to reach the backup. It covers a leader change.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Report how far a backup is behind the cluster
 #[derive(clap::Args, Debug)]
@@ -35,9 +40,22 @@ pub struct BackupCompareArgs {
     /// When that revision was made, in Unix nanoseconds
     #[arg(long)]
     pub made: Option<i64>,
-    /// Instead, fail if the backup lacks changes that were made up to this time
-    #[arg(long)]
-    pub until: Option<Timestamp>,
+    #[arg(skip)]
+    pub expectation: Expectation,
+}
+
+/// What the cluster must confirm about a backup.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Expectation {
+    /// Only that the backup is not of another history.
+    #[default]
+    Nothing,
+    /// The backup, whose last file is from the time `written`, had not stopped when it was `listed`.
+    KeepsUp { written: Timestamp, listed: Timestamp },
+    /// The backup has all changes up to this time.
+    Reaches(Timestamp),
+    /// Likewise, but for a restore, which needs the confirmation even if no cluster is specified.
+    Restores(Timestamp),
 }
 
 /// Why no endpoint has reported its status.
@@ -47,43 +65,137 @@ enum StatusError {
     Other(CommandError),
 }
 
-/// Runs the command. With `--until`, a cluster that the user has specified must confirm that the
-/// backup is complete. Otherwise, an unreachable cluster is not an error, because backups are often
-/// verified after their cluster is gone.
+/// Runs the command.
 pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
-    let unconfirmed = |error: CommandError| {
-        error.with_hint(
-            "the cluster has not confirmed that the backup reaches that time; to check only the \
-             backup's files, omit the time",
-        )
+    match args.expectation {
+        Expectation::Nothing => {
+            let header = compare(context, &args, false).await?;
+            header.map_or(Ok(()), |header| report(context, &args, &header))
+        }
+        Expectation::KeepsUp { written, listed } => {
+            check_keeps_up(context, &args, written, listed).await
+        }
+        Expectation::Reaches(time) => check_reaches(context, &args, time).await,
+        Expectation::Restores(time) => {
+            if is_complete(context, args.cluster, args.revision, time).await == Some(true) {
+                return Ok(());
+            }
+            let message = "nothing was restored: no running cluster confirms that the backup has \
+                           all changes up to that time";
+            Err(CommandError::failure(message)
+                .with_hint("--accept-earlier restores the end of the backup"))
+        }
+    }
+}
+
+/// Adds to an error that the cluster has not confirmed the backup.
+fn unconfirmed(backup: &BackupCompareArgs, error: CommandError) -> CommandError {
+    let claim = match backup.expectation {
+        Expectation::KeepsUp { .. } => "is current",
+        _ => "reaches that time",
     };
-    let is_specified = is_cluster_specified(context);
+    error.with_hint(format!(
+        "the cluster has not confirmed that the backup {claim}; to check only the backup's files, \
+         select --revision {}",
+        backup.revision
+    ))
+}
+
+/// Returns the header of the backup's cluster, or `None` if that is not running. With
+/// `needs_confirmation`, that is an error if the user has specified a cluster. Otherwise, the backup
+/// may be verified after its cluster is gone.
+async fn compare(
+    context: &Context,
+    backup: &BackupCompareArgs,
+    needs_confirmation: bool,
+) -> Result<Option<ResponseHeader>, CommandError> {
+    let is_required = needs_confirmation && is_cluster_specified(context);
     let header = match latest_header(context).await {
         Ok(header) => header,
-        Err(StatusError::Login(error)) if args.until.is_some() => return Err(unconfirmed(error)),
-        Err(StatusError::Other(error)) if args.until.is_some() && is_specified => {
-            return Err(unconfirmed(error));
+        Err(StatusError::Login(error)) if needs_confirmation => {
+            return Err(unconfirmed(backup, error));
         }
+        Err(StatusError::Other(error)) if is_required => return Err(unconfirmed(backup, error)),
         Err(StatusError::Login(error) | StatusError::Other(error)) => {
             let cause = error.explanation.as_ref().unwrap_or(&error.message);
             let cause = cause.lines().next().unwrap_or_default();
             context.note(format_args!("not compared with the cluster: {cause}"));
-            return Ok(());
+            return Ok(None);
         }
     };
-    let has_same_id = header.cluster_id == args.cluster;
-    if has_same_id && has_diverged(context, &args).await {
+    if header.cluster_id != backup.cluster {
+        if is_required {
+            return Err(unconfirmed(backup, CommandError::failure(describe(backup, &header))));
+        }
+        return report(context, backup, &header).map(|()| None);
+    }
+    if has_diverged(context, backup).await {
         let message =
             "the backup is not of the running cluster, which has the same ID but another history";
         return Err(CommandError::failure(message).with_hint(DOCTOR_HINT));
     }
-    let Some(time) = args.until.filter(|_| has_same_id || is_specified) else {
-        return context.output.write(format!("{}\n", describe(&args, &header)).as_bytes());
-    };
-    if covers(context, &args, time).await.map_err(unconfirmed)? {
+    Ok(Some(header))
+}
+
+fn report(
+    context: &Context,
+    backup: &BackupCompareArgs,
+    cluster: &ResponseHeader,
+) -> Result<(), CommandError> {
+    context.output.write(format!("{}\n", describe(backup, cluster)).as_bytes())
+}
+
+/// Fails if the backup lacks changes up to `time`.
+async fn check_reaches(
+    context: &Context,
+    backup: &BackupCompareArgs,
+    time: Timestamp,
+) -> Result<(), CommandError> {
+    if compare(context, backup, true).await?.is_none()
+        || covers(context, backup, time).await.map_err(|error| unconfirmed(backup, error))?
+    {
         return Ok(());
     }
     Err(CommandError::failure("the backup lacks changes up to that time").with_hint(DOCTOR_HINT))
+}
+
+/// Fails if the backup lacks a change that the leader should have uploaded by the time `listed`.
+async fn check_keeps_up(
+    context: &Context,
+    backup: &BackupCompareArgs,
+    written: Timestamp,
+    listed: Timestamp,
+) -> Result<(), CommandError> {
+    let due = |members: &[Metrics]| listed.checked_sub(delay_max(members)).unwrap_or_default();
+    // A recent file shows by itself that the backup is running.
+    let Some(header) = compare(context, backup, written < due(&[])).await? else { return Ok(()) };
+    let is_level = header.revision == backup.revision;
+    let members = if is_level { Vec::new() } else { member_metrics(context).await };
+    let due = due(&members);
+    if written >= due {
+        return report(context, backup, &header);
+    }
+    let (header, next_change) =
+        next_change(context, backup).await.map_err(|error| unconfirmed(backup, error))?;
+    if header.revision == backup.revision || next_change.is_some_and(|time| time > due) {
+        return report(context, backup, &header);
+    }
+    let message = format!("the backup has stopped: {}", describe(backup, &header));
+    Err(CommandError::failure(message).with_hint(DOCTOR_HINT))
+}
+
+/// Returns how long a change may be missing from a working backup, given the members' metrics.
+fn delay_max(members: &[Metrics]) -> Duration {
+    let has_stopped = |member: &Metrics| {
+        member.value("etcd_server_is_leader") == Some(1.0)
+            && member.value("callboard_backup_enabled") == Some(0.0)
+    };
+    if members.iter().any(has_stopped) {
+        return Duration::ZERO;
+    }
+    let seconds = members.iter().filter_map(|it| it.value("callboard_backup_interval_seconds"));
+    let intervals = seconds.filter_map(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    intervals.fold(INTERVAL_DEFAULT, Duration::max).saturating_add(UPLOAD_TIME_MAX)
 }
 
 /// Whether a flag, a variable or a context says how to connect to a cluster.
@@ -93,18 +205,17 @@ fn is_cluster_specified(context: &Context) -> bool {
         || options.into_iter().any(|option| context.global.given.contains(option))
 }
 
-/// Whether a member reports that its destination holds another cluster's backup.
-async fn is_reported_as_unrelated(context: &Context) -> Result<bool, CommandError> {
-    let client = context.client().await?;
-    let http = MetricsClient::new(&context.global, client)?;
+/// Returns the metrics of the members that provide them.
+async fn member_metrics(context: &Context) -> Vec<Metrics> {
+    let Ok(client) = context.client().await else { return Vec::new() };
+    let Ok(http) = MetricsClient::new(&context.global, client) else { return Vec::new() };
     let mut endpoints = members::endpoints(context, true).await.unwrap_or_default();
     endpoints.extend_from_slice(client.endpoints());
-    let reports = endpoints.iter().map(async |endpoint| {
+    let pages = endpoints.iter().map(async |endpoint| {
         let address = http.address_of(endpoint)?;
-        let metrics = http.metrics(&address, context.global.command_timeout()).await.ok()?;
-        metrics.labelled("callboard_backup_problem", "reason", "unrelated")
+        http.metrics(&address, context.global.command_timeout()).await.ok()
     });
-    Ok(join_all(reports).await.contains(&Some(1.0)))
+    join_all(pages).await.into_iter().flatten().collect()
 }
 
 /// Whether the cluster has made the backup's last revision at another time or, if it cannot tell, has
@@ -115,7 +226,9 @@ async fn has_diverged(context: &Context, backup: &BackupCompareArgs) -> bool {
     let times = own.map(Timestamp::as_nanosecond).zip(backup.made.map(i128::from));
     match times.filter(|&(own, archived)| own != 0 && archived != 0) {
         Some((own, archived)) => own != archived,
-        None => is_reported_as_unrelated(context).await.unwrap_or(false),
+        None => member_metrics(context).await.iter().any(|member| {
+            member.labelled("callboard_backup_problem", "reason", "unrelated") == Some(1.0)
+        }),
     }
 }
 
@@ -127,16 +240,16 @@ pub async fn is_complete(
     revision: i64,
     time: Timestamp,
 ) -> Option<bool> {
-    let backup = BackupCompareArgs { cluster, revision, made: None, until: None };
+    let backup = BackupCompareArgs { cluster, revision, made: None, expectation: <_>::default() };
     covers(context, &backup, time).await.ok()
 }
 
-/// Like [`is_complete`], but returns the reason if the cluster cannot tell.
-async fn covers(
+/// Returns the cluster's header, and the time of the first change after the backup if the history has
+/// it. Fails if the cluster does not continue the backup.
+async fn next_change(
     context: &Context,
     backup: &BackupCompareArgs,
-    time: Timestamp,
-) -> Result<bool, CommandError> {
+) -> Result<(ResponseHeader, Option<Timestamp>), CommandError> {
     // This is linearizable. The status of an isolated member could be as stale as the backup.
     let revisions = vec![backup.revision.saturating_add(1)];
     let request = RevisionTimesRequest { revisions, ..Default::default() };
@@ -145,8 +258,18 @@ async fn covers(
     if header.cluster_id != backup.cluster || header.revision < backup.revision {
         return Err(CommandError::failure(describe(backup, &header)));
     }
-    let is_next_later =
-        response.revisions.first().is_some_and(|next| i128::from(next.time) > time.as_nanosecond());
+    let next = response.revisions.first();
+    Ok((header, next.and_then(|next| Timestamp::from_nanosecond(next.time.into()).ok())))
+}
+
+/// Like [`is_complete`], but returns the reason if the cluster cannot tell.
+async fn covers(
+    context: &Context,
+    backup: &BackupCompareArgs,
+    time: Timestamp,
+) -> Result<bool, CommandError> {
+    let (header, next) = next_change(context, backup).await?;
+    let is_next_later = next.is_some_and(|next| next > time);
     let reached = if header.revision == backup.revision {
         backup.revision
     } else {
@@ -224,11 +347,23 @@ mod tests {
             (11, 5, "of cluster a, not of the running cluster b"),
         ] {
             let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
-            let text = describe(
-                &BackupCompareArgs { cluster: 10, revision: 5, made: None, until: None },
-                &header,
-            );
+            let expectation = Expectation::Nothing;
+            let backup = BackupCompareArgs { cluster: 10, revision: 5, made: None, expectation };
+            let text = describe(&backup, &header);
             assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_tolerated_delay_follows_the_members_configuration() {
+        for (page, seconds) in [
+            ("", 30),
+            ("callboard_backup_interval_seconds 1", 30),
+            ("callboard_backup_interval_seconds 3600", 3620),
+            ("etcd_server_is_leader 0\ncallboard_backup_enabled 0", 30),
+            ("etcd_server_is_leader 1\ncallboard_backup_enabled 0", 0),
+        ] {
+            assert_eq!(delay_max(&[Metrics::parse(page)]).as_secs(), seconds, "{page}");
         }
     }
 }

@@ -116,7 +116,7 @@ fn bucket_prefix_may_contain_characters_that_are_escaped() {
     // The first full backup does not wait for the interval.
     let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
     poll(WAIT, is_verified).expect("a verified full backup");
-    let output = backup(&["verify", "--from", target], &variables);
+    let output = backup(&["verify", "--from", target, "--revision=1"], &variables);
     assert!(output.status.success(), "{}", text(&output));
 }
 

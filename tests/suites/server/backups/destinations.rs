@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 use test_support::{clock::poll, cluster::Cluster, http::Client, server::Server};
 
 use super::{
-    WAIT, backup, callboard, endpoint, metric, put, succeed, text, wait_for, wait_for_no_lag,
+    WAIT, backup, callboard, endpoint, metric, put, text, wait_for, wait_for_no_lag,
     wait_for_problem,
 };
 
@@ -118,7 +118,38 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
     assert!(text(&output).contains("another cluster with the same ID"), "{}", text(&output));
     assert!(metric(&server, "callboard_backup_lag_seconds") > Some(0));
     server.terminate();
-    assert!(succeed(&["verify", "--from", &target]).starts_with("revision 2 "));
+    assert!(text(&backup(&["verify", "--from", &target], &[])).starts_with("revision 2 "));
+}
+
+#[test]
+fn after_a_compaction_only_the_original_cluster_continues_its_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let to = format!("--backup-to={}", dir.path().display());
+    let mut server = Server::prepare(&[]);
+    let back_up = |server: &mut Server| {
+        server.spawn_with(&[&to]);
+        server.wait_ready();
+        let output = backup(&["now", &endpoint(server)], &[]);
+        server.terminate();
+        output
+    };
+    // Passes the end of the backup, and leaves neither the history nor the log to compare with it.
+    let advance_to = |server: &mut Server, revision: u32| {
+        server.restart();
+        (0..revision).for_each(|_| put(server, "a", "1"));
+        let compaction = ["compaction", &revision.to_string(), &endpoint(server)];
+        assert!(callboard(&compaction, &[]).status.success());
+        server.terminate();
+    };
+    for revision in [2, 8] {
+        advance_to(&mut server, revision);
+        let output = back_up(&mut server);
+        assert!(output.status.success(), "{output:?}");
+    }
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    advance_to(&mut server, 40);
+    let output = back_up(&mut server);
+    assert!(text(&output).contains("another cluster with the same ID"), "{output:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Tests `backup verify --time` for a time after the end of the backup.
+//! Tests that `backup verify` fails for a backup that lacks changes which it should have.
 
-use std::process::Command;
+use std::{fs, process::Command};
 
 use test_support::server::Server;
 
@@ -22,6 +22,45 @@ fn a_specified_cluster_must_confirm_the_time() {
     assert_unconfirmed(&[&verify[..], &[&live.replace("http", "https")]].concat(), "https");
     // `CALLBOARD_ENDPOINTS` names a closed port.
     assert_unconfirmed(&verify, "");
+}
+
+#[test]
+fn a_specified_cluster_must_confirm_an_old_backup() {
+    let server = Server::start(&[]);
+    let from = format!("--from={GOLDEN}/plain");
+    assert_unconfirmed(&["verify", &from, &endpoint(&server)], "not of the running cluster");
+    assert_unconfirmed(&["verify", &from], "--revision 5");
+}
+
+#[test]
+fn a_backup_may_lag_by_the_clusters_interval() {
+    let dir = tempfile::tempdir().unwrap();
+    let (target, copy) = (dir.path().join("backup"), dir.path().join("copy"));
+    let to = format!("--backup-to={}", target.display());
+    let mut server = Server::start(&[&to]);
+    let (from, live) = (format!("--from={}", copy.display()), endpoint(&server));
+    put(&server, "a", "archived"); // revision 2
+    succeed(&["now", &live]);
+    // The copy has only the last full backup, whose name says that it is ten minutes old.
+    let cluster = fs::read_dir(&target).unwrap().next().unwrap().unwrap();
+    let files = fs::read_dir(cluster.path()).unwrap().map(|file| file.unwrap().path());
+    let full = files.filter(|path| path.extension() == Some("full".as_ref())).max().unwrap();
+    let (start, _) = full.file_name().unwrap().to_str().unwrap().rsplit_once('-').unwrap();
+    let name = format!("{start}-{}.full", jiff::Timestamp::now().as_millisecond() - 600_000);
+    fs::create_dir_all(copy.join(cluster.file_name())).unwrap();
+    fs::copy(&full, copy.join(cluster.file_name()).join(name)).unwrap();
+    assert!(succeed(&["verify", &from, &live]).contains("up to date"), "the cluster is idle");
+
+    // The compaction hides that the missing changes are recent.
+    put(&server, "a", "missing");
+    put(&server, "a", "later");
+    assert!(callboard(&[&live, "compaction", "4"], &[]).status.success());
+    let output = backup(&["verify", &from, &live], &[]);
+    assert!(!output.status.success() && text(&output).contains("has stopped"), "{output:?}");
+    server.terminate();
+    server.spawn_with(&["--backup-interval=1h"]);
+    server.wait_ready();
+    assert!(succeed(&["verify", &from, &live]).contains("2 revisions behind"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod destinations;
 mod freshness;
 mod prefixes;
 mod restore_points;
+mod revisions;
 
 use std::{
     path::Path,
@@ -108,8 +109,7 @@ fn any_revision_can_be_restored_from_a_directory() {
     put(&server, "last", "x"); // revision 8
     server.terminate(); // uploads the remaining changes
     let output = backup(&with_key(&["verify", "--from", &target], &key), &[]);
-    assert!(output.status.success(), "{}", text(&output));
-    assert!(text(&output).contains("revision 8"), "{}", text(&output));
+    assert!(text(&output).starts_with("revision 8 "), "{}", text(&output));
 
     let restored = dir.path().join("data").display().to_string();
     let args = ["restore", "--from", &target, "--revision", "5", "--data-dir", &restored];
@@ -178,7 +178,7 @@ fn backups_written_by_0_1_0_can_be_restored() {
         let dir = tempfile::tempdir().unwrap();
         let (from, data) = (format!("{GOLDEN}/{kind}"), dir.path().join("data"));
         // This also rebuilds the second full backup from the first one and the log.
-        assert!(succeed(&[&["verify", "--from", &from], flags].concat()).contains("revision 5 "));
+        succeed(&[&["verify", "--from", &from, "--revision=5"], flags].concat());
         let args = ["restore", "--from", &from, "--data-dir", data.to_str().unwrap()];
         succeed(&[&args[..], flags].concat());
         assert_eq!(get(&start_restored(&data), "app/a"), "3");
@@ -186,7 +186,7 @@ fn backups_written_by_0_1_0_can_be_restored() {
 }
 
 #[test]
-fn missing_log_file_fails_verification() {
+fn missing_log_file_fails_verification_and_restore() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = std::fs::read_dir(format!("{GOLDEN}/plain")).unwrap().next().unwrap().unwrap();
     let copy = dir.path().join(cluster.file_name());
@@ -202,7 +202,17 @@ fn missing_log_file_fails_verification() {
     let output = backup(&["verify", &from], &[]);
     assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
     assert!(succeed(&["verify", &from, "--revision=2"]).contains("users, roles or leases"));
-    let said = succeed(&["restore", &from, &format!("--data-dir={}/data", dir.path().display())]);
+    let restore = ["restore", &from, &format!("--data-dir={}/data", dir.path().display())];
+    for point in [&[][..], &["--time=0s"], &["--name=a", "--initial-cluster=a=http://127.0.0.1:1"]]
+    {
+        let output = backup(&[&restore, point].concat(), &[]);
+        assert!(
+            !output.status.success() && text(&output).contains("--accept-earlier"),
+            "{output:?}"
+        );
+        assert!(!dir.path().join("data").exists());
+    }
+    let said = succeed(&[&restore[..], &["--accept-earlier"]].concat());
     assert!(said.contains(expected) && said.starts_with("revision 2 "), "{said}");
 }
 
@@ -261,8 +271,11 @@ fn time_after_the_end_of_the_backup_is_checked_against_the_cluster() {
     let idle = format!("--time={}", jiff::Timestamp::now());
     assert!(succeed(&["verify", &from, &idle, &live]).contains("no key changed in between"));
 
+    let data = format!("--data-dir={}/data", dir.path().display());
+    succeed(&["restore", &from, &idle, &format!("{data}-idle"), &live]);
+
     put(&server, "app/a", "2");
-    for args in [&["verify"][..], &["restore", "--only=/app/", "--yes"]] {
+    for args in [&["verify"][..], &["restore", "--only=/app/", "--yes"], &["restore", &data]] {
         let output = backup(&[args, &[&from, "--time=0s", &live]].concat(), &[]);
         assert!(!output.status.success() && get(&server, "app/a") == "2", "{}", text(&output));
     }
@@ -273,6 +286,7 @@ fn time_after_the_end_of_the_backup_is_checked_against_the_cluster() {
         let output = backup(&["restore", &from, time, only, "--yes", &live], &[]);
         assert!(!output.status.success() && text(&output).contains(reason), "{}", text(&output));
     }
+    succeed(&["restore", &from, "--time=0s", &data, "--accept-earlier"]);
     succeed(&["restore", &from, &idle, "--only=/app/", "--yes", &live]);
     assert_eq!(get(&server, "app/a"), "1");
 }
@@ -292,7 +306,8 @@ fn changing_the_key_starts_a_new_full_backup() {
         server.wait_ready();
         put(&server, "a", digit);
         let is_restorable = || {
-            let output = backup(&["verify", "--from", &target, "--key-file", &key], &[]);
+            let live = endpoint(&server);
+            let output = backup(&["verify", "--from", &target, "--key-file", &key, &live], &[]);
             (output.status.success() && text(&output).contains(revision)).then_some(())
         };
         poll(WAIT, is_restorable).expect("the change can be restored with the current key");
@@ -308,7 +323,7 @@ fn changing_the_key_starts_a_new_full_backup() {
     assert!(!succeed(&["list", "--from", &target, &new, &old]).contains("cannot be read"));
     assert!(text(&backup(&["verify", "--from", &target, &old], &[])).contains("wrong key"));
     for keys in [[&*old, &*new], [&*new, &*old]] {
-        succeed(&[&["verify", "--from", &target], &keys[..]].concat());
+        succeed(&[&["verify", "--from", &target, "--revision=3"], &keys[..]].concat());
     }
 }
 
@@ -387,7 +402,7 @@ fn restoring_a_prefix_keeps_keys_that_became_permanent_and_recreates_empty_direc
 }
 
 #[test]
-fn verify_reports_how_far_the_backup_is_behind() {
+fn verify_fails_once_the_backup_has_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().display().to_string();
     let mut server = Server::start(&[&format!("--backup-to={target}"), "--backup-interval=1h"]);
@@ -398,13 +413,13 @@ fn verify_reports_how_far_the_backup_is_behind() {
     let said = succeed(&[&[&*endpoint], &verify[..]].concat());
     assert!(said.contains("up to date"), "{said}");
     server.terminate();
-    assert!(succeed(&verify).contains("not compared with the cluster"));
     server.spawn_with(&["--backup-to="]);
     server.wait_ready();
     put(&server, "a", "2");
     put(&server, "a", "3");
-    let said = succeed(&[&verify[..], &[&endpoint]].concat());
-    assert!(said.contains("2 revisions behind the cluster, which is at 4"), "{said}");
+    let output = backup(&[&verify[..], &[&endpoint]].concat(), &[]);
+    let expected = "has stopped: the backup is 2 revisions behind the cluster, which is at 4";
+    assert!(!output.status.success() && text(&output).contains(expected), "{output:?}");
 }
 
 #[test]
@@ -440,5 +455,5 @@ fn verifying_a_time_after_the_end_fails_if_the_login_is_rejected() {
         let output = backup(&[&verify, options].concat(), &[]);
         assert!(!output.status.success() && text(&output).contains("--user"), "{output:?}");
     }
-    succeed(&["verify", &from, &live]);
+    succeed(&["verify", &from, "--revision=5", &live]);
 }

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use test_support::server::Server;
 
-use super::{GOLDEN, callboard, endpoint, get, put, succeed, text};
+use super::{GOLDEN, backup, callboard, endpoint, get, put, succeed, text};
 
 #[test]
 fn the_printed_position_restores_the_same_state_after_the_backup_has_grown() {
@@ -49,6 +49,24 @@ fn an_unreadable_full_backup_hides_no_other_restore_point() {
     assert!(listed.contains("revisions 1 to 5") && listed.contains("unreadable: "), "{listed}");
     let data = format!("--data-dir={}/data", dir.path().display());
     assert!(run(&["restore", &data]).starts_with("revision 5 "));
+}
+
+#[test]
+fn a_restore_stops_at_a_corrupt_log_file_only_if_that_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("backup");
+    let source = format!("{GOLDEN}/plain");
+    assert!(Command::new("cp").args(["-r", &source]).arg(&copy).status().unwrap().success());
+    let name = "c3972a3cf65492e8/0000000000000008-0000000000000008-2-5-1798252795059.log";
+    let mut bytes = fs::read(copy.join(name)).unwrap();
+    bytes[40] ^= 1;
+    fs::write(copy.join(name), bytes).unwrap();
+    let (from, data) = (copy.to_str().unwrap(), dir.path().join("data"));
+    let restore = ["restore", "--from", from, "--data-dir", data.to_str().unwrap()];
+    let output = backup(&restore, &[]);
+    assert!(!output.status.success() && text(&output).contains("--accept-earlier"), "{output:?}");
+    let said = succeed(&[&restore[..], &["--accept-earlier"]].concat());
+    assert!(said.starts_with("revision 4") && said.contains(name), "{said}");
 }
 
 #[test]
