@@ -122,34 +122,34 @@ fn cluster_that_lost_its_data_does_not_replace_the_restore_point() {
 }
 
 #[test]
-fn after_a_compaction_only_the_original_cluster_continues_its_backup() {
-    let dir = tempfile::tempdir().unwrap();
-    let to = format!("--backup-to={}", dir.path().display());
-    let mut server = Server::prepare(&[]);
-    let back_up = |server: &mut Server| {
+fn only_the_original_cluster_continues_a_backup_that_it_cannot_compare() {
+    for is_successor in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let (target, key) = (dir.path().join("backup"), dir.path().join("key"));
+        let to = format!("--backup-to={}", target.display());
+        let mut server = Server::prepare(&[]);
+        let live = endpoint(&server);
         server.spawn_with(&[&to]);
         server.wait_ready();
-        let output = backup(&["now", &endpoint(server)], &[]);
+        put(&server, "a", "1");
+        assert!(backup(&["now", &live], &[]).status.success());
         server.terminate();
-        output
-    };
-    // Passes the end of the backup, and leaves neither the history nor the log to compare with it.
-    let advance_to = |server: &mut Server, revision: u32| {
+        if is_successor {
+            fs::remove_dir_all(server.data_dir()).unwrap();
+        }
+
+        // The cluster passes the end of the backup, compacts its history, and gets another key.
         server.restart();
-        (0..revision).for_each(|_| put(server, "a", "1"));
-        let compaction = ["compaction", &revision.to_string(), &endpoint(server)];
-        assert!(callboard(&compaction, &[]).status.success());
+        (0..20).for_each(|_| put(&server, "a", "2"));
+        assert!(callboard(&["compaction", "20", &live], &[]).status.success());
         server.terminate();
-    };
-    for revision in [2, 8] {
-        advance_to(&mut server, revision);
-        let output = back_up(&mut server);
-        assert!(output.status.success(), "{output:?}");
+        fs::write(&key, "1".repeat(64)).unwrap();
+        server.spawn_with(&[&to, &format!("--backup-key-file={}", key.display())]);
+        server.wait_ready();
+        let output = backup(&["now", &live], &[]);
+        let is_rejected = text(&output).contains("another cluster with the same ID");
+        assert_eq!((is_rejected, output.status.success()), (is_successor, !is_successor));
     }
-    fs::remove_dir_all(server.data_dir()).unwrap();
-    advance_to(&mut server, 40);
-    let output = back_up(&mut server);
-    assert!(text(&output).contains("another cluster with the same ID"), "{output:?}");
 }
 
 #[test]
