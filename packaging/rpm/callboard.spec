@@ -88,6 +88,8 @@ if [ "$1" -eq 0 ]; then
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload
     fi
+    # A member that still has its data writes this record again.
+    rm -rf /var/lib/callboard-founded
     if [ -d /var/lib/callboard ]; then
         echo "The data in /var/lib/callboard was kept. Delete it manually if it is no longer needed."
     fi

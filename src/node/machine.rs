@@ -1,6 +1,6 @@
 //! The real disk, network and clocks on which [`startup::run`] takes a member to its data.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use actix::Arbiter;
 use tokio::{
@@ -11,7 +11,7 @@ use tokio::{
 use super::{
     RunError, adoption,
     boot::{self, BootError, LockedDir, OpenedStorage},
-    http_setup,
+    founded_file, http_setup,
     ports::Ports,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
     startup::{
         self, Answer, Ask, Directory, Host, InitialMembership, Loaded, Progress, StartupOptions,
         Wait,
-        eligibility::Applicant,
+        eligibility::{Applicant, Awaited, EligibilityPolicy},
         network::{
             Rounds,
             discovery::{self, Bootstrap},
@@ -105,6 +105,7 @@ pub(super) async fn open_storage(
         store_thread,
         rounds,
         initial,
+        founded_file: None,
         started,
         logged,
     };
@@ -121,6 +122,8 @@ struct Machine<'a> {
     rounds: Rounds,
     /// The members that were last discovered.
     initial: Vec<Member>,
+    /// The file that shows an earlier cluster, if only that makes the member wait for all founders.
+    founded_file: Option<PathBuf>,
     started: Instant,
     /// The reason for waiting that was last logged, and when.
     logged: Option<(String, Instant)>,
@@ -173,7 +176,7 @@ impl Host for Machine<'_> {
         if known.is_none() {
             self.ports.status.borrow_mut().conflict = None;
         }
-        let applicant = match known {
+        let mut applicant = match known {
             Some(known) => discovery::former_member(self.config, known).await?,
             None => match discovery::resolve(self.config).await? {
                 Bootstrap::Member(applicant) => applicant,
@@ -183,6 +186,11 @@ impl Host for Machine<'_> {
                 }
             },
         };
+        self.founded_file = founded_file::find_record(self.config)
+            .filter(|_| applicant.policy == EligibilityPolicy::FoundingQuorum);
+        if self.founded_file.is_some() {
+            applicant.policy = EligibilityPolicy::AllFounders;
+        }
         self.initial.clone_from(&applicant.initial);
         Ok(applicant)
     }
@@ -252,7 +260,15 @@ impl Machine<'_> {
     /// Logs the reason for waiting if it is new or was logged long ago.
     fn log_wait(&mut self, ask: &Ask) {
         let Some(wait) = &ask.wait else { return };
-        let reason = wait.to_string();
+        let reason = match (wait, &self.founded_file) {
+            (Wait::Peers(Awaited::AllFounders, _), Some(path)) => format!(
+                "this member has no data and is waiting for these peers, which may have the data of \
+                 its earlier cluster; start them. A new, empty cluster needs all of them because of \
+                 founded-file, unless you delete {} on each member and restart it",
+                path.display()
+            ),
+            _ => wait.to_string(),
+        };
         let is_logged = |(last, at): &(_, Instant)| *last == reason && at.elapsed() < LOG_INTERVAL;
         let is_early = ask.rejoin.is_none() && self.started.elapsed() < FIRST_LOG_DELAY;
         if is_early || self.logged.as_ref().is_some_and(is_logged) {

@@ -198,7 +198,7 @@ options! {
         pub wait_for_all_founders: bool = setting("wait-for-all-founders", Kind::Bool, "false",
             "Found a new cluster only when every initial member is running, rather than a quorum. auto-rejoin implies this.").not_in_etcd();
         pub founded_file: Option<PathBuf> = setting("founded-file", Kind::Path, "",
-            "File outside the data directory in which the member records that its cluster has run. Once the file is not empty, wait-for-all-founders applies.").not_in_etcd().for_bootstrap();
+            "File outside the data directory in which the member records that its cluster has run. From then on, wait-for-all-founders applies. In a cluster of several members, the default is the data directory's path followed by .founded, or a file in /var/lib/callboard-founded under the service.").not_in_etcd().for_bootstrap();
         pub adopt_etcd_data: bool = setting("adopt-etcd-data", Kind::Bool, "false",
             "Take over etcd's data directory in place, once a quorum of the members has switched from etcd. A member with this option never founds an empty cluster. Ignored once the member has Callboard's data.").not_in_etcd();
         pub auto_rejoin: bool = setting("auto-rejoin", Kind::Bool, "false",

@@ -34,7 +34,7 @@ pub enum EligibilityPolicy {
     /// A quorum founds a new cluster after a delay.
     #[default]
     FoundingQuorum,
-    /// A new cluster needs all of its founders: `wait-for-all-founders`.
+    /// A new cluster needs all of its founders: `wait-for-all-founders` or `founded-file`.
     AllFounders,
     /// Any quorum of reports is enough: `unsafe-quorum-bootstrap`.
     AnyQuorum,
@@ -94,8 +94,8 @@ pub enum Awaited {
     Quorum,
     /// All founders are required.
     #[error(
-        "to found a new cluster, which needs all of them because of wait-for-all-founders, \
-         founded-file or auto-rejoin; start them with the same initial-cluster and token, or set \
+        "to found a new cluster, which needs all of them because of wait-for-all-founders or \
+         auto-rejoin; start them with the same initial-cluster and token, or set \
          unsafe-quorum-bootstrap if they have never had data"
     )]
     AllFounders,

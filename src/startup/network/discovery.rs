@@ -94,20 +94,12 @@ pub async fn resolve_with(
         is_new: config.initial_cluster_state == ClusterState::New,
         policy: if config.unsafe_quorum_bootstrap {
             EligibilityPolicy::AnyQuorum
-        } else if config.wait_for_all_founders || config.auto_rejoin || was_founded(config) {
+        } else if config.wait_for_all_founders || config.auto_rejoin {
             EligibilityPolicy::AllFounders
         } else {
             EligibilityPolicy::FoundingQuorum
         },
     }))
-}
-
-/// Returns whether `founded-file` shows that the cluster has run, or cannot be checked.
-fn was_founded(config: &Config) -> bool {
-    config.founded_file.as_ref().is_some_and(|path| match path.metadata() {
-        Ok(file) => file.len() > 0,
-        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-    })
 }
 
 /// Returns this member as its name, peer URLs and cluster token describe it.

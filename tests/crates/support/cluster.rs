@@ -141,6 +141,12 @@ impl Cluster {
         std::fs::remove_dir_all(self.members[n].data_dir()).unwrap();
     }
 
+    /// Like [`Self::wipe`], but also deletes the record that the member has been part of a cluster.
+    pub fn lose_host(&mut self, n: usize) {
+        self.wipe(n);
+        std::fs::remove_file(self.members[n].data_dir().with_extension("founded")).unwrap();
+    }
+
     /// Returns the indexes of the running members.
     pub fn running(&self) -> Vec<usize> {
         (0..self.len()).filter(|&n| self.members[n].is_running()).collect()

@@ -79,6 +79,32 @@ fn cluster_is_rebuilt_in_place_with_a_new_token() {
 }
 
 #[test]
+fn emptied_cluster_starts_again_with_all_founders_or_a_new_token() {
+    let mut cluster = Cluster::start(3, &[]);
+    for (founders, flags) in [(3, &[][..]), (2, &["--initial-cluster-token=second"])] {
+        cluster.put(0, "/k", "v");
+        (0..3).for_each(|n| cluster.member(n).kill());
+        (0..3).for_each(|n| cluster.wipe(n));
+        (0..founders).for_each(|n| cluster.member(n).spawn_with(flags));
+        (0..founders).for_each(|n| cluster.member(n).wait_ready());
+        assert_eq!(cluster.get(0, "/k"), None);
+    }
+}
+
+#[test]
+fn unusable_default_of_founded_file_prevents_no_start() {
+    let mut cluster = Cluster::stopped(3, &[]);
+    let [directory, link] = [0, 1].map(|n| cluster[n].data_dir().with_extension("founded"));
+    let target = cluster[1].dir().join("target");
+    fs::create_dir(directory).unwrap();
+    std::os::unix::fs::symlink(&target, link).unwrap();
+    (0..2).for_each(|n| cluster.member(n).spawn());
+    cluster.put(0, "/k", "v");
+    (0..2).for_each(|n| cluster.member(n).wait_for_log("cannot write founded-file"));
+    assert!(!target.exists());
+}
+
+#[test]
 fn waiting_member_uses_a_volume_that_appears_late() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");

@@ -40,7 +40,7 @@ fn refounded(survivor_flags: &[&str]) -> Cluster {
     }
     cluster.agree();
     cluster.member(0).terminate();
-    (1..3).for_each(|n| cluster.wipe(n));
+    (1..3).for_each(|n| cluster.lose_host(n));
     (1..3).for_each(|n| cluster.member(n).spawn());
     cluster.put(1, "/new", "2");
     cluster.member(0).spawn_with(survivor_flags);

@@ -43,8 +43,8 @@ fn wiped_member_does_not_elect_a_stale_one() {
 }
 
 #[test]
-fn two_wiped_members_that_wait_for_all_founders_do_not_found_a_second_cluster() {
-    let mut cluster = Cluster::start(3, &["--wait-for-all-founders"]);
+fn two_wiped_members_do_not_found_a_second_cluster() {
+    let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "/k", "v");
     cluster.agree();
     cluster.member(0).kill();
@@ -52,7 +52,9 @@ fn two_wiped_members_that_wait_for_all_founders_do_not_found_a_second_cluster() 
         cluster.wipe(n);
     }
     (1..3).for_each(|n| cluster.member(n).spawn());
-    (1..3).for_each(|n| cluster.member(n).wait_for_log(WAITING));
+    (1..3).for_each(|n| cluster.member(n).wait_for_log("data.founded on each member"));
+    // The request times out well after a quorum would have founded the cluster.
+    assert_eq!(cluster.client(1).get("/v2/keys/k").unwrap().status(), 503);
     cluster.member(0).spawn();
     (1..3).for_each(|n| assert_fails_with(&mut cluster, n, BOOTSTRAPPED));
 }
@@ -155,6 +157,21 @@ fn replace_removes_nothing_unless_the_replacement_fits() {
         }
         assert_eq!(cluster.members_at(0).iter().any(|it| it.name == "n2"), limit == 1);
     }
+}
+
+#[test]
+fn replace_removes_nothing_unless_every_voter_allows_the_replacement() {
+    let mut cluster = Cluster::stopped(3, &["--strict-reconfig-check=false"]);
+    cluster.member(0).spawn_with(&["--max-learners=2"]);
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    (0..3).for_each(|n| cluster.member(n).wait_ready());
+    let learner = ["member", "add", "n3", "--learner", "--peer-urls=http://127.0.0.1:9"];
+    assert!(cluster.command(&[0], &learner).status.success());
+    cluster.wipe(2);
+    cluster.put(0, "/k", "v");
+    let output = cluster.command(&[1], &["member", "replace", "n2", "--yes"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing was changed"), "{output:?}");
+    assert!(cluster.members_at(0).iter().any(|it| it.name == "n2"));
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn upgraded_cluster_is_protected_from_a_second_history() {
     }
     cluster.agree();
     cluster.member(0).kill();
-    (1..3).for_each(|n| cluster.wipe(n));
+    (1..3).for_each(|n| cluster.lose_host(n));
     (1..3).for_each(|n| cluster.member(n).spawn());
     cluster.put(1, "/new", "2");
     cluster.member(0).spawn();
