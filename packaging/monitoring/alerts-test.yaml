@@ -406,6 +406,18 @@ tests:
           - {labels: '{alertname="CallboardCertificateExpires",severity="critical"}', value: 1}
           - {labels: '{alertname="CallboardCertificateRefused",severity="warning"}', value: 1}
 
+  - name: a configuration file that stays invalid
+    interval: 1m
+    input_series:
+      - {series: 'callboard_config_file_invalid{job="callboard",instance="n1"}', values: "0x2 1x10"}
+      - {series: 'callboard_config_file_invalid{job="callboard",instance="n2"}', values: "1x8 0x4"}
+      - {series: 'callboard_config_file_invalid{job="callboard",instance="n3"}', values: "0x8 1x4"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="CallboardConfigFileInvalid",instance="n1"}', value: 1}
+
   # n2 reads a new certificate before its key, and then both. n3 restarts.
   - name: only the last reload counts, and a brief health failure is ignored
     interval: 1m

@@ -429,6 +429,14 @@ groups:
           summary: "{{ $labels.instance }} rejected new certificate files ({{ $labels.of }}) and still uses the old ones"
           description: "The new certificate files are invalid. The member continues to use the previous certificates."
           command: "journalctl -u callboard --grep certificate -n 5"
+      - alert: CallboardConfigFileInvalid
+        expr: callboard_config_file_invalid == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the configuration file of {{ $labels.instance }} is invalid"
+          description: "The member keeps its current options, but cannot start again until you correct the file. Its log has the reason."
+          command: "journalctl -u callboard --grep configuration -n 5"
       - alert: CallboardAuditLinesLost
         expr: increase(callboard_audit_dropped_total[5m]) > 0
         labels: {severity: warning}

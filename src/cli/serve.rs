@@ -9,9 +9,11 @@ use callboard_common::{file_owner, platform};
 
 use super::data_owner::{DataOwner, ownership_hint};
 use super::proxy::{self, ProxyError};
-use super::startup::{load_config, verify_new_member_with_retries, with_logging};
+use super::startup::{
+    LAST_VALID_VARIABLE, load_config, verify_new_member_with_retries, with_logging,
+};
 use super::{StdStreams, help};
-use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
+use crate::config::{Config, ConfigFile, ConfigSources, LastValidText, ProxyMode};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::{self, Telemetry};
 
@@ -19,6 +21,8 @@ use crate::telemetry::{self, Telemetry};
 const RESTARTED_VARIABLE: &str = "_CALLBOARD_RESTARTED";
 /// Passes on the name of such a process, which the kernel would derive from the path of the binary.
 const NAME_VARIABLE: &str = "_CALLBOARD_PROCESS_NAME";
+/// A process cannot start with a variable of 128 KiB.
+const VARIABLE_BYTES_MAX: usize = 120 << 10;
 
 /// Why `serve` stopped.
 #[derive(Debug, thiserror::Error)]
@@ -89,19 +93,24 @@ fn serve(
         let hint = ownership_hint(&config.data_dir).unwrap_or_default();
         ServeError::Member { error: Box::new(error), hint }
     };
+    let last_valid = file.as_ref().map(ConfigFile::last_valid_text);
     match node::run(config, file, sources, telemetry).map_err(failed)? {
         RunOutcome::Stopped => Ok(()),
-        RunOutcome::Restart => Err(ServeError::Restart(restart())),
+        RunOutcome::Restart => Err(ServeError::Restart(restart(last_valid.as_ref()))),
         RunOutcome::Proxy(urls) => Ok(proxy::run_for_full_cluster(config, &urls)?),
     }
 }
 
 /// Replaces this process with a new one that has the same ID and arguments. Returns only on failure.
-fn restart() -> io::Error {
+fn restart(last_valid: Option<&LastValidText>) -> io::Error {
     telemetry::flush();
+    let last_valid = last_valid.map(LastValidText::get);
+    let last_valid =
+        last_valid.filter(|text| text.len() <= VARIABLE_BYTES_MAX && !text.contains('\0'));
     let exec = |binary: &Path| {
         let (mut command, mut args) = (Command::new(binary), env::args_os());
         command.envs(platform::process_name().map(|name| (NAME_VARIABLE, name)));
+        command.envs(last_valid.as_ref().map(|text| (LAST_VALID_VARIABLE, text)));
         command.arg0(args.next().unwrap_or_default()).args(args).env(RESTARTED_VARIABLE, "1").exec()
     };
     // The path is gone if an upgrade has replaced the binary.

@@ -18,6 +18,9 @@ use crate::telemetry::{self, Telemetry};
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Passes the last valid text of the configuration file to a process that has replaced itself.
+pub(super) const LAST_VALID_VARIABLE: &str = "_CALLBOARD_LAST_VALID_CONFIG";
+
 /// Builds the configuration from the command line and the environment. After printing help, the
 /// version, the result of `--check-config` or an error, it returns the exit status as `Err`.
 /// `readonly` is set for `callboard proxy`: it makes the process a proxy and selects read-only
@@ -34,6 +37,8 @@ pub(super) fn load_config(
     // systemd sets this variable for the commands of a reload.
     let main_pid = environment.iter().find(|(name, _)| name == "MAINPID");
     let main_pid = main_pid.and_then(|(_, pid)| pid.to_str()?.parse().ok());
+    let last_valid = environment.iter().find(|(name, _)| name == LAST_VALID_VARIABLE);
+    let last_valid = last_valid.and_then(|(_, text)| Some(text.to_str()?.to_owned()));
     let loaded = match flags::parse(args) {
         Ok(ParsedArgs::Help(length)) => {
             streams.print(&help(length));
@@ -48,8 +53,16 @@ pub(super) fn load_config(
             if let Some(is_readonly) = readonly {
                 flags.set_proxy(is_readonly);
             }
-            Variables::new(environment)
-                .and_then(|variables| config::read(&flags, &variables, &mut notices))
+            Variables::new(environment).and_then(|variables| {
+                match (config::read(&flags, &variables, &mut notices), last_valid) {
+                    // No operator has asked for this start, and none may be there to repair it.
+                    (Err(error), Some(text)) => {
+                        notices = vec![format!("using the last valid configuration: {error}")];
+                        config::read_with_text(&flags, &variables, text, &mut notices)
+                    }
+                    (result, _) => result,
+                }
+            })
         }
         Err(error) => Err(error),
     };

@@ -69,9 +69,13 @@ pub(super) fn read(
     path: &Path,
     notices: &mut Vec<String>,
 ) -> Result<(RawSettings, bool), ConfigError> {
+    parse(path, &read_text(path)?, notices)
+}
+
+/// Reads and decodes the file at `path`.
+pub fn read_text(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| ConfigError::file(path, error))?;
-    let text = decode(&bytes).map_err(|reason| ConfigError::file(path, reason))?;
-    parse(path, &text, notices)
+    decode(&bytes).map_err(|reason| ConfigError::file(path, reason))
 }
 
 /// Checks the syntax, the keys and the types in `text`, which may be only a part of a configuration.

@@ -39,7 +39,7 @@ use clap::ValueEnum;
 pub use self::error::{ConfigError, ExitStatus, ValueSource};
 pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
 pub use self::port_tls::{PeerTls, PortTls};
-pub use self::reload::{Change, ConfigFile, Reloaded};
+pub use self::reload::{Change, ConfigFile, LastValidText, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::settings::Config;
 use self::settings::value::Choice;
@@ -235,15 +235,27 @@ pub fn read(
     variables: &env::Variables,
     notices: &mut Vec<String>,
 ) -> Result<LoadedConfig, ConfigError> {
+    let text = file_of(flags, variables).map(|path| file::read_text(&path)).transpose()?;
+    read_with_text(flags, variables, text.unwrap_or_default(), notices)
+}
+
+/// Like [`read`], with `text` as the contents of the configuration file.
+pub fn read_with_text(
+    flags: &flags::Flags,
+    variables: &env::Variables,
+    text: String,
+    notices: &mut Vec<String>,
+) -> Result<LoadedConfig, ConfigError> {
     let inputs = source::Inputs { flags: flags.clone(), variables: variables.clone() };
-    let source::Combined { values, is_advertise_required, overridden } = inputs.combine(notices)?;
+    let source::Combined { values, is_advertise_required, overridden } =
+        inputs.combine(&text, notices)?;
     Ok(LoadedConfig {
         config: build::build(&values, is_advertise_required, notices)?,
         notices: std::mem::take(notices),
         sources: inputs.sources(&values),
         ignored_directories: inputs.ignored_directories(&values),
         overridden,
-        file: inputs.config_file().map(|_| ConfigFile::new(inputs, values)),
+        file: inputs.config_file().map(|_| ConfigFile::new(inputs, values, text)),
     })
 }
 

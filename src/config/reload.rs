@@ -1,6 +1,11 @@
 //! Rereads the configuration file of a running member and finds the options that have changed.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use super::{
     Config, ConfigError, build,
@@ -18,6 +23,28 @@ pub struct ConfigFile {
     at_startup: RawSettings,
     /// The values at the last successful reload.
     latest: RawSettings,
+    text: LastValidText,
+}
+
+/// The text of the file at the last successful reload, or else at startup. Clones share it.
+#[derive(Clone)]
+pub struct LastValidText(Arc<Mutex<String>>);
+
+impl LastValidText {
+    pub fn get(&self) -> String {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, text: &str) {
+        text.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
+/// The text may have secrets.
+impl fmt::Debug for LastValidText {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("LastValidText")
+    }
 }
 
 /// The result of rereading a valid file.
@@ -46,20 +73,38 @@ pub struct Change {
 }
 
 impl ConfigFile {
-    pub(super) fn new(inputs: Inputs, values: RawSettings) -> ConfigFile {
-        ConfigFile { inputs, at_startup: values.clone(), latest: values }
+    pub(super) fn new(inputs: Inputs, values: RawSettings, text: String) -> ConfigFile {
+        let text = LastValidText(Arc::new(Mutex::new(text)));
+        ConfigFile { inputs, at_startup: values.clone(), latest: values, text }
+    }
+
+    pub fn last_valid_text(&self) -> LastValidText {
+        self.text.clone()
     }
 
     pub fn path(&self) -> PathBuf {
         self.inputs.config_file().expect("the member has a configuration file")
     }
 
-    /// Reads and validates the file again. Blocks on file I/O. After an error, the next reload
-    /// still compares the file with the last valid one.
-    pub fn reload(&mut self) -> Result<Reloaded, ConfigError> {
+    /// Validates a new text of the file, and changes nothing. Blocks on file I/O.
+    pub fn check(&self, text: &str) -> Result<(), ConfigError> {
+        self.build(text, &mut Vec::new()).map(drop)
+    }
+
+    fn build(
+        &self,
+        text: &str,
+        notices: &mut Vec<String>,
+    ) -> Result<(Config, RawSettings), ConfigError> {
+        let Combined { values, is_advertise_required, .. } = self.inputs.combine(text, notices)?;
+        Ok((build::build(&values, is_advertise_required, notices)?, values))
+    }
+
+    /// Validates and takes over a new text of the file. Blocks on file I/O. After an error, the next
+    /// reload still compares the file with the last valid one.
+    pub fn reload(&mut self, text: &str) -> Result<Reloaded, ConfigError> {
         let mut notices = Vec::new();
-        let Combined { values, is_advertise_required, .. } = self.inputs.combine(&mut notices)?;
-        let config = build::build(&values, is_advertise_required, &mut notices)?;
+        let (config, values) = self.build(text, &mut notices)?;
         let (mut changes, mut needs_restart) = (Vec::new(), Vec::new());
         for setting in SETTINGS {
             let (option, to) = (setting.name, values.text(setting.name));
@@ -75,6 +120,7 @@ impl ConfigFile {
         });
         let mailboxes = mailboxes.collect();
         self.latest = values;
+        self.text.set(text);
         Ok(Reloaded { config, mailboxes, changes, needs_restart, notices })
     }
 }
@@ -91,14 +137,11 @@ mod tests {
 
     #[test]
     fn changes_are_relative_to_the_values_in_effect() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("callboard.toml");
         let mut inputs = Inputs::default();
-        inputs.flags.config_file = Some(path.display().to_string());
-        let mut file = ConfigFile::new(inputs, RawSettings::default());
+        inputs.flags.config_file = Some("callboard.toml".to_owned());
+        let mut file = ConfigFile::new(inputs, RawSettings::default(), String::new());
         let mut reload = |text: &str| {
-            std::fs::write(&path, text).unwrap();
-            file.reload().map(|reloaded| (reloaded.changes, reloaded.needs_restart))
+            file.reload(text).map(|reloaded| (reloaded.changes, reloaded.needs_restart))
         };
         let store = |from: &str, to: &str| {
             vec![Change { option: "mailbox-store", from: from.to_owned(), to: to.to_owned() }]
@@ -109,8 +152,10 @@ mod tests {
         assert_eq!(reload(&text.replace('5', "128")), Ok((vec![], vec!["max-txn-ops"])));
         assert!(reload("[mailbox]\nstore = 9\nwatch = 0\n").is_err());
         assert_eq!(reload("[mailbox]\n"), Ok((store("7", "4096"), vec![])));
-        std::fs::write(&path, text).unwrap();
-        let mailboxes = file.reload().unwrap().mailboxes;
+        let last_valid = file.last_valid_text();
+        let mailboxes = file.reload(text).unwrap().mailboxes;
+        assert!(file.reload("typo = 1").is_err() && file.check("").is_ok());
+        assert_eq!(last_valid.get(), text);
         assert_eq!((mailboxes["store"], mailboxes["peer-inbox"]), (7, 256));
     }
 }

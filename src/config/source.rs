@@ -71,8 +71,12 @@ impl Inputs {
         flag.or_else(|| self.variables.config_file().map(|(_, path)| path))
     }
 
-    /// Reads the configuration file, if there is one, and combines it with the flags and variables.
-    pub(super) fn combine(&self, notices: &mut Vec<String>) -> Result<Combined, ConfigError> {
+    /// Combines the `text` of the configuration file, if there is one, with the flags and variables.
+    pub(super) fn combine(
+        &self,
+        text: &str,
+        notices: &mut Vec<String>,
+    ) -> Result<Combined, ConfigError> {
         let mut combined = match self.config_file() {
             None => {
                 let values = self.settings(notices)?;
@@ -81,7 +85,7 @@ impl Inputs {
                 }
                 Combined { values, is_advertise_required: true, overridden: Vec::new() }
             }
-            Some(path) => self.combine_with(&path, notices)?,
+            Some(path) => self.combine_with(&path, text, notices)?,
         };
         if let Some(mode) = self.flags.proxy {
             combined.values.insert_proxy(mode);
@@ -92,9 +96,10 @@ impl Inputs {
     fn combine_with(
         &self,
         path: &Path,
+        text: &str,
         notices: &mut Vec<String>,
     ) -> Result<Combined, ConfigError> {
-        let (mut values, is_toml) = file::read(path, notices)?;
+        let (mut values, is_toml) = file::parse(path, text, notices)?;
         if let Some((variable, _)) = self.ignored_file() {
             notices.push(format!("--config-file overrides {variable}, so that file is ignored"));
         }

@@ -128,6 +128,8 @@ define_metrics! {
         pub config_sources: IntGaugeVec = add.gauges("callboard_config_source_info",
             "1 for the configuration file, or for each flag and variable that sets an option.",
             &["source", "name"]),
+        pub config_file_invalid: IntGauge = add.gauge("callboard_config_file_invalid",
+            "Whether the configuration file has become invalid, so that a reload or restart fails."),
         pub rejections_before_change: IntGaugeVec = add.gauges(
             "callboard_config_rejections_before_change",
             "Rejections that the option had caused when a reload last changed it.", &["option"]),

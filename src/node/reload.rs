@@ -1,46 +1,47 @@
-//! Applies changes to the configuration file on SIGHUP, or as soon as the file changes.
+//! Applies changes to the configuration file on SIGHUP, or as soon as the file changes, and reports
+//! a file with which the member could not start again.
 
-use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use actix::Addr;
 use tokio::{signal::unix::Signal, task::spawn_blocking, time::sleep};
 use tracing::{error, info, warn};
 
 use crate::{
-    config::{Change, ConfigFile, Reloaded},
+    config::{Change, ConfigError, ConfigFile, Reloaded, file::read_text},
     http::server::{HttpServer, SetConnectionLimits},
     service::{ApiContext, overload},
 };
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Detects changes to a file by its content, because Kubernetes replaces a symbolic link above the file.
-struct FileWatcher {
-    path: PathBuf,
-    /// The content at the last change; `None` if the file was unreadable. It is `None` at first too,
-    /// because the file may have changed since the member read it.
-    content: Option<Vec<u8>>,
-}
+/// The text of the file, or why it cannot be read.
+type Content = Result<String, ConfigError>;
 
-impl FileWatcher {
-    /// Waits until two consecutive reads find the same new content, which skips a half-written file.
-    async fn changed(&mut self) {
-        let mut previous = self.content.clone();
-        loop {
-            sleep(WATCH_INTERVAL).await;
-            let path = self.path.clone();
-            let content = spawn_blocking(|| fs::read(path).ok()).await.unwrap_or_default();
-            if content == previous && content != self.content {
-                self.content = content;
-                return;
+/// Waits until two consecutive reads find the same content other than `known`, which skips a
+/// half-written file. Contents are compared because Kubernetes replaces a symbolic link above the file.
+///
+/// A file that is not watched may be a pipe, or may have been deleted on purpose. That is no change.
+async fn next_content(path: &Path, known: &Content, is_watched: bool) -> Content {
+    let mut previous = None;
+    loop {
+        sleep(WATCH_INTERVAL).await;
+        let path = path.to_owned();
+        let read = spawn_blocking(move || (is_watched || path.is_file()).then(|| read_text(&path)));
+        match read.await.unwrap_or_default() {
+            Some(content) if previous.as_ref() == Some(&content) && content != *known => {
+                return content;
             }
-            previous = content;
+            content => previous = content,
         }
     }
 }
 
 /// Reloads `file` on each SIGHUP and, with `watch-config-file`, after each change. Certificates are
 /// reloaded separately.
+///
+/// Without that option, a change is only checked. `systemctl reload` sends no signal if the file is
+/// invalid, so the member would not notice otherwise.
 pub(super) async fn on_hangup(
     mut hangup: Signal,
     file: Option<ConfigFile>,
@@ -57,18 +58,37 @@ pub(super) async fn on_hangup(
         }
         return;
     };
-    let mut watcher = FileWatcher { path: file.path(), content: None };
+    let path = file.path();
+    // Exactly what was last examined, so that no edit after that is missed.
+    let mut known = Ok(file.last_valid_text().get());
     loop {
-        tokio::select! {
-            signal = hangup.recv() => if signal.is_none() { return },
-            () = watcher.changed(), if is_watched => {}
-        }
-        let read = spawn_blocking(move || (file.reload(), file));
-        let Ok((result, same_file)) = read.await else { return }; // the runtime is shutting down
-        file = same_file;
+        let changed = tokio::select! {
+            signal = hangup.recv() => if signal.is_some() { None } else { return },
+            content = next_content(&path, &known, is_watched) => Some(content),
+        };
+        let is_reload = is_watched || changed.is_none();
+        let examined = spawn_blocking(move || {
+            let content = changed.unwrap_or_else(|| read_text(&file.path()));
+            let result = content.clone().and_then(|text| {
+                if is_reload {
+                    file.reload(&text).map(Some)
+                } else {
+                    file.check(&text).map(|()| None)
+                }
+            });
+            (result, content, file)
+        });
+        // This fails if the runtime is shutting down.
+        let Ok((result, content, same_file)) = examined.await else { return };
+        (known, file) = (content, same_file);
+        api.monitoring.metrics.config_file_invalid.set(result.is_err().into());
         match result {
-            Ok(reloaded) => apply(&reloaded, &api, &server).await,
-            Err(error) => error!(%error, "configuration reload failed; nothing was changed"),
+            Ok(Some(reloaded)) => apply(&reloaded, &api, &server).await,
+            Ok(None) => {}
+            Err(error) if is_reload => {
+                error!(%error, "configuration reload failed; nothing was changed");
+            }
+            Err(error) => warn!(%error, "the configuration file is invalid; a restart would fail"),
         }
     }
 }

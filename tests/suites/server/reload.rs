@@ -49,10 +49,20 @@ impl Member {
         Member { server, file, base }
     }
 
+    fn write(&self, options: &str) {
+        fs::write(&self.file, format!("{}{options}", self.base)).unwrap();
+    }
+
+    #[track_caller]
+    fn wait_for_metric(&self, line: &str) {
+        let is_found = || self.get("/metrics").lines().any(|it| it == line).then_some(());
+        assert!(poll(WAIT, is_found).is_some(), "{line}");
+    }
+
     /// Rewrites the file, sends SIGHUP, and returns what was logged up to the outcome.
     fn reload(&self, options: &str) -> String {
         let start = self.server.log().len();
-        fs::write(&self.file, format!("{}{options}", self.base)).unwrap();
+        self.write(options);
         self.server.signal(Signal::HUP);
         let outcome = || {
             let log = self.server.log().split_off(start);
@@ -155,6 +165,37 @@ fn a_reload_applies_some_options_and_names_those_that_need_a_restart() {
     let log = member.reload("[mailbox]\nstore = 99\npeer-inbox = 0\n");
     assert!(log.contains("nothing was changed") && log.contains("peer-inbox"), "{log}");
     assert!(has_new_sizes());
+}
+
+#[test]
+fn an_invalid_file_is_reported_until_it_is_corrected() {
+    const PROBLEM: &str = "the configuration file of default is invalid";
+    let member = Member::start("");
+    member.reload("[mailbox]\nstores = 7\n");
+    member.wait_for_metric("callboard_config_file_invalid 1");
+    let (status, report) = member.run(&["doctor"]);
+    assert!(status == Some(1) && report.contains(PROBLEM), "{report}");
+    assert!(member.get("/cluster").contains(PROBLEM), "the dashboard shows it");
+
+    // Without a signal, the file is checked but not applied.
+    member.write("[mailbox]\nstore = 7\n");
+    member.wait_for_metric("callboard_config_file_invalid 0");
+    member.wait_for_metric(r#"callboard_mailbox_capacity{mailbox="store"} 4096"#);
+    member.write("[mailbox]\nstore = many\n");
+    member.wait_for_metric("callboard_config_file_invalid 1");
+}
+
+#[test]
+fn a_watched_file_counts_if_an_edit_is_undone_after_a_signal() {
+    let options = |size: u32| format!("watch-config-file = true\nmailbox-store = {size}\n");
+    let metric = |size: u32| format!(r#"callboard_mailbox_capacity{{mailbox="store"}} {size}"#);
+    let member = Member::start(&options(4000));
+    member.write(&options(5000));
+    member.wait_for_metric(&metric(5000));
+    member.server.wait_for_log("reloaded configuration");
+    member.reload(&options(7));
+    member.write(&options(5000));
+    member.wait_for_metric(&metric(5000));
 }
 
 #[test]

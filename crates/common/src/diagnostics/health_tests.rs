@@ -69,6 +69,7 @@ const METRICS: &[Row<&str>] = &[
     ("full-mailbox", FAULT, r#"callboard_mailbox_depth{mailbox="store"} 4000"#),
     ("full-mailbox", ADVICE, r#"callboard_mailbox_rejected_total{mailbox="store"} 9"#),
     ("refused-requests", ADVICE, r#"callboard_requests_refused_total{class="reads"} 9"#),
+    ("invalid-configuration", FAULT, "callboard_config_file_invalid 1"),
     ("mailbox-sizes", ADVICE, r#"callboard_mailbox_capacity{mailbox="store"} 9"#),
     ("failed-proposals", ADVICE, "etcd_server_proposals_failed_total 20"),
     ("leader-changes", VOTER_FAULT, "etcd_server_leader_changes_seen_total 21"),

@@ -11,6 +11,7 @@ mod availability;
 mod backup;
 mod certificate_access;
 mod cluster_version;
+mod config_file;
 mod connections;
 mod events;
 #[cfg(test)]
@@ -135,6 +136,7 @@ const CHECKS: &[Check] = &[
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,
+    config_file::check,
     mailbox_sizes::check,
     load::failed_proposals,
     load::leader_changes,

@@ -26,6 +26,22 @@ fn file(member: &MemberState) -> Option<String> {
     Some(if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) })
 }
 
+/// Returns the command that applies a changed configuration file.
+fn activate(launcher: Launcher, activation: Activation) -> String {
+    match (launcher, activation) {
+        (Launcher::Unit(unit), Activation::Restart) => format!("systemctl restart {unit}"),
+        (Launcher::Unit(unit), Activation::Reload) => format!("systemctl reload {unit}"),
+        (Launcher::Other, Activation::Restart) => "callboard serve FLAGS".to_owned(),
+        (Launcher::Other, Activation::Reload) => "kill -HUP $(cat DATA-DIR/lock)".to_owned(),
+    }
+}
+
+/// Returns the command that edits and reloads the configuration file.
+pub(super) fn edit(member: &MemberState) -> String {
+    let file = file(member).unwrap_or_else(|| "FILE".to_owned());
+    format!("$EDITOR {file} && {}", activate(Launcher::of([member]), Activation::Reload))
+}
+
 /// Returns the command that sets an option.
 pub(super) fn change(
     member: &MemberState,
@@ -34,12 +50,7 @@ pub(super) fn change(
 ) -> String {
     let launcher = Launcher::of([member]);
     if let Some(file) = file(member) {
-        let activate = match (launcher, activation) {
-            (Launcher::Unit(unit), Activation::Restart) => format!("systemctl restart {unit}"),
-            (Launcher::Unit(unit), Activation::Reload) => format!("systemctl reload {unit}"),
-            (Launcher::Other, Activation::Restart) => "callboard serve FLAGS".to_owned(),
-            (Launcher::Other, Activation::Reload) => "kill -HUP $(cat DATA-DIR/lock)".to_owned(),
-        };
+        let activate = activate(launcher, activation);
         let command = format!("$EDITOR {file} && {activate}  # set {option} to {value}");
         return match option.strip_prefix("mailbox-") {
             Some(key) => format!("{command} (under [mailbox], the key is {key})"),

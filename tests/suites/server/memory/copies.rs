@@ -106,11 +106,21 @@ fn a_follower_restarts_in_place_to_load_a_snapshot() {
 
     let member = cluster.member(follower);
     make_small(member);
-    member.spawn();
+    // Only the first process finds a valid file.
+    let file = member.dir().join("callboard.toml");
+    fs::write(&file, "merge-with-flags = true\n").unwrap();
+    cluster[leader].signal(Signal::STOP);
+    let member = cluster.member(follower);
+    member.spawn_with(&[&format!("--config-file={}", file.display())]);
+    member.wait_listening();
+    fs::write(&file, "typo = 1\n").unwrap();
+    cluster[leader].signal(Signal::CONT);
+    let member = cluster.member(follower);
     let read = || client(member).get("/v2/keys/phase").ok().filter(|it| it.status() != 503);
     assert_eq!(poll(WAIT, read).unwrap().status(), 200, "it never serves an empty store");
     member.wait_for_ok("/readyz", WAIT);
     member.wait_for_log("restarting to load the leader's snapshot");
+    member.wait_for_log("using the last valid configuration");
     assert_eq!(cluster.get(follower, "/phase").as_deref(), Some("new"));
 
     // The variable keeps such a restart from repeating an operator's `--force-new-cluster`.
