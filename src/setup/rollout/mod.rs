@@ -105,6 +105,13 @@ impl Rollout {
         if !visit.unfinished.is_empty() {
             failures.push(format!("could not finish {}", listed(visit.unfinished.values())));
         }
+        if !visit.untried_backups.is_empty() {
+            failures.push(format!(
+                "the new backup options are installed but untested on {}, whose metrics this machine \
+                 cannot read; move the leadership to each, and run `callboard doctor` on its host",
+                listed(&visit.untried_backups)
+            ));
+        }
         match observation {
             Observation::NoQuorum(error) if dir.state.phase >= Phase::Founded => {
                 failures.push(explained(error));

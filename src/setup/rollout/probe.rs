@@ -141,13 +141,15 @@ fn backup_failure_in(all: &[(String, Metrics)]) -> Option<String> {
     })
 }
 
-/// Returns whether the member at `urls` reports that it has a backup destination.
-pub(super) fn has_backup(dir: &ClusterDir, urls: &[String]) -> bool {
-    read_metrics(dir, urls).iter().any(|(_, it)| it.value("callboard_backup_enabled") == Some(1.0))
+/// Returns whether the member at `urls` has a backup destination. `None` if it does not serve its
+/// metrics to this machine.
+pub(super) fn has_backup(dir: &ClusterDir, urls: &[String]) -> Option<bool> {
+    let (_, metrics) = read_metrics(dir, urls).pop()?;
+    Some(metrics.value("callboard_backup_enabled") == Some(1.0))
 }
 
-/// Makes a restarted member the leader. Fails unless it then stores a file, or finds the backup
-/// current.
+/// Makes a restarted member the leader. Fails unless it then stores a file. Without `needs_upload`,
+/// it is enough that the member can continue the backup.
 #[allow(clippy::disallowed_methods, reason = "the metrics report no events")]
 pub(super) fn await_backup(
     dir: &ClusterDir,
@@ -155,6 +157,7 @@ pub(super) fn await_backup(
     member_id: u64,
     urls: &[String],
     wait: Duration,
+    needs_upload: bool,
 ) -> Result<(), CommandError> {
     let (started, mut polls_since_upload) = (Instant::now(), 0);
     loop {
@@ -166,7 +169,9 @@ pub(super) fn await_backup(
         // A failed upload counts too, so its error gets time to appear. Waiting for the
         // verification of a full backup could take minutes.
         polls_since_upload += u32::from(is_positive("callboard_backup_bytes_total"));
-        if polls_since_upload > 4 || is_positive("callboard_backup_last_success_seconds") {
+        let has_uploaded = polls_since_upload > 0;
+        let can_continue = is_positive("callboard_backup_last_success_seconds");
+        if polls_since_upload > 4 || (can_continue && !has_uploaded && !needs_upload) {
             return Ok(());
         }
         if started.elapsed() >= wait {

@@ -1,6 +1,6 @@
 //! Carries out the steps of the [`Procedure`] on one host.
 
-use std::{thread, time::Duration};
+use std::{path::Path, thread, time::Duration};
 
 use callboard_client::error::CommandError;
 
@@ -12,12 +12,15 @@ use super::{
     procedure::{Change, Event, Faults, Procedure, Situation, Step},
     visit::{Host, SHORT_WAIT, Visit},
 };
-use crate::setup::{
-    console::{Console, explained, listed},
-    directory::{ClusterDir, Fault},
-    member_files::{ENVIRONMENT, MemberFiles, Port},
-    protocol::{Action, Plan, Request, ServiceState},
-    running_cluster::RunningCluster,
+use crate::{
+    config::{self, PACKAGED_FILE},
+    setup::{
+        console::{Console, explained, listed},
+        directory::{ClusterDir, Fault},
+        member_files::{ENVIRONMENT, MemberFiles, Port},
+        protocol::{Action, Plan, Request, ServiceState},
+        running_cluster::RunningCluster,
+    },
 };
 
 /// How long a member gets to apply a reload, which it does not confirm.
@@ -147,18 +150,28 @@ impl Update<'_, '_, '_> {
         Ok(faults)
     }
 
-    /// Makes the member use its new backup options, and describes a failure. Only the leader writes
-    /// the backup, so the member takes over. The voters after it need no second transfer.
+    /// Makes a voter use its new backup options, and describes a failure. Only the leader writes the
+    /// backup, so the member takes over.
     fn try_backup(&mut self, cluster: &RunningCluster, own: &[String]) -> Option<String> {
-        let entry = cluster.entry(self.dir, &self.host.member).filter(|it| !it.is_learner)?;
-        if !self.visit.has_tried_backup && probe::has_backup(self.dir, own) {
-            self.console.print("  transferring leadership to try the backup");
-            self.visit.has_tried_backup = true;
-            return probe::await_backup(self.dir, cluster, entry.id, own, self.visit.policy.wait)
-                .err()
-                .map(explained);
+        let Host { member, files, .. } = self.host;
+        let entry = cluster.entry(self.dir, member).filter(|it| !it.is_learner)?;
+        let config =
+            config::load_text(Path::new(PACKAGED_FILE), &files.config).unwrap_or_default().config;
+        match probe::has_backup(self.dir, own) {
+            Some(true) => {}
+            None if config.backup_to.is_some() => {
+                self.visit.untried_backups.push(member.name.clone());
+                return None;
+            }
+            Some(false) | None => return None,
         }
-        None
+        self.console.print("  transferring leadership to try the backup");
+        let wait = self.visit.policy.wait;
+        // The election adds an entry to the log, which is uploaded within the interval.
+        let needs_upload = config.backup_interval <= wait / 2;
+        probe::await_backup(self.dir, cluster, entry.id, own, wait, needs_upload)
+            .err()
+            .map(explained)
     }
 
     /// Returns the member's client URLs at which it has served this machine when the command began.

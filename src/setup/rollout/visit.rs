@@ -46,8 +46,8 @@ pub(super) struct Visit<'a> {
     /// The members that are ready or, in a dry run, would have been started.
     pub ready: Vec<String>,
     pub halt: Option<Halt>,
-    /// Whether a member with the new backup options has been made the leader.
-    pub has_tried_backup: bool,
+    /// The voters whose new backup options could not be tried.
+    pub untried_backups: Vec<String>,
     /// Whether only errors are reported, as when the founders lose their options for the founding.
     pub is_quiet: bool,
 }
@@ -70,7 +70,7 @@ impl<'a> Visit<'a> {
             unfinished: BTreeMap::new(),
             ready: Vec::new(),
             halt: None,
-            has_tried_backup: false,
+            untried_backups: Vec::new(),
             is_quiet: false,
         }
     }
