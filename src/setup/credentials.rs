@@ -150,7 +150,12 @@ impl PreparedUser {
 /// Makes sure that the certificates of an earlier user do not log in as the new one of that name.
 /// Returns warnings where `setup` cannot know that.
 fn withdraw_earlier(dir: &mut ClusterDir, name: &str) -> Result<Vec<String>, CommandError> {
-    let is_newly_revoked = dir.revoke(&Owner::User(name.to_owned()))? > 0;
+    let owner = Owner::User(name.to_owned());
+    let is_newly_revoked =
+        dir.revoke(&owner)? > 0 || dir.authority(Port::Client).revoked_until(&owner).is_none();
+    if is_newly_revoked {
+        dir.revoke_unrecorded(&owner)?;
+    }
     let mut warnings = Vec::new();
     let error =
         CommandError::failure(format!("the earlier certificates of {name} would work again"));

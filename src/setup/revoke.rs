@@ -3,8 +3,8 @@
 use callboard_client::{error::CommandError, rpc::api::etcdserverpb::AuthUserListRequest};
 
 use super::{
-    connection::Connection,
-    console::Console,
+    connection::{Connection, fetch_from_each},
+    console::{Console, listed},
     directory::{ClusterDir, DirectorySelector, Owner, user_dir},
     member_files::Port,
     names::parse_name,
@@ -41,6 +41,7 @@ pub fn revoke_credentials(
     rollout.policy.prefers_certificates_only = matches!(owner, Owner::User(_));
     rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
     rollout.run(&mut dir, console)?;
+    check_releases(&dir, &cluster)?;
     console.print(if rollout.hosts.is_none() {
         "A member accepts the revoked certificates until it has loaded these files."
     } else if !dir.authority(Port::Client).has_key() {
@@ -49,6 +50,25 @@ pub fn revoke_credentials(
         "All members reject the revoked certificates."
     });
     Ok(())
+}
+
+/// Fails if a member runs a release that rejects certificates only by their serial numbers.
+fn check_releases(dir: &ClusterDir, cluster: &RunningCluster) -> Result<(), CommandError> {
+    let is_outdated = |page: &str| {
+        let version: serde_json::Value = serde_json::from_str(page).unwrap_or_default();
+        version["callboard"].as_str().is_some_and(|release| release.starts_with("0.9."))
+    };
+    let pages = cluster.endpoints.iter().zip(fetch_from_each(dir, &cluster.endpoints, "/version"));
+    let outdated = pages.filter(|(_, page)| page.as_deref().is_ok_and(is_outdated));
+    let outdated = listed(outdated.map(|(endpoint, _)| endpoint));
+    if outdated.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::failure(format!(
+        "the certificates from this directory are revoked, but release 0.9 at {outdated} still \
+         accepts any that another copy of it has issued"
+    ))
+    .with_hint("upgrade those members, which completes the revocation"))
 }
 
 fn find_owner(dir: &ClusterDir, text: &str) -> Result<Owner, CommandError> {
@@ -67,6 +87,7 @@ fn find_owner(dir: &ClusterDir, text: &str) -> Result<Owner, CommandError> {
             "{} has issued no certificate to {text}",
             dir.files.path.display()
         ))
+        .with_hint("if another copy of the directory has issued one, run the command there")
         .with_hint("`callboard user delete` removes a user that has only a password")),
     }
 }
@@ -77,7 +98,9 @@ fn revoke_user(
     name: &str,
     console: &mut Console<'_>,
 ) -> Result<(), CommandError> {
-    dir.revoke(&Owner::User(name.to_owned()))?;
+    let owner = Owner::User(name.to_owned());
+    dir.revoke(&owner)?;
+    dir.revoke_unrecorded(&owner)?;
     let password = (name == ROOT).then(|| dir.write_user(ROOT, None)).transpose()?;
     if password.is_none() {
         dir.files.remove(&user_dir(name));
@@ -102,7 +125,9 @@ fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
     let former = Owner::FormerMember(name.to_owned());
     let count = dir.revoke(&former)?;
     if !dir.state.members.contains_key(name) {
-        dir.revoke(&Owner::Member(name.to_owned()))?;
+        let member = Owner::Member(name.to_owned());
+        dir.revoke(&member)?;
+        dir.revoke_unrecorded(&member)?;
         dir.remove_member(name);
         dir.notes.push(format!(
             "Revoked the certificates of {name}, and removed it from {}.",
@@ -112,6 +137,7 @@ fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
         || (dir.authority(Port::Peer).has_issued_to(&former)
             && !dir.state.awaiting_revocations.is_empty())
     {
+        dir.revoke_unrecorded(&former)?;
         dir.notes.push(format!(
             "Revoked the certificates of the former {name}. The current {name} keeps its own."
         ));

@@ -14,7 +14,11 @@ use crate::{
     },
     tls::{
         SETUP_MEMBER_PREFIX,
-        ca::{self, APPLE_DAYS_MAX, CaError, CertificateAndKey, DAYS_MAX, Validity},
+        ca::{
+            self, APPLE_DAYS_MAX, CLOCK_SKEW_SECONDS, CaError, CertificateAndKey, DAYS_MAX,
+            Validity,
+        },
+        name_revocation,
         summary::{CertificateSummary, Revocations, are_revocations_signed, parse_revocations},
     },
 };
@@ -50,6 +54,17 @@ impl Owner {
     pub fn name(&self) -> &str {
         let (Owner::User(name) | Owner::Member(name) | Owner::FormerMember(name)) = self;
         name
+    }
+
+    /// Returns the name in the owner's certificates. The client port accepts a member's certificate
+    /// too, so that must not have a user's name.
+    fn common_name(&self) -> String {
+        match self {
+            Owner::User(name) => name.clone(),
+            Owner::Member(name) | Owner::FormerMember(name) => {
+                format!("{SETUP_MEMBER_PREFIX}{name}")
+            }
+        }
     }
 }
 
@@ -250,8 +265,9 @@ impl Authority {
         hosts: &[String],
         days: Option<u32>,
     ) -> Result<CertificateAndKey, CommandError> {
+        let now = self.next_not_before(owner) as u64 + CLOCK_SKEW_SECONDS;
         let (ca, validity) =
-            (&self.signer_for(owner).pair, from_now(self.validity_days(owner, days)));
+            (&self.signer_for(owner).pair, Validity { now, days: self.validity_days(owner, days) });
         let port = self.port.name();
         if !self.can_issue_to(owner) {
             return Err(CommandError::failure(format!("the key of the {port} CA is lost"))
@@ -263,9 +279,8 @@ impl Authority {
         }
         let pair = match owner {
             Owner::User(name) => ca::issue_client(ca, name, validity),
-            // The client port accepts this certificate too, so it must not have a user's name.
-            Owner::Member(name) | Owner::FormerMember(name) => {
-                ca::issue_member(ca, &format!("{SETUP_MEMBER_PREFIX}{name}"), hosts, validity)
+            Owner::Member(_) | Owner::FormerMember(_) => {
+                ca::issue_member(ca, &owner.common_name(), hosts, validity)
             }
         };
         let pair = pair.map_err(not_signed)?;
@@ -316,11 +331,49 @@ impl Authority {
         }
     }
 
-    fn is_revoked(&self, certificate: &CertificateSummary) -> bool {
-        self.revocations.contains_key(&certificate.serial)
+    pub fn is_revoked(&self, certificate: &CertificateSummary) -> bool {
+        name_revocation::is_revoked(certificate, &self.revocations)
     }
 
-    /// Revokes all certificates of an owner. Returns how many had not been revoked before.
+    /// Returns the latest `notBefore` with which an owner's certificates are revoked by name.
+    pub fn revoked_until(&self, owner: &Owner) -> Option<i64> {
+        name_revocation::not_before_max(&self.revocations, &owner.common_name())
+    }
+
+    /// Returns the `notBefore` of a certificate that is issued now. It is later than any revocation of
+    /// the name, even one from the same second or from a machine whose clock is ahead.
+    fn next_not_before(&self, owner: &Owner) -> i64 {
+        let backdated = unix_seconds() - CLOCK_SKEW_SECONDS as i64;
+        self.revoked_until(owner).map_or(backdated, |until| backdated.max(until + 1))
+    }
+
+    /// Revokes every certificate that has been issued to an owner's name so far, by any copy of the
+    /// directory.
+    pub fn revoke_name(&mut self, owner: &Owner) -> Result<(), CommandError> {
+        self.revoke_until(owner, self.next_not_before(owner))
+    }
+
+    /// Revokes the certificates with a member's name that are older than its `first` one. Does
+    /// nothing if it has had others, because its host may still use one of those.
+    pub fn revoke_predecessors(
+        &mut self,
+        member: &Owner,
+        first: &CertificateSummary,
+    ) -> Result<(), CommandError> {
+        let own = self.records.certificates.iter().filter(|(_, issued)| issued.owner == *member);
+        if own.map(|(serial, _)| serial).eq([&first.serial]) {
+            self.revoke_until(member, first.not_before - 1)?;
+        }
+        Ok(())
+    }
+
+    fn revoke_until(&mut self, owner: &Owner, not_before_max: i64) -> Result<(), CommandError> {
+        let serial = name_revocation::serial(&owner.common_name(), not_before_max);
+        self.revocations.entry(serial).or_insert_with(unix_seconds);
+        self.sign_crl()
+    }
+
+    /// Revokes an owner's certificates on record. Returns how many had not been revoked before.
     pub fn revoke(&mut self, owner: &Owner) -> Result<usize, CommandError> {
         let count = self.revoke_if(|issued| issued.owner == *owner);
         if count > 0 {
@@ -467,6 +520,23 @@ mod tests {
             let CertificateSummary { not_before, not_after, .. } = summary_of(&pair.unwrap());
             assert_eq!((not_after - not_before) / DAY_SECONDS, days - 1);
         }
+    }
+
+    #[test]
+    fn a_member_loses_the_certificates_from_other_copies() {
+        let (mut authority, n1) =
+            (Authority::create(Port::Peer).unwrap(), Owner::Member("n1".into()));
+        let earlier = Validity { now: unix_seconds() as u64 - 10, days: 1 };
+        let other = ca::issue_member(&authority.current.pair, &n1.common_name(), &[], earlier);
+        let other = summary_of(&other.unwrap());
+        let first = summary_of(&authority.issue(&n1, &[], None).unwrap());
+        authority.revoke_predecessors(&n1, &first).unwrap();
+        assert!(authority.is_revoked(&other) && !authority.is_revoked(&first));
+
+        let renewed = summary_of(&authority.issue(&n1, &[], None).unwrap());
+        authority.revoke_name(&n1).unwrap();
+        let later = summary_of(&authority.issue(&n1, &[], None).unwrap());
+        assert!(authority.is_revoked(&renewed) && !authority.is_revoked(&later));
     }
 
     #[test]

@@ -227,6 +227,33 @@ impl ClusterDir {
         Ok(count)
     }
 
+    /// Also revokes the certificates that other copies of the directory have issued to an owner.
+    pub fn revoke_unrecorded(&mut self, owner: &Owner) -> Result<(), CommandError> {
+        for port in Port::ALL {
+            match owner {
+                Owner::User(_) if port == Port::Peer => {}
+                Owner::User(_) | Owner::Member(_) => self.authority_mut(port).revoke_name(owner)?,
+                Owner::FormerMember(name) => {
+                    let successor = Owner::Member(name.clone());
+                    if let Some(current) = self.certificate(&successor, port) {
+                        self.authority_mut(port).revoke_predecessors(&successor, &current)?;
+                    }
+                }
+            }
+        }
+        self.state.awaiting_revocations = self.state.members.keys().cloned().collect();
+        Ok(())
+    }
+
+    /// Returns the users whose directory has a certificate that is not revoked.
+    pub(super) fn valid_users(&self) -> Result<Vec<Owner>, CommandError> {
+        let is_valid = |user: &Owner| {
+            let certificate = self.certificate(user, Port::Client);
+            certificate.is_some_and(|it| !self.authority(Port::Client).is_revoked(&it))
+        };
+        Ok(self.users()?.into_iter().map(Owner::User).filter(is_valid).collect())
+    }
+
     /// Returns a warning if a port's CA may have issued valid certificates that cannot be revoked.
     pub fn unrecorded_warning(&self, port: Port) -> Option<String> {
         let until =

@@ -23,9 +23,13 @@ impl ClusterDir {
     /// Adds the revocations in a host's list, and withdraws what this copy has of their owners.
     /// Returns whether any was new.
     pub fn merge_revocations(&mut self, port: Port, text: &str) -> Result<bool, CommandError> {
-        let Some(owners) = self.authority_mut(port).merge_revocations(text)? else {
+        let mut revoked_by_name = self.valid_users()?;
+        let Some(mut owners) = self.authority_mut(port).merge_revocations(text)? else {
             return Ok(false);
         };
+        let valid = self.valid_users()?;
+        revoked_by_name.retain(|user| !valid.contains(user) && !owners.contains(user));
+        owners.extend(revoked_by_name);
         let names: BTreeSet<_> = owners.iter().map(Owner::name).collect();
         let names = if names.is_empty() { String::new() } else { format!(" of {}", listed(names)) };
         self.notes.push(format!(

@@ -24,7 +24,10 @@ use crate::{
         disk::RealDisk,
         wal::{WalOptions, WalReplay},
     },
-    tls::summary::{CertificateSummary, parse_revocations},
+    tls::{
+        name_revocation::is_revoked,
+        summary::{CertificateSummary, parse_revocations},
+    },
     unit_environment::assignments,
 };
 
@@ -77,7 +80,7 @@ fn check_certificates(config: &Config) -> Result<(), String> {
         };
         let (port, revoked) =
             (port.name(), crl.and_then(|it| parse_revocations(&it)).unwrap_or_default());
-        if revoked.contains_key(&certificate.serial) {
+        if is_revoked(&certificate, &revoked) {
             return Err(format!("the certificate of the {port} port has been revoked"));
         }
         let urls: Vec<_> =

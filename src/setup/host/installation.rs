@@ -30,7 +30,10 @@ use crate::{
         options::{self, Options, OptionsFile, relative_files},
         protocol::{Action, Plan, Previous, ServiceState, StoredData, release_reason},
     },
-    tls::summary::{CertificateSummary, parse_revocations},
+    tls::{
+        name_revocation::is_for_name,
+        summary::{CertificateSummary, parse_revocations},
+    },
 };
 
 /// The mode of the files that the service may read.
@@ -329,7 +332,9 @@ fn summary(name: &str, text: &str) -> String {
         (Some([leaf, ..]), _) => {
             format!("valid until {} for {}", date(leaf.not_after), leaf.hosts.join(", "))
         }
-        (_, Some(revocations)) => format!("{} revoked", revocations.len()),
+        (_, Some(revocations)) => {
+            format!("{} revoked", revocations.keys().filter(|it| !is_for_name(it)).count())
+        }
         _ => "new contents".to_owned(),
     }
 }

@@ -8,7 +8,10 @@ use crate::{
         options::{self, OptionsFile, differences, is_for_bootstrap},
         protocol::Plan,
     },
-    tls::summary::{CertificateSummary, parse_revocations},
+    tls::{
+        name_revocation::is_revoked,
+        summary::{CertificateSummary, parse_revocations},
+    },
 };
 
 /// The options that follow the member's data and its entry in the cluster. With a former
@@ -65,8 +68,7 @@ fn is_still_valid(text: &str, port: Port, new: &MemberFiles) -> bool {
     let trusted = CertificateSummary::parse_all(file(port.files().ca)).unwrap_or_default();
     let revoked = parse_revocations(file(port.files().crl)).unwrap_or_default();
     CertificateSummary::parse(text).is_some_and(|certificate| {
-        !revoked.contains_key(&certificate.serial)
-            && trusted.iter().any(|ca| certificate.is_signed_by(ca))
+        !is_revoked(&certificate, &revoked) && trusted.iter().any(|ca| certificate.is_signed_by(ca))
     })
 }
 

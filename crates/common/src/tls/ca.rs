@@ -74,7 +74,7 @@ pub enum CaError {
 
 const DAY_SECONDS: u64 = 86_400;
 /// New certificates are backdated by this many seconds to tolerate clock skew.
-const CLOCK_SKEW_SECONDS: u64 = 3600;
+pub const CLOCK_SKEW_SECONDS: u64 = 3600;
 
 /// Creates a CA that can issue member and client certificates, but not intermediate CAs.
 pub fn create(validity: Validity) -> Result<CertificateAndKey, CaError> {

@@ -19,8 +19,7 @@ pub struct CertificateIdentity {
 /// Returns the names in a certificate, or `None` if it cannot be parsed.
 pub fn identity_of(certificate: &CertificateDer<'_>) -> Option<CertificateIdentity> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    // Active Directory lists groups first, as in `CN=Users,CN=alice`. Like Go, use the last CN.
-    let common_name = parsed.subject().iter_common_name().last().and_then(text);
+    let common_name = common_name_of(&parsed);
     let mut identity = CertificateIdentity { common_name, ..CertificateIdentity::default() };
     if let Ok(Some(names)) = parsed.subject_alternative_name() {
         for name in &names.value.general_names {
@@ -32,6 +31,11 @@ pub fn identity_of(certificate: &CertificateDer<'_>) -> Option<CertificateIdenti
         }
     }
     Some(identity)
+}
+
+pub(super) fn common_name_of(certificate: &X509Certificate<'_>) -> Option<String> {
+    // Active Directory lists groups first, as in `CN=Users,CN=alice`. Like Go, use the last CN.
+    certificate.subject().iter_common_name().last().and_then(text)
 }
 
 /// Decodes a name attribute from any of the X.509 string types.

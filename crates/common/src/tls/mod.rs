@@ -19,6 +19,7 @@ mod files;
 mod identity;
 mod key_files;
 mod logins;
+pub mod name_revocation;
 mod normalize;
 mod origin;
 pub mod pem;

@@ -4,23 +4,34 @@
 //! its `nextUpdate` time, and its signature is not checked: the file is trusted configuration, and
 //! after a rotation it may hold the list of a former CA with the same name.
 
-use std::collections::BTreeSet;
-
 use x509_parser::prelude::*;
 
-use super::{FileSetting, TlsError, error::ContentError, files};
+use super::{
+    FileSetting, TlsError,
+    error::ContentError,
+    files,
+    identity::common_name_of,
+    name_revocation,
+    summary::{Revocations, hexadecimal},
+};
 
-/// The issuer's name and the serial number, by which a CRL identifies a certificate.
+/// The fields by which a CRL identifies a certificate.
 #[derive(Debug)]
 pub(super) struct CertificateId {
     issuer: Vec<u8>,
-    serial: Vec<u8>,
+    serial: String,
+    common_name: String,
+    not_before: i64,
 }
 
 impl CertificateId {
     pub(super) fn of(certificate: &X509Certificate<'_>) -> CertificateId {
-        let issuer = certificate.issuer().as_raw().to_vec();
-        CertificateId { issuer, serial: certificate.raw_serial().to_vec() }
+        CertificateId {
+            issuer: certificate.issuer().as_raw().to_vec(),
+            serial: hexadecimal(certificate.raw_serial()),
+            common_name: common_name_of(certificate).unwrap_or_default(),
+            not_before: certificate.validity().not_before.timestamp(),
+        }
     }
 }
 
@@ -29,8 +40,7 @@ impl CertificateId {
 pub(super) struct RevocationList {
     /// The issuer's name, DER-encoded.
     issuer: Vec<u8>,
-    /// The serial numbers of the revoked certificates.
-    serials: BTreeSet<Vec<u8>>,
+    revocations: Revocations,
 }
 
 impl RevocationList {
@@ -48,12 +58,17 @@ impl RevocationList {
         let revoked = parsed.iter_revoked_certificates();
         Ok(RevocationList {
             issuer: parsed.issuer().as_raw().to_vec(),
-            serials: revoked.map(|certificate| certificate.raw_serial().to_vec()).collect(),
+            revocations: revoked
+                .map(|entry| (hexadecimal(entry.raw_serial()), entry.revocation_date.timestamp()))
+                .collect(),
         })
     }
 
     /// Returns whether this list revokes a certificate.
     pub(super) fn contains(&self, certificate: &CertificateId) -> bool {
-        self.issuer == certificate.issuer && self.serials.contains(&certificate.serial)
+        let CertificateId { issuer, serial, common_name, not_before } = certificate;
+        self.issuer == *issuer
+            && (self.revocations.contains_key(serial)
+                || name_revocation::applies(&self.revocations, common_name, *not_before))
     }
 }

@@ -368,6 +368,26 @@ fn withdrawn_credentials_stay_invalid() {
 }
 
 #[test]
+fn revoke_withdraws_the_certificates_from_another_copy() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.45 --dir prod");
+    let _member = station.serve("n1");
+    let create = "callboard setup client web --read /app/ --dir prod";
+    station.ok(create);
+    let login = |dir: String| {
+        status_is(404, 45, "/kv/app/a", &format!("--cert {dir}/client.crt --key {dir}/client.key"))
+    };
+    for (user, dir) in [("web", "users/web"), ("root", "admin")] {
+        station
+            .ok(&format!("rm -rf copy; cp -r prod copy; callboard setup renew {user} --dir copy"));
+        station.ok(&login(format!("copy/{dir}")));
+        station.ok(&format!("callboard setup revoke {user} --no-ssh --dir prod && {create}"));
+        station.eventually(&login(format!("prod/{dir}")));
+        station.eventually(&format!("! {}", login(format!("copy/{dir}"))));
+    }
+}
+
+#[test]
 fn apply_renews_an_expired_certificate() {
     let station = Workstation::new();
     station.ok("callboard setup cluster n1=$NET.51 --dir prod");
