@@ -12,7 +12,7 @@ use crate::{
     http::{
         long_poll::REVISION,
         response::{self, ApiResponse},
-        v3::{error::RpcError, txn_outcome},
+        v3::error::RpcError,
     },
     service::keys::FoundKey,
     storage::{
@@ -219,7 +219,9 @@ impl RestRequest {
             self.api.monitoring.metrics.mvcc_txns.inc();
             let txn = V3Txn { compare, success: vec![op.clone()], failure: vec![read.clone()] };
             let (revision, outcome) = self.propose(V3Op::Txn(txn)).await?;
-            let mut txn = txn_outcome(revision, outcome)?;
+            let V3Outcome::Txn(mut txn) = outcome else {
+                unreachable!("the outcome of a transaction")
+            };
             let previous = match txn.responses.pop() {
                 Some(OpOutcome::Put(_, previous)) => previous,
                 Some(OpOutcome::DeleteRange(_, _, mut previous)) => previous.pop(),

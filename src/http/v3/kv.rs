@@ -27,10 +27,16 @@ use crate::{
     },
     storage::{
         mvcc::State,
-        v3::{self, RangeOutcome, TxnOutcome, V3Outcome},
+        v3::{self, RangeOutcome, V3Outcome},
     },
     types::Revision,
 };
+
+const RANGES_OVERLAP: RpcError = RpcError::new(
+    Code::InvalidArgument,
+    "callboard: too many ranges of this writing transaction overlap; give them a limit, or read them \
+     separately",
+);
 
 impl RpcHandlers {
     /// Reads a range of keys.
@@ -94,10 +100,22 @@ impl RpcHandlers {
         let keys_read = v3::check_txn_reads(&self.api.published.state.load(), &txn)?;
         if v3::writes(&txn) {
             self.api.check_size(size)?;
+            if v3::has_too_much_overlap(&txn) {
+                return Err(RANGES_OVERLAP);
+            }
             // A caller that accepts stale reads has not been checked for this yet.
             if caller.requires_leader {
                 self.api.wait_for_leader().await?;
             }
+            let last_revision = Revision(v3::last_revision_read(&txn));
+            let may_be_larger = last_revision > Revision(0)
+                || (keys_read > INLINE_WORK_MAX
+                    && v3::may_exceed_response(&self.api.published.state.load(), &txn));
+            let keys_read = if may_be_larger {
+                Box::pin(self.measure_reads(caller, txn.clone(), last_revision)).await?
+            } else {
+                keys_read
+            };
             let mut permit = None;
             if keys_read > INLINE_WORK_MAX {
                 let authorize = || self.api.authorize_txn(caller, &txn);
@@ -105,7 +123,9 @@ impl RpcHandlers {
                 permit = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
             }
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
-            let outcome = txn_outcome(revision, outcome)?;
+            let V3Outcome::Txn(outcome) = outcome else {
+                unreachable!("the outcome of a transaction")
+            };
             return Ok(WithPermit {
                 message: txn_response(self.header(revision), outcome),
                 permit,
@@ -123,6 +143,28 @@ impl RpcHandlers {
         Ok(self.api.run_read(caller, self.api.connection(), txn, authorize, cost, read).await?)
     }
 
+    /// Returns how many keys a writing transaction will read, or fails if its results would be too
+    /// large. Its ranges name no revision after `last_revision`.
+    async fn measure_reads(
+        &self,
+        caller: &RequestContext,
+        txn: V3Txn,
+        last_revision: Revision,
+    ) -> Result<usize, RpcError> {
+        let api = &self.api;
+        api.confirm_denial(Confirm::Always, || api.authorize_txn(caller, &txn)).await?;
+        if last_revision > api.published.state.load().revision {
+            api.read_index().await?;
+        }
+        // The cost of a range at an earlier revision is unknown until it has been read.
+        let cost = |state: &State, txn: &V3Txn, (): &()| {
+            v3::read_txn_cost(state, txn).max(INLINE_WORK_MAX + 1)
+        };
+        let measure = |state: &Arc<State>, txn: &V3Txn, (): &()| v3::measure_txn_reads(state, txn);
+        let measured = api.run_read(caller, api.connection(), txn, |_| Ok(()), cost, measure);
+        Ok(measured.await?.message)
+    }
+
     /// Compacts the history up to a revision.
     pub async fn compact(
         &self,
@@ -133,22 +175,6 @@ impl RpcHandlers {
         let (revision, _) = self.change(caller, op).await?;
         Ok(CompactionResponse { header: self.header(revision) })
     }
-}
-
-/// Fails if the results of a transaction turned out too large only when it was applied. Clients treat
-/// that error's code as an unknown outcome, and do not repeat the write.
-pub fn txn_outcome(revision: Revision, outcome: V3Outcome) -> Result<TxnOutcome, RpcError> {
-    let succeeded = match outcome {
-        V3Outcome::Txn(outcome) => return Ok(outcome),
-        V3Outcome::TxnWithoutResults { succeeded } => succeeded,
-        _ => unreachable!("the outcome of a transaction"),
-    };
-    let branch = if succeeded { "success" } else { "failure" };
-    let text = format!(
-        "callboard: the {branch} branch of this transaction was applied at revision {revision}, \
-         but its ranges cover too many keys to return; read them separately"
-    );
-    Err(RpcError::with_text(Code::Unknown, text))
 }
 
 /// Returns the size that counts toward `--max-request-bytes`. A mirror's copy of a batch must fit

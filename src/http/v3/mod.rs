@@ -8,7 +8,6 @@ use std::pin::Pin;
 
 use futures_util::Stream;
 
-pub(super) use self::kv::txn_outcome;
 use self::{error::RpcError, pb::etcdserverpb::ResponseHeader};
 use crate::{
     command::V3Op, http::context::ConnectionContext, service::caller::RequestContext,

@@ -38,4 +38,7 @@ pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, rev
 pub use times::{AmbiguousTime, compacted_stamp, revision_at};
 pub(super) use txn::has_put;
 pub use txn::{read_txn, read_txn_cost, writes};
-pub use txn_reads::{RangeResults, check_txn_reads};
+pub use txn_reads::{
+    RangeResults, check_txn_reads, has_too_much_overlap, last_revision_read, may_exceed_response,
+    measure_txn_reads,
+};

@@ -31,7 +31,7 @@ pub enum V3Outcome {
     /// The number of deleted keys, and the keys themselves if requested.
     DeleteRange(u64, Vec<KeyRecord>),
     Txn(TxnOutcome),
-    /// A transaction was applied, but the results of its ranges were not wanted or were too large.
+    /// A transaction was applied, and no caller waits for its results.
     TxnWithoutResults {
         /// True if all conditions were met.
         succeeded: bool,

@@ -146,6 +146,35 @@ fn a_transaction_cannot_read_the_store_many_times_over() {
     assert!(txn(vec![all; 2000]).unwrap_err().message.contains("cover too many keys"));
 }
 
+#[test]
+fn a_transaction_whose_ranges_are_rejected_writes_nothing() {
+    use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
+    let server = Server::start(&["--max-txn-ops=2000"]);
+    let grpc = Grpc::connect(server.client_addr());
+    let txn = |ops: Vec<pb::request_op::Request>| {
+        let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+        let request = pb::TxnRequest { success, ..Default::default() };
+        grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &request)
+    };
+    let puts = (0..1000).map(|key| pb::PutRequest { key: format!("k{key}").into(), ..put("", 1) });
+    let revision = txn(puts.map(RequestPut).collect()).unwrap().header.unwrap().revision;
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    txn(vec![RequestDeleteRange(delete), RequestPut(put("large", MIB + MIB / 4))]).unwrap();
+
+    let deleted = pb::RangeRequest { range_end: "l".into(), revision, ..range("k") };
+    let write_and_read = |range: &pb::RangeRequest, count| {
+        txn([vec![RequestPut(put("written", 1))], vec![RequestRange(range.clone()); count]]
+            .concat())
+    };
+    for (query, error) in [(&deleted, "overlap"), (&range("large"), "too many keys")] {
+        let status = write_and_read(query, 1999).unwrap_err();
+        assert_eq!(grpc.unary::<_, pb::RangeResponse>(RANGE, &range("written")).unwrap().count, 0);
+        assert!(status.code == Some(3) && status.message.contains(error), "{status:?}");
+    }
+    let last = write_and_read(&deleted, 16).unwrap().responses.pop().unwrap().response;
+    assert!(matches!(last, Some(pb::response_op::Response::ResponseRange(it)) if it.count == 1000));
+}
+
 /// Starts an RPC that stays open.
 fn start<M: Message>(grpc: &Grpc, path: &str, request: &M) -> Call {
     let mut call = grpc.stream(path);

@@ -11,7 +11,7 @@ use super::{
     OpOutcome, RangeOutcome, TxnOutcome, V3Error, V3Outcome,
     historical_range::{RangeAtRevision, revision_of},
     range::range_cost,
-    txn_reads::{RangeReader, RangeResults},
+    txn_reads::{RangeReader, RangeResults, read_range},
     write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
@@ -107,7 +107,7 @@ fn read(
     Ok(TxnOutcome { succeeded: branch.succeeded, responses: responses.collect::<Result<_, _>>()? })
 }
 
-/// Executes a transaction that may write. The writes do not depend on `results` or on their limit.
+/// Executes a transaction that may write. The writes do not depend on `results`.
 pub(super) fn write_txn(
     writer: &mut V3WriteTxn<'_>,
     txn: &V3Txn,
@@ -115,33 +115,30 @@ pub(super) fn write_txn(
 ) -> Result<V3Outcome, V3Error> {
     let branch = Branch::select(writer.state(), txn);
     branch.check(writer.state())?;
-    let mut reader = (results == RangeResults::Build).then(|| RangeReader::new(writer.state()));
-    let before = (reader.is_some() && branch.reads_past()).then(|| writer.state().clone());
-    let outcome = write(writer, &branch, before.as_ref(), &mut reader);
-    Ok(match reader {
-        Some(_) => V3Outcome::Txn(outcome),
-        None => V3Outcome::TxnWithoutResults { succeeded: branch.succeeded },
+    let is_awaited = results == RangeResults::Build;
+    let before = (is_awaited && branch.reads_past()).then(|| writer.state().clone());
+    let outcome = write(writer, &branch, before.as_ref(), results);
+    Ok(match results {
+        RangeResults::Build => V3Outcome::Txn(outcome),
+        RangeResults::Skip => V3Outcome::TxnWithoutResults { succeeded: branch.succeeded },
     })
 }
 
-/// Executes a branch that has passed its check. Removes `reader` when the results exceed their limit.
-/// Without a reader, the outcome lacks the ranges.
+/// Executes a branch that has passed its check.
 fn write(
     writer: &mut V3WriteTxn<'_>,
     branch: &Branch<'_>,
     before: Option<&State>,
-    reader: &mut Option<RangeReader>,
+    results: RangeResults,
 ) -> TxnOutcome {
     let mut responses = Vec::with_capacity(branch.ops.len());
     for step in &branch.ops {
         let response = match step {
+            TxnStep::Range(_) if results == RangeResults::Skip => continue,
             TxnStep::Range(query) => {
                 let has_revision = query.revision > 0;
                 let state = before.filter(|_| has_revision).unwrap_or(writer.state());
-                let Some(Ok(outcome)) = reader.as_mut().map(|it| it.read(state, query)) else {
-                    *reader = None;
-                    continue;
-                };
+                let outcome = read_range(state, query).expect("the check has found its revision");
                 OpOutcome::Range(RangeOutcome { revision: writer.revision(), ..outcome })
             }
             TxnStep::Put(put) => {
@@ -152,7 +149,7 @@ fn write(
                 let (deleted, prev) = writer.delete_range(delete);
                 OpOutcome::DeleteRange(writer.revision(), deleted, prev)
             }
-            TxnStep::Txn(inner) => OpOutcome::Txn(write(writer, inner, before, reader)),
+            TxnStep::Txn(inner) => OpOutcome::Txn(write(writer, inner, before, results)),
         };
         responses.push(response);
     }

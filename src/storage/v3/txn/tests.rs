@@ -1,6 +1,8 @@
 //! Tests the conditions, branches, order and revisions of transactions.
 
-use super::super::{V3Applied, apply_with, check_txn_reads};
+use super::super::{
+    V3Applied, apply_with, check_txn_reads, has_too_much_overlap, measure_txn_reads,
+};
 use super::*;
 use crate::storage::test_store::{TestStore, keys, put, query, query_at, shown};
 use crate::{
@@ -329,7 +331,7 @@ fn txn_cost_counts_conditions_and_both_branches() {
 }
 
 #[test]
-fn the_limit_on_results_does_not_change_the_writes() {
+fn a_transaction_that_has_written_gets_all_its_results() {
     let mut store = TestStore::new();
     let puts = (0..2000).map(|key| put_op(&format!("k{key}"), "")).collect::<Vec<_>>();
     let estimate = |ranges| {
@@ -345,8 +347,49 @@ fn the_limit_on_results_does_not_change_the_writes() {
 
     let ops = [vec![put_op("a", "1")], vec![range_op("k..l"); 600], vec![put_op("b", "2")]];
     let applied = store.v3(V3Op::Txn(then(ops.concat())));
-    assert_eq!(applied.result, Ok(V3Outcome::TxnWithoutResults { succeeded: true }));
+    let Ok(V3Outcome::Txn(outcome)) = applied.result else { panic!("{:?}", applied.result) };
+    assert!(matches!(&outcome.responses[600], OpOutcome::Range(last) if last.keys.len() == 2000));
     assert_eq!(store.read("a..c", 0), "a=1 b=2");
+}
+
+#[test]
+fn deleted_keys_and_large_values_count_before_a_proposal() {
+    let mut store = TestStore::new();
+    let puts = (0..2000).map(|key| put_op(&format!("k{key}"), "")).collect();
+    let filled = store.v3(V3Op::Txn(then(puts))).revision.0 as i64;
+    store.v3(V3Op::Txn(then(vec![delete_op("k..l"), put_op("a", &"v".repeat(1 << 20))])));
+    let measure = |op, count| measure_txn_reads(&store.state, &if_not(vec![op; count]));
+    for (op, count, expected) in [
+        (range_op_at("k..l", filled), 3, Ok(6000)),
+        (range_op_at("k..l", filled), 600, Err(V3Error::TxnReadsTooMuch)),
+        (range_op_at("k..l", filled + 9), 3, Ok(0)),
+        (range_op("a"), 2000, Ok(2000)),
+        (range_op("a"), 2100, Err(V3Error::TxnReadsTooMuch)),
+    ] {
+        assert_eq!(measure(op.clone(), count), expected, "{count} of {op:?}");
+    }
+}
+
+#[test]
+fn only_a_few_ranges_may_return_the_keys_that_others_create() {
+    let limited = |limit| V3RequestOp::Range(V3Range { limit, ..query("a..b") });
+    let counted = V3RequestOp::Range(V3Range { count_only: true, ..query("a..b") });
+    let adjacent = (100..200).map(|at| range_op(&format!("{at}..{}", at + 1)));
+    let open = (100..117).map(|at| range_op(&format!("{at}..")));
+    for (ops, is_accepted) in [
+        (vec![range_op("a..b"); 16], true),
+        (vec![range_op("a..b"); 17], false),
+        (vec![txn_op(if_not(vec![range_op("a..b"); 9])); 2], false),
+        (adjacent.clone().chain(vec![range_op("1..2"); 15]).collect(), true),
+        (adjacent.chain(vec![range_op("1..2"); 16]).collect(), false),
+        (open.collect(), false),
+        (vec![range_op("a"); 128], true),
+        (vec![counted; 128], true),
+        (vec![limited(1000); 128], true),
+        (vec![limited(i64::MAX); 128], false),
+    ] {
+        assert_eq!(!has_too_much_overlap(&then(ops.clone())), is_accepted, "{ops:?}");
+    }
 }
 
 #[test]
