@@ -110,7 +110,8 @@ pub fn plain(data: &[u8]) {
     if let Ok(params) = Params::parse(&input.text()) {
         _ = params.allow_only(&["prefix", "limit"]);
     }
-    _ = rest::patch_body::parse(data, 128);
+    _ = rest::patch_body::count_keys(data, 128);
+    _ = rest::patch_body::parse(data);
     _ = rest::is_key(input.chunk());
     let mut headers = HeaderMap::new();
     let mut request = http::Request::builder().method("POST");

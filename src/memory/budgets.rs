@@ -20,6 +20,8 @@ pub struct Budgets {
     /// A request gets a permit from one of these two before its body is received.
     pub large_bodies: Arc<Budget>,
     pub small_bodies: Arc<Budget>,
+    /// A request with many operations gets one here before it is decoded.
+    pub operations: Arc<Budget>,
     /// A write then gets one here before it is proposed.
     pub proposals: Arc<Budget>,
     /// The responses to other than large reads.
@@ -55,6 +57,7 @@ impl Budgets {
             large_reads: Budget::new(Some(from(Account::LargeReads)), Some(Box::new(queued_reads))),
             large_bodies: writes(Some(Account::LargeBodies), Account::WaitingLargeBodies),
             small_bodies: writes(Some(Account::SmallBodies), Account::WaitingSmallBodies),
+            operations: writes(Some(Account::Operations), Account::WaitingProposals),
             proposals: writes(None, Account::WaitingProposals), // they are charged as copies
             read_responses: ResponseBudget::new(from(Account::ReadResponses)),
             write_responses: ResponseBudget::new(from(Account::WriteResponses)),
@@ -89,6 +92,7 @@ impl Budgets {
         // Further bodies would only wait for their proposals, and are cheaper in their sockets.
         self.large_bodies.set_limits(usize::MAX, 2 * table.proposals);
         self.small_bodies.set_limits(usize::MAX, 2 * table.proposals);
+        self.operations.set_limits(usize::MAX, 2 * table.proposals);
         // Large reads get one half, and the others nearly that much, to allow for their reserves.
         let sixteenth = response_bytes.unwrap_or(table.responses) / 16;
         self.large_reads.set_limits(large_reads_max, 8 * sixteenth);

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{
     engine::MemoryPolicy,
-    pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, UNCHARGED_BYTES},
+    pool::{Account, COPIES_PER_ENTRY, COPIES_PER_WRITE, Pool, PoolPermit, UNCHARGED_BYTES},
     sends::Sends,
 };
 use crate::{
@@ -160,6 +160,11 @@ impl MemoryStatus {
     /// Reserves `bytes` for copies that are about to be made, or returns false if they do not fit.
     pub fn try_reserve(&self, bytes: u64) -> bool {
         self.try_charge(Account::Copies, bytes)
+    }
+
+    /// Returns the memory for a request of `bytes` that has to wait, or `None` if too many are waiting.
+    pub fn try_queue(&self, bytes: usize) -> Option<PoolPermit> {
+        self.pool().try_take(Account::WaitingSmallBodies, bytes)
     }
 
     fn try_charge(&self, account: Account, bytes: u64) -> bool {

@@ -1,5 +1,5 @@
-//! Makes requests wait for their budgets. A write waits before its body is received, and again before
-//! it is proposed. See docs/internals/admission.md.
+//! Makes requests wait for their budgets. A write waits before its body is received, before many
+//! operations are decoded, and before it is proposed. See docs/internals/admission.md.
 
 use std::{
     rc::Rc,
@@ -7,18 +7,20 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::{
     ApiContext,
     error::RequestError,
+    limits::{RequestClass, copies::CopyPermit},
     load::{
         clients::Counter,
         connection::{TrackedConnection, WaitingBody},
         trace::{self, Stage},
     },
     memory::has_too_many_versions,
-    quota,
+    quota::{self, WriteCost},
 };
 use crate::{
     freshness::RequestKind,
@@ -33,13 +35,30 @@ use crate::{
 const UNCOUNTED_BYTES: usize = 1 << 10;
 /// The memory of a waiting request besides its body: its stream, task and headers.
 const REQUEST_BYTES: usize = 4 << 10;
+/// The memory of an operation from its decoding to its response, besides its key and value.
+const OPERATION_BYTES: usize = 384;
+/// The limits on the number of requests are enough for those with up to this many operations.
+const UNCOUNTED_OPERATIONS: usize = 32;
+/// A write is not charged for this many, so that a lock or a conditional put costs no more than a put.
+const FREE_OPERATIONS: usize = 8;
+/// The reserve of every member has room to apply this many, which exceeds the default batch.
+const COVERED_OPERATIONS: usize = 1 << 15;
+
+/// The right of a write to be in flight.
+#[derive(Debug)]
+pub(crate) struct WritePermit<'a> {
+    _proposal: Option<BudgetPermit>,
+    _copies: Option<CopyPermit<'a>>,
+}
 
 /// Why a write was not admitted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
     #[error("the write exceeds the quota or the capacity")]
     NoSpace,
-    #[error("the stored values that the write copies exceed the capacity")]
+    #[error(
+        "the operations of the write, or the stored values that it copies, exceed the capacity"
+    )]
     CopiesTooMuch,
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -76,56 +95,102 @@ impl ApiContext {
         Ok(BodyPermit::new(permit))
     }
 
-    /// Waits until a write fits in the quota and in memory. `cost` is its size if it needs space, and it
-    /// copies `copied_bytes` of stored values. The result must last until the write has been applied.
+    /// Waits until a request of `len` bytes may be decoded into this many operations. The result must
+    /// last until the response is encoded.
+    pub(crate) async fn operations_permit(
+        &self,
+        (client, connection): (impl FnOnce() -> BudgetClient, ConnectionId),
+        operations: usize,
+        len: usize,
+    ) -> Result<Option<BudgetPermit>, RequestError> {
+        if operations <= UNCOUNTED_OPERATIONS {
+            return Ok(None);
+        }
+        let bytes = operations.saturating_mul(OPERATION_BYTES);
+        // Boxed, so that it does not enlarge the future of every request.
+        Box::pin(async move {
+            let holder = holder_for(bytes, client, connection);
+            let permit = self.permit_in_time(&self.budgets.operations, holder, bytes, len).await?;
+            // A permit can exceed its account, and converting the operations copies them.
+            self.reserve_memory(2 * bytes as u64).await.map(|()| Some(permit))
+        })
+        .await
+    }
+
+    /// Waits until a write fits in the quota and in memory. The result must last until the write has
+    /// been applied.
     pub(crate) async fn admit_write(
         &self,
         (client, connection): (impl FnOnce() -> BudgetClient, ConnectionId),
-        cost: Option<u64>,
-        copied_bytes: usize,
-    ) -> Result<Option<BudgetPermit>, AdmissionError> {
-        let bytes = cost.unwrap_or(0);
-        let permit = self.write_permit((client, connection), bytes, copied_bytes).await?;
-        self.throttle(bytes + copied_bytes as u64).await?;
-        if cost.is_some() && !quota::has_room(self, bytes).await {
+        class: RequestClass,
+        mut cost: WriteCost<'_>,
+    ) -> Result<WritePermit<'_>, AdmissionError> {
+        let (mut copies, mut proposal) = (None, None);
+        if !cost.copied_keys.is_empty() {
+            copies = Some(self.copy_permit(class, &mut cost).await?);
+        }
+        let (space, copied_bytes) = (cost.space, cost.copied_bytes);
+        let operation_bytes =
+            cost.other_operations.saturating_sub(FREE_OPERATIONS) * OPERATION_BYTES;
+        let own_bytes = cost.bytes + operation_bytes;
+        if own_bytes + copied_bytes > UNCOUNTED_BYTES {
+            let (budget, bytes) = (&self.budgets.proposals, own_bytes + copied_bytes);
+            let holder = holder_for(bytes, client, connection);
+            proposal = Some(self.permit_in_time(budget, holder, bytes, own_bytes).await?);
+        }
+        self.throttle(space + copied_bytes as u64).await?;
+        if space > 0 && !quota::has_room(self, space).await {
             return Err(AdmissionError::NoSpace);
         }
-        if !quota::has_memory_for_copies(self, copied_bytes).await {
+        let uncovered = cost.other_operations.saturating_sub(COVERED_OPERATIONS) * OPERATION_BYTES;
+        if !quota::has_memory_for_copies(self, copied_bytes + uncovered).await {
             return Err(AdmissionError::CopiesTooMuch);
         }
-        self.reserve_memory(bytes * COPIES_PER_WRITE).await?;
+        self.reserve_memory(cost.bytes as u64 * COPIES_PER_WRITE + operation_bytes as u64).await?;
+        Ok(WritePermit { _proposal: proposal, _copies: copies })
+    }
+
+    /// Waits until few other writes copy the same values.
+    async fn copy_permit(
+        &self,
+        class: RequestClass,
+        cost: &mut WriteCost<'_>,
+    ) -> Result<CopyPermit<'_>, RequestError> {
+        let mut permit = self.limits.copies.register(&cost.copied_keys);
+        if !permit.try_acquire() {
+            let _waiting = self.limits.acquire_scoped(class)?;
+            let _stage = Stage::Queue.start();
+            Box::pin(self.in_time(permit.acquire().map(Ok))).await?;
+            cost.update_copied_bytes(&self.published.state.load());
+        }
         Ok(permit)
     }
 
-    async fn write_permit(
+    /// Waits for a permit of `bytes` until the request timeout. The request holds `held_bytes` meanwhile.
+    async fn permit_in_time(
         &self,
-        (client, connection): (impl FnOnce() -> BudgetClient, ConnectionId),
-        own_bytes: u64,
-        copied_bytes: usize,
-    ) -> Result<Option<BudgetPermit>, RequestError> {
-        let (bytes, mut permit) = (own_bytes as usize + copied_bytes, None);
-        if bytes > UNCOUNTED_BYTES {
-            let budget = &self.budgets.proposals;
-            // A small write does not queue behind its client's large ones.
-            let holder: Holder = if bytes <= SMALL_WRITE_BYTES {
-                connection.into()
-            } else {
-                client().on(connection)
-            };
-            permit = budget.try_enter(holder.clone(), bytes);
-            if permit.is_none() {
-                let entered = self.enter(budget, holder, bytes, own_bytes as usize + REQUEST_BYTES);
-                // Boxed, so that it does not enlarge the future of every write.
-                permit = match Box::pin(timeout(self.settings.request_timeout, entered)).await {
-                    Ok(permit) => Some(permit?),
-                    Err(_) if self.published.raft.leader().is_none() => {
-                        return Err(RequestError::NoLeader);
-                    }
-                    Err(_) => return Err(self.reject_write()),
-                };
-            }
+        budget: &Arc<Budget>,
+        holder: Holder,
+        bytes: usize,
+        held_bytes: usize,
+    ) -> Result<BudgetPermit, RequestError> {
+        if let Some(permit) = budget.try_enter(holder.clone(), bytes) {
+            return Ok(permit);
         }
-        Ok(permit)
+        // Boxed, so that it does not enlarge the future of every write.
+        Box::pin(self.in_time(self.enter(budget, holder, bytes, held_bytes + REQUEST_BYTES))).await
+    }
+
+    /// Rejects a write if `wait` outlasts the request timeout.
+    async fn in_time<T>(
+        &self,
+        wait: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
+        match timeout(self.settings.request_timeout, wait).await {
+            Ok(result) => result,
+            Err(_) if self.published.raft.leader().is_none() => Err(RequestError::NoLeader),
+            Err(_) => Err(self.reject_write()),
+        }
     }
 
     /// Delays a write while memory is short, or there are too many versions or too much history. The
@@ -133,6 +198,7 @@ impl ApiContext {
     async fn throttle(&self, bytes: u64) -> Result<(), RequestError> {
         const MICROS_PER_BYTE: u64 = 20;
         let (policy, mut end) = (|| self.published.memory.policy(), None);
+        let (mut queue_slot, mut is_queue_full) = (None, false);
         let may_pass = || {
             let (state, writes) = (self.published.state.load(), policy().writes);
             let is_short = writes > WritePolicy::Accept
@@ -141,14 +207,19 @@ impl ApiContext {
             if bytes == 0 || state.is_full() || !is_short {
                 return true;
             }
+            // A write can be held for seconds, while its client sends more.
+            if writes == WritePolicy::Hold && queue_slot.is_none() {
+                queue_slot = self.published.memory.try_queue(REQUEST_BYTES);
+                is_queue_full = queue_slot.is_none();
+            }
             let (now, delay) = (Instant::now(), Duration::from_micros(bytes * MICROS_PER_BYTE));
-            now >= *end.get_or_insert(now + delay) && writes != WritePolicy::Hold
+            is_queue_full || (now >= *end.get_or_insert(now + delay) && writes != WritePolicy::Hold)
         };
         // Exhaustion is left to the check of the capacity, which raises the alarm.
         let has_passed = self.wait_for_memory(may_pass).await
             || !policy().is_near_limit
             || policy().writes == WritePolicy::Reject;
-        if has_passed { Ok(()) } else { Err(self.reject_write()) }
+        if has_passed && !is_queue_full { Ok(()) } else { Err(self.reject_write()) }
     }
 
     /// Returns whether `is_ready` within half of the request timeout.
@@ -191,6 +262,15 @@ impl ApiContext {
         self.limits.large_writes_rejected.fetch_add(1, Relaxed);
         RequestError::LimitExceeded
     }
+}
+
+/// Returns the queue for a request of `bytes`. A small one does not wait behind its client's large ones.
+fn holder_for(
+    bytes: usize,
+    client: impl FnOnce() -> BudgetClient,
+    connection: ConnectionId,
+) -> Holder {
+    if bytes <= SMALL_WRITE_BYTES { connection.into() } else { client().on(connection) }
 }
 
 /// Waits for a permit, unless the client leaves.

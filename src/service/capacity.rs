@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Returns the capacity that a write of `bytes` needs, with the copies that do not fit in the reserve.
-pub(super) fn needed_for(bytes: u64) -> u64 {
+pub fn needed_for(bytes: u64) -> u64 {
     /// The request, the Raft log and the backup can hold the preceding writes.
     const PRECEDING_COPIES: u64 = 3;
     let uncovered = bytes.saturating_sub(COVERED_WRITE_BYTES);

@@ -8,7 +8,9 @@ use super::{
     admission::AdmissionError,
     caller::RequestContext,
     error::RequestError,
-    quota, sizes,
+    limits::RequestClass,
+    quota::WriteCost,
+    sizes,
 };
 use crate::{
     command::{Command, KeyRange, V3Command, V3DeleteRange, V3Op},
@@ -104,10 +106,9 @@ impl ApiContext {
         op: V3Op,
     ) -> Result<(Revision, V3Outcome), KeyError> {
         let client = (|| self.budget_client(caller), connection);
-        let cost = quota::v3_cost(&op);
         let caller = self.confirm_denial(Confirm::Always, || self.authorize(caller, &op)).await?;
-        let copied_bytes = quota::v3_copied_bytes(self, &op);
-        let _permit = self.admit_write(client, cost, copied_bytes).await?;
+        let cost = WriteCost::of_v3(&self.published.state.load(), &op);
+        let _permit = self.admit_write(client, RequestClass::Writes, cost).await?;
         match self.propose(Command::V3(V3Command { caller, op })).await? {
             Applied::V3(V3Applied { revision, result }) => Ok((revision, result?)),
             other => unreachable!("a v3 command was applied as {other:?}"),

@@ -49,7 +49,11 @@ impl RestRequest {
             Err(BodyError::TooLarge) => return Err(self.change_too_large()),
             body => body?,
         };
-        let patches = patch_body::parse(&body, self.api.batch_keys_max())?;
+        let count = patch_body::count_keys(&body, self.api.batch_keys_max())?;
+        let client = (|| self.api.budget_client(&self.caller), self.api.connection());
+        let permit = self.api.operations_permit(client, count, body.len()).await;
+        let _decoded = permit.map_err(KeyError::from)?;
+        let patches = patch_body::parse(&body)?;
         // Each key repeats the folder, so the keys can be much larger than the body.
         if self.key.len().saturating_mul(patches.len()) > settings.max_request_bytes {
             return Err(self.change_too_large());

@@ -22,18 +22,28 @@ pub struct KeyPatch {
     pub mod_revision: Option<i64>,
 }
 
-/// Parses a body that changes between one and `keys_max` keys.
-pub fn parse(body: &[u8], keys_max: usize) -> Result<Vec<KeyPatch>, RestError> {
+/// Returns the number of keys in a body, without copying them. Fails if there are more than `keys_max`.
+pub fn count_keys(body: &[u8], keys_max: usize) -> Result<usize, RestError> {
+    let count = members(text_of(body)?).take(keys_max.saturating_add(1)).count();
+    if count > keys_max {
+        let text = format!("a change can have at most {keys_max} keys (max-batch-keys)");
+        return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
+    Ok(count)
+}
+
+fn text_of(body: &[u8]) -> Result<&str, RestError> {
     let text = str::from_utf8(body).map_err(|_| RestError::bad("the body is not UTF-8"))?;
-    let text = text.trim_start_matches('\u{feff}');
+    Ok(text.trim_start_matches('\u{feff}'))
+}
+
+/// Parses a body that [`count_keys`] has accepted.
+pub fn parse(body: &[u8]) -> Result<Vec<KeyPatch>, RestError> {
+    let text = text_of(body)?;
     serde_json::from_str::<IgnoredAny>(text)
         .map_err(|error| RestError::bad(format!("the body is not valid JSON: {error}")))?;
     let (mut patches, mut names) = (Vec::new(), BTreeSet::new());
     for (name, json) in members(text) {
-        if patches.len() == keys_max {
-            let text = format!("a change can have at most {keys_max} keys (max-batch-keys)");
-            return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
-        }
         let name = string(name).map_err(RestError::bad)?;
         if !names.insert(name.clone()) {
             return Err(invalid(&name, "the name is repeated"));

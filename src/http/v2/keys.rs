@@ -37,7 +37,8 @@ use crate::{
         access::Confirm,
         error::RequestError,
         jobs::run_with,
-        quota,
+        limits::RequestClass,
+        quota::WriteCost,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
     storage::{
@@ -421,8 +422,8 @@ async fn write(
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
         let client = (|| credentials.budget_client(&grant), api.connection());
         check_depth(&command)?;
-        let copied_bytes = quota::v2_copied_bytes(api, &command);
-        let permit = api.admit_write(client, quota::v2_cost(&command), copied_bytes).await?;
+        let cost = WriteCost::of_v2(&api.published.state.load(), &command);
+        let permit = api.admit_write(client, RequestClass::of_v2(&command), cost).await?;
         if attempt == 0 {
             check_target(api, &command).await?;
         }

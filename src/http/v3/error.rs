@@ -273,7 +273,8 @@ impl From<AdmissionError> for RpcError {
             AdmissionError::NoSpace => RpcError::NoSpace,
             AdmissionError::CopiesTooMuch => RpcError::new(
                 Code::ResourceExhausted,
-                "callboard: the values that ignore_value copies do not fit in memory; split the transaction",
+                "callboard: the operations of this transaction, or the values that ignore_value copies, \
+                 do not fit in memory; split the transaction",
             ),
             AdmissionError::Request(error) => error.into(),
         }

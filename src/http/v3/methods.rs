@@ -10,6 +10,7 @@ use super::{
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
     error::{Code, RpcError},
+    lists,
     offload::{self, HandlerOutput as _},
     pb::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
@@ -22,6 +23,7 @@ use crate::{
     http::chunked::EncodedResponse,
     published::Unavailable,
     service::{
+        ApiContext,
         caller::RequestContext,
         limits::{Permit, RequestClass},
         reads::WithPermit,
@@ -75,9 +77,10 @@ macro_rules! unary {
                 match self { $(Unary::$name => $grpc),* }
             }
 
-            /// Decodes a request like [`Unary::call`], and drops it.
+            /// Counts and decodes a request like [`Unary::call`], and drops it.
             #[doc(hidden)]
             pub fn read(self, codec: &'static dyn Codec, request: Bytes) -> Result<(), RpcError> {
+                lists::of_txn(&request);
                 match self {
                     $(Unary::$name => {
                         let request = decode(codec, request)?;
@@ -140,7 +143,7 @@ impl Unary {
         let result = self.call_handler(rpcs, caller, codec, request.clone()).await;
         let elapsed = started.elapsed();
         if elapsed > rpcs.api.settings.slow_request && !self.is_held() {
-            slow::log(&rpcs.api, self.grpc_path(), request, &result, elapsed);
+            slow::log(&rpcs.api, self.grpc_path(), &request, &result, elapsed);
         }
         result
     }
@@ -168,6 +171,26 @@ impl Unary {
         Some((self as usize, name))
     }
 
+    /// Returns how many operations, or other items of lists, an encoded request has. Fails if a list
+    /// is too long whatever it contains.
+    fn count_operations(self, api: &ApiContext, request: &[u8]) -> Result<usize, RpcError> {
+        let (count, is_too_long) = match self {
+            Unary::Range | Unary::Put | Unary::DeleteRange => (0, false),
+            Unary::Txn => {
+                let sizes = lists::of_txn(request);
+                (sizes.items, sizes.longest > api.settings.plain_txn_ops_max)
+            }
+            Unary::WriteKeys => {
+                let count = lists::list(request, 1).count();
+                (count, count > api.batch_keys_max())
+            }
+            // Its numbers are packed into one field, and are much smaller than operations.
+            Unary::RevisionTimes => (request.len() / 16, false),
+            _ => (lists::fields(request).count(), false),
+        };
+        if is_too_long { Err(RpcError::TooManyOps) } else { Ok(count) }
+    }
+
     async fn call_handler(
         self,
         rpcs: &RpcHandlers,
@@ -189,6 +212,9 @@ impl Unary {
         if self != Unary::Status && (self != Unary::Range || rpcs.api.is_auth_enabled()) {
             rpcs.api.wait_for_token(caller).await;
         }
+        let client = (|| rpcs.api.budget_client(caller), rpcs.api.connection());
+        let operations = self.count_operations(&rpcs.api, &request)?;
+        let _decoded = rpcs.api.operations_permit(client, operations, request.len()).await?;
         let UnaryCall { only_reads, mut audit, handler } =
             self.start(rpcs, caller, codec, request)?;
         let started = Instant::now();

@@ -34,6 +34,7 @@ mod key_history;
 #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
 mod kv;
 mod lease;
+mod lists;
 mod lock;
 pub(crate) mod long_response;
 mod maintenance;

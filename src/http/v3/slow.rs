@@ -1,4 +1,5 @@
-//! Describes a slow RPC for the log. The request is decoded again, so that fast ones pay nothing.
+//! Describes a slow RPC for the log. Its first keys are read from the encoded request, so that fast
+//! RPCs pay nothing, and one that was rejected for its length is not decoded.
 
 use std::time::Duration;
 
@@ -7,10 +8,8 @@ use prost::Message as _;
 
 use super::{
     error::RpcError,
-    pb::callboardpb::WriteKeysRequest,
-    pb::etcdserverpb::{
-        DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
-    },
+    lists::{BRANCHES, COMPARE, DEPTH_MAX, NESTED_TXN, fields, list},
+    pb::etcdserverpb::Compare,
 };
 use crate::{
     http::chunked::EncodedResponse,
@@ -21,26 +20,21 @@ use crate::{
 pub fn log(
     api: &ApiContext,
     method: &str,
-    request: Bytes,
+    request: &[u8],
     result: &Result<EncodedResponse, RpcError>,
     took: Duration,
 ) {
     let request_bytes = request.len() as u64;
-    let operation = match method.strip_prefix("/etcdserverpb.KV/") {
+    let keys = match method.strip_prefix("/etcdserverpb.KV/") {
         None if method == "/callboardpb.Batch/WriteKeys" => {
-            let first =
-                WriteKeysRequest::decode(request).ok().and_then(|it| it.writes.into_iter().next());
-            first.map(|it| Request::RequestPut(PutRequest { key: it.key, ..PutRequest::default() }))
+            list(request, 1).next().map(|write| keys_of(write, false))
         }
-        Some("Range") => RangeRequest::decode(request).ok().map(Request::RequestRange),
-        Some("Put") => PutRequest::decode(request).ok().map(Request::RequestPut),
-        Some("DeleteRange") => {
-            DeleteRangeRequest::decode(request).ok().map(Request::RequestDeleteRange)
-        }
-        Some("Txn") => TxnRequest::decode(request).ok().map(Request::RequestTxn),
+        Some("Range" | "DeleteRange") => Some(keys_of(request, true)),
+        Some("Put") => Some(keys_of(request, false)),
+        Some("Txn") => first_keys(request, 0),
         _ => None,
     };
-    let (key, range_end) = operation.and_then(first_keys).unwrap_or_default();
+    let (key, range_end) = keys.unwrap_or_default();
     let response_bytes = match result {
         Ok(EncodedResponse::Whole(bytes)) => bytes.len(),
         Ok(EncodedResponse::Chunked(chunks)) => chunks.message_len,
@@ -57,16 +51,54 @@ pub fn log(
     });
 }
 
-/// Returns the key and the range end of an operation, or of a transaction's first one.
-fn first_keys(operation: Request) -> Option<(Bytes, Bytes)> {
-    match operation {
-        Request::RequestRange(range) => Some((range.key, range.range_end)),
-        Request::RequestPut(put) => Some((put.key, Bytes::new())),
-        Request::RequestDeleteRange(delete) => Some((delete.key, delete.range_end)),
-        Request::RequestTxn(txn) => {
-            let compared = txn.compare.into_iter().next().map(|it| (it.key, it.range_end));
-            let mut operations = txn.success.into_iter().chain(txn.failure);
-            operations.find_map(|op| first_keys(op.request?)).or(compared)
+/// Returns the key and the range end of an operation. They are the first fields of its message.
+fn keys_of(operation: &[u8], is_range: bool) -> (Bytes, Bytes) {
+    let field = |number| Bytes::copy_from_slice(list(operation, number).last().unwrap_or_default());
+    (field(1), if is_range { field(2) } else { Bytes::new() })
+}
+
+/// Returns the key and the range end of a transaction's first operation, or else of its first condition.
+fn first_keys(txn: &[u8], depth: usize) -> Option<(Bytes, Bytes)> {
+    /// The number of `RequestOp.request_put`.
+    const PUT: u32 = 2;
+    let mut operations = BRANCHES.into_iter().flat_map(|branch| list(txn, branch));
+    let of_operation = operations.find_map(|operation| match fields(operation).next()?.ok()? {
+        (NESTED_TXN, _) if depth == DEPTH_MAX => None,
+        (NESTED_TXN, nested) => first_keys(nested, depth + 1),
+        (number, request) => Some(keys_of(request, number != PUT)),
+    });
+    of_operation.or_else(|| {
+        let compare = Compare::decode(list(txn, COMPARE).next()?).ok()?;
+        Some((compare.key, compare.range_end))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::v3::pb::etcdserverpb::{
+        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    };
+
+    #[test]
+    fn a_transaction_is_described_by_its_first_keys() {
+        let (key, range_end) = (|| Bytes::from("a"), || Bytes::from("b"));
+        let put = PutRequest { key: key(), value: "secret".into(), ..<_>::default() };
+        let range = RangeRequest { key: key(), range_end: range_end(), ..<_>::default() };
+        let delete = DeleteRangeRequest { key: key(), range_end: range_end(), prev_kv: true };
+        let txn = |request| TxnRequest {
+            compare: vec![Compare { key: "c".into(), ..<_>::default() }],
+            failure: vec![RequestOp { request }],
+            ..<_>::default()
+        };
+        for (request, key, range_end) in [
+            (None, "c", ""),
+            (Some(Request::RequestPut(put)), "a", ""),
+            (Some(Request::RequestRange(range)), "a", "b"),
+            (Some(Request::RequestTxn(txn(Some(Request::RequestDeleteRange(delete))))), "a", "b"),
+        ] {
+            let keys = first_keys(&txn(request).encode_to_vec(), 0);
+            assert_eq!(keys, Some((key.into(), range_end.into())));
         }
     }
 }

@@ -15,7 +15,7 @@ pub const COPIES_PER_WRITE: u64 = 8;
 pub const COPIES_PER_ENTRY: u64 = 3;
 /// The reserve has room for the copies of a write of this size, which exceeds the default maximum.
 pub const COVERED_WRITE_BYTES: u64 = 2 << 20;
-/// Copies up to this size are not charged, so that deletions, leases and alarms never wait for memory.
+/// Copies up to this size are not charged, so that leases, alarms and short deletions never wait.
 pub const UNCHARGED_BYTES: usize = 512 * KIB;
 /// About how long it takes until copies are allocated, and therefore measured.
 pub const COPY_TIME: Duration = Duration::from_millis(160);
@@ -34,8 +34,12 @@ pub enum Account {
     LongSends,
     /// What HTTP/2 connections read before their requests can ask for a permit.
     Receives,
+    /// The bursts of new streams in those reads.
+    Streams,
     SmallBodies,
     LargeBodies,
+    /// The decoded operations of long transactions and batches.
+    Operations,
     /// The requests that wait for a permit of `SmallBodies`.
     WaitingSmallBodies,
     WaitingLargeBodies,
@@ -56,14 +60,16 @@ struct Terms {
 }
 
 impl Account {
-    pub(super) const ALL: [Account; 14] = [
+    pub(super) const ALL: [Account; 16] = [
         Account::Raft,
         Account::Copies,
         Account::ShortSends,
         Account::LongSends,
         Account::Receives,
+        Account::Streams,
         Account::SmallBodies,
         Account::LargeBodies,
+        Account::Operations,
         Account::WaitingSmallBodies,
         Account::WaitingLargeBodies,
         Account::WaitingProposals,
@@ -81,8 +87,10 @@ impl Account {
             Account::Raft | Account::Copies => terms(UNCHARGED_BYTES, 1, usize::MAX),
             // Requests and responses free their memory only once they are transferred.
             Account::ShortSends | Account::LongSends | Account::Receives => terms(64 * KIB, 2, usize::MAX),
+            Account::Streams => terms(32 * KIB, 4, usize::MAX),
             Account::SmallBodies => terms(512 * KIB, 3, WRITE_BYTES_MAX),
             Account::LargeBodies => terms(MIB, 3, WRITE_BYTES_MAX),
+            Account::Operations => terms(64 * KIB, 3, WRITE_BYTES_MAX),
             Account::WaitingSmallBodies | Account::WaitingLargeBodies => terms(256 * KIB, 2, WRITE_BYTES_MAX),
             // It has room for all bodies that have been let in.
             Account::WaitingProposals => terms(512 * KIB, 2, WRITE_BYTES_MAX),
@@ -168,8 +176,15 @@ impl Ledger {
             if account.is_measured() {
                 self.shared += balance.held.saturating_sub(balance.minimum);
             }
-            let is_copies = matches!(account, Account::Raft | Account::Copies);
-            balance.charged = if is_copies { (balance.charged as f64 * kept) as usize } else { 0 };
+            balance.charged = match account {
+                Account::Raft | Account::Copies => (balance.charged as f64 * kept) as usize,
+                // One read can exceed the account many times over, so the next has to wait longer.
+                Account::Streams => {
+                    let share = balance.minimum + free as usize / account.terms().divisor;
+                    balance.charged.saturating_sub(share)
+                }
+                _ => 0,
+            };
         }
     }
 
@@ -214,6 +229,17 @@ mod tests {
         ledger.resize(100 << 20, COPY_TIME / 2);
         let charged = |account| ledger.balances[account as usize].charged;
         assert_eq!([Account::Raft, Account::Copies, Account::LongSends].map(charged), [40, 40, 0]);
+    }
+
+    #[test]
+    fn a_burst_of_streams_is_paid_off_over_several_measurements() {
+        let mut ledger = Ledger::default();
+        ledger.balances[Account::Streams as usize].charged = 80 * KIB;
+        let rooms = [(); 3].map(|()| {
+            ledger.resize(0, Duration::ZERO);
+            ledger.room(Account::Streams) / KIB
+        });
+        assert_eq!(rooms, [0, 16, 32]);
     }
 
     #[test]

@@ -12,12 +12,13 @@ use std::sync::{
 };
 
 pub(crate) mod connections;
+pub(crate) mod copies;
 
 use crate::{
     actors::store::watch_channel::WatchMailbox,
-    command::{Command, V3Op},
+    command::{Command, V2Command, V3Op},
     config::Config,
-    service::limits::connections::ConnectionMetrics,
+    service::limits::{connections::ConnectionMetrics, copies::CopyLimiter},
 };
 
 /// Returns the limit of each class, in the order of [`RequestClass::ALL`]. Keep-alive streams have
@@ -76,12 +77,16 @@ impl RequestClass {
         }
     }
 
+    /// Returns the class of a v2 write.
+    pub fn of_v2(command: &V2Command) -> RequestClass {
+        if command.op.is_refresh() { RequestClass::Leases } else { RequestClass::Writes }
+    }
+
     /// Returns the class of a proposal, or `None` if it is not limited. This applies to admin
     /// commands, which are rare and must succeed, and to commands that free resources.
     pub fn of(command: &Command) -> Option<RequestClass> {
         match command {
-            Command::V2(command) if command.op.is_refresh() => Some(RequestClass::Leases),
-            Command::V2(_) => Some(RequestClass::Writes),
+            Command::V2(command) => Some(RequestClass::of_v2(command)),
             Command::V3(command) => match command.op {
                 V3Op::LeaseGrant { .. } | V3Op::LeaseRevoke { .. } => Some(RequestClass::Leases),
                 V3Op::Auth(_) | V3Op::ReleaseContender { .. } => None,
@@ -185,6 +190,7 @@ pub struct Limits {
     classes: [Arc<Limiter>; 5],
     /// The writes that did not get one of their permits.
     pub large_writes_rejected: AtomicU64,
+    pub(crate) copies: CopyLimiter,
     watches: AtomicUsize,
     is_v2_poll_first_event_only: AtomicBool,
     pub watch_mailbox: Arc<WatchMailbox>,
@@ -204,6 +210,7 @@ impl Limits {
         let limits = Limits {
             classes: std::array::from_fn(|_| Limiter::new(0)),
             large_writes_rejected: AtomicU64::new(0),
+            copies: CopyLimiter::default(),
             watches: AtomicUsize::default(),
             is_v2_poll_first_event_only: AtomicBool::default(),
             watch_mailbox: WatchMailbox::new(config.mailbox_watch),
@@ -252,7 +259,7 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use crate::{
-        command::{V2Command, V2Op, V2Write, V3Command},
+        command::{V2Op, V2Write, V3Command},
         service::limits::*,
         types::LeaseId,
     };

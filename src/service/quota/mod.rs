@@ -11,17 +11,15 @@ use std::sync::{Arc, atomic::Ordering};
 use tokio::time::timeout;
 
 use self::alarm::{OwnAlarm, reject};
-pub use self::{
-    alarm::guard,
-    cost::{v2_copied_bytes, v2_cost, v3_copied_bytes, v3_cost},
-};
+pub use self::{alarm::guard, cost::WriteCost};
+pub use super::capacity::needed_for;
 use crate::{
     actors::store::compactor::{HistoryLimit, by_revisions},
     config::AutoCompaction,
     published::PublishedState,
     service::{
         ApiContext,
-        capacity::{MemoryUsage, needed_for},
+        capacity::MemoryUsage,
         load::{clients::Counter, trace},
     },
     storage::mvcc::State,
@@ -152,8 +150,8 @@ async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
     has_room
 }
 
-/// Returns whether the stored values that a write copies fit in memory. A small transaction can copy
-/// the whole store. Raises no alarm, because other writes may still fit.
+/// Returns whether every voter has `bytes` for applying a write. A small transaction can copy the
+/// whole store. Raises no alarm, because other writes may still fit.
 pub(super) async fn has_memory_for_copies(api: &ApiContext, bytes: usize) -> bool {
     let cost = Cost::without_copies(bytes as u64);
     bytes <= api.settings.max_request_bytes || Box::pin(fits_eventually(api, cost, u64::MAX)).await

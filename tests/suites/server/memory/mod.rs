@@ -4,6 +4,7 @@
 mod backups;
 mod copies;
 mod followers;
+mod operations;
 mod watchers;
 mod writes;
 
