@@ -39,7 +39,7 @@ pub use self::{
     engine::MemoryPolicy,
     limit::{fatal_limit, memory_limit, return_freed_memory, set_memory_limit},
     load_guard::{InsufficientMemory, LoadGuard},
-    pool::{Account, COPIES_PER_WRITE, COVERED_WRITE_BYTES},
+    pool::{Account, COPIES_PER_WRITE, COVERED_WRITE_BYTES, PoolPermit},
     responses::{ResponseBudget, SHORT_BYTES},
     stall::StallTimer,
     status::MemoryStatus,

@@ -78,6 +78,7 @@ pub async fn monitor(
         if interval == CHECK_INTERVAL
             && !status.sends.is_exhausted()
             && !status.pool().has_waiting(Account::Receives)
+            && !status.pool().has_waiting(Account::Streams)
         {
             let rest = CHECK_INTERVAL.saturating_sub(FAST_CHECK_INTERVAL);
             _ = timeout(rest, status.sends.demand.notified()).await;

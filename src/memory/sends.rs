@@ -12,13 +12,17 @@ use tokio::{
 
 use super::{
     cadence::Traffic,
-    pool::{Account, Pool},
+    pool::{Account, Pool, PoolPermit},
 };
 
 /// The kernel charges a socket at least one page, and a portion is no smaller.
 const PAGE_BYTES: usize = 4 << 10;
 /// Sends up to this size have their own account, so that lease renewals do not wait for large values.
 const SHORT_SEND_BYTES: usize = 1 << 10;
+/// The memory of an HTTP/2 stream with a small request, until it ends.
+const STREAM_BYTES: usize = 6 << 10;
+/// Up to this many new streams do not wait behind the bursts of other connections.
+const FEW_STREAMS: usize = 8;
 /// The total length of the long responses that may begin in one round of the queue. That keeps about
 /// 500 of them in progress, because each sends at least a page per round.
 const BEGINNING_BYTES_MAX: usize = 2 << 20;
@@ -82,6 +86,18 @@ impl Sends {
         if bytes < PAGE_BYTES { None } else { self.charge(Account::Receives, bytes) }
     }
 
+    /// Returns the memory for `count` streams that a connection is about to open. If they do not fit,
+    /// returns a task that waits for it.
+    pub fn hold_streams(&self, count: usize) -> Result<PoolPermit, JoinHandle<PoolPermit>> {
+        let account = if count > FEW_STREAMS { Account::Streams } else { Account::Receives };
+        let bytes = count * STREAM_BYTES;
+        self.traffic.add(bytes);
+        self.pool.try_hold(account, bytes).ok_or_else(|| {
+            let pool = Arc::clone(&self.pool);
+            self.spawn(async move { pool.hold(account, bytes).await })
+        })
+    }
+
     /// Returns whether connections wait for the next measurement rather than for their clients.
     pub(super) fn is_exhausted(&self) -> bool {
         self.pool.has_waiting(Account::ShortSends) || self.pool.has_waiting(Account::LongSends)
@@ -109,7 +125,7 @@ impl Sends {
         })
     }
 
-    fn spawn(&self, wait: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    fn spawn<T: 'static>(&self, wait: impl Future<Output = T> + 'static) -> JoinHandle<T> {
         self.demand.notify_one();
         spawn_local(wait)
     }

@@ -5,6 +5,7 @@ use std::{
     io,
     pin::Pin,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -19,11 +20,14 @@ use tokio::{
 use super::{
     authority,
     pings::{FrameKind, FrameScanner, HEAD_BYTES, PingPolicy},
+    stream_pacer::StreamPacer,
 };
-use crate::config::Config;
+use crate::{config::Config, service::ApiContext};
 
 /// Length of the connection preface, which precedes the client's first frame.
 const PREFACE_BYTES: usize = 24;
+/// The type of the frame that opens a stream.
+const HEADERS: u8 = 1;
 /// A GOAWAY frame with `ENHANCE_YOUR_CALM` and the debug data that makes Go clients ping less
 /// often.
 const TOO_MANY_PINGS: &[u8] = b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
@@ -35,6 +39,8 @@ pub struct ConnectionActivity {
     pub reads: Cell<u64>,
     /// Number of calls in flight.
     pub calls: Cell<usize>,
+    /// Number of streams that have been read, but not accepted as calls.
+    pub unaccepted: Cell<usize>,
     /// Whether h2 has finished setting up the connection. See
     /// [`MonitoredStream::is_write_vectored`].
     pub is_h2_ready: Cell<bool>,
@@ -50,6 +56,7 @@ impl OpenCall {
     /// Registers an in-flight call.
     pub fn new(activity: &Rc<ConnectionActivity>) -> OpenCall {
         activity.calls.set(activity.calls.get() + 1);
+        activity.unaccepted.set(activity.unaccepted.get().saturating_sub(1));
         OpenCall(Rc::clone(activity))
     }
 
@@ -72,13 +79,14 @@ impl Drop for OpenCall {
     }
 }
 
-/// The byte stream of a connection. It enforces [`PingPolicy`] and rewrites authorities that h2
-/// rejects.
+/// The byte stream of a connection. It enforces [`PingPolicy`], paces new streams, and rewrites
+/// authorities that h2 rejects.
 #[derive(Debug)]
 pub struct MonitoredStream<S> {
     io: S,
     activity: Rc<ConnectionActivity>,
     pings: PingPolicy,
+    pacer: StreamPacer,
     opened: Instant,
     read_scanner: FrameScanner,
     write_scanner: FrameScanner,
@@ -88,11 +96,12 @@ pub struct MonitoredStream<S> {
 
 impl<S> MonitoredStream<S> {
     /// Wraps a connection that has not been read from yet.
-    pub fn new(io: S, activity: Rc<ConnectionActivity>, settings: &Config) -> MonitoredStream<S> {
+    pub fn new(io: S, activity: Rc<ConnectionActivity>, api: &ApiContext) -> MonitoredStream<S> {
         MonitoredStream {
             io,
             activity,
-            pings: PingPolicy::new(settings.grpc_keepalive_min_time),
+            pings: PingPolicy::new(api.settings.grpc_keepalive_min_time),
+            pacer: StreamPacer::new(Arc::clone(&api.published.memory)),
             opened: Instant::now(),
             read_scanner: FrameScanner::starting_after(PREFACE_BYTES),
             write_scanner: FrameScanner::starting_after(0),
@@ -138,6 +147,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MonitoredStream<S> {
         if this.goaway.is_some() {
             return this.poll_close(cx).map(Err);
         }
+        if this.pacer.is_holding() {
+            return this.pacer.poll_held(cx, buf).map(Ok);
+        }
         let before = buf.filled().len();
         ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
         this.activity.reads.set(this.activity.reads.get() + 1);
@@ -151,12 +163,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MonitoredStream<S> {
             FrameKind::Data => frame_ends.push(end),
             FrameKind::Other => {}
         });
-        // A frame whose header began in an earlier read is not rewritten.
+        let mut new_streams = 0;
+        // A frame whose header began in an earlier read is neither counted nor rewritten.
         for begin in frame_ends.into_iter().filter_map(|end| end.checked_sub(HEAD_BYTES)) {
+            new_streams += usize::from(read[begin + 3] == HEADERS);
             authority::rewrite_authority(&mut read[begin..]);
         }
         if !too_many {
-            return Poll::Ready(Ok(()));
+            let unaccepted = this.activity.unaccepted.get();
+            this.activity.unaccepted.set(unaccepted + new_streams);
+            let open = this.activity.calls.get() + unaccepted;
+            if new_streams == 0 || this.pacer.admit(read, open, new_streams) {
+                return Poll::Ready(Ok(()));
+            }
+            buf.set_filled(before);
+            return this.pacer.poll_held(cx, buf).map(Ok);
         }
         buf.set_filled(before);
         // GOAWAY can't be sent in the middle of another frame.

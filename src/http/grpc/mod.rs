@@ -11,6 +11,7 @@
 //! | [`write_buffer`], [`zero_copy`] | coalesce frames from many calls into few writes |
 //! | `write_monitor` | notices when the socket does not accept everything |
 //! | [`keepalive`], [`pings`] | handle pings |
+//! | `stream_pacer` | delays a burst of new streams until it fits in memory |
 //! | [`authority`] | rewrites `:authority` values that h2 rejects |
 //! | [`health`], [`reflection`] | implement the standard gRPC services |
 //! | [`bridge`] | passes non-gRPC requests to the application |
@@ -47,6 +48,7 @@ pub mod reflection;
 mod responder;
 mod response_batch;
 pub(crate) mod server;
+mod stream_pacer;
 mod streaming;
 mod write_buffer;
 mod write_monitor;

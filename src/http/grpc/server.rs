@@ -69,8 +69,7 @@ pub async fn serve<S>(
     let activity = Rc::new(ConnectionActivity::default());
     let (io, is_write_incomplete) = WriteMonitor::new(io);
     let write_buffer = WriteBuffer::new(io);
-    let io =
-        MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api.settings);
+    let io = MonitoredStream::new(write_buffer.clone(), Rc::clone(&activity), &context.api);
     let handshake = builder(&context).handshake::<_, TrackedBytes>(io);
     activity.is_h2_ready.set(true);
     // Boxed, and borrowed below, so that this future holds the connection's state only once.

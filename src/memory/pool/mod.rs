@@ -92,20 +92,38 @@ impl Pool {
         fits
     }
 
+    /// Like [`Self::try_charge`], for memory that is allocated later.
+    pub fn try_hold(self: &Arc<Self>, account: Account, bytes: usize) -> Option<PoolPermit> {
+        let PoolState { ledger, waiting } = &mut *self.lock();
+        let fits = waiting[account as usize].is_empty() && bytes <= ledger.room(account);
+        fits.then(|| self.permit(ledger, account, bytes))
+    }
+
+    /// Waits for a measurement that leaves the account any room.
+    pub async fn hold(&self, account: Account, bytes: usize) -> PoolPermit {
+        let (grant, granted) = oneshot::channel();
+        self.lock().waiting[account as usize].push_back((bytes, grant));
+        granted.await.expect("the pool keeps the sender")
+    }
+
     /// Waits until `bytes` can be charged. They count in full until this task has run, so that a busy
     /// worker does not collect the memory of several measurements.
     pub async fn charge(&self, account: Account, bytes: usize) {
         if !self.try_charge(account, bytes) {
-            let (grant, granted) = oneshot::channel();
-            self.lock().waiting[account as usize].push_back((bytes, grant));
-            let _permit = granted.await;
-            self.lock().ledger.balances[account as usize].charged += bytes;
+            self.hold(account, bytes).await.into_charge();
         }
     }
 
     /// Returns whether charges of `account` wait for the next measurement.
     pub fn has_waiting(&self, account: Account) -> bool {
         !self.lock().waiting[account as usize].is_empty()
+    }
+}
+
+impl PoolPermit {
+    /// Counts the memory only until the measurements include it.
+    pub fn into_charge(self) {
+        self.pool.lock().ledger.balances[self.account as usize].charged += self.bytes;
     }
 }
 

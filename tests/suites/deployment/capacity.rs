@@ -47,6 +47,7 @@ fn rows() -> Vec<Row> {
     rows.push(("pinned-values".into(), Box::new(|| defragment_pinned_values(None))));
     rows.push(("pinned-short-of-cpu".into(), Box::new(|| defragment_pinned_values(Some(40)))));
     rows.push(("burst".into(), Box::new(burst_of_writes)));
+    rows.push(("burst-of-streams".into(), Box::new(burst_of_streams)));
     rows.push(("added-voter".into(), Box::new(added_voter)));
     rows.push(("history".into(), Box::new(history_gives_way)));
     rows.push(("raised".into(), Box::new(raised_limit)));
@@ -276,6 +277,40 @@ fn burst_of_writes() {
     drop(streams);
     members[0].wait_ready();
     assert!(write(&members, 0..1, LARGE, key));
+    members[0].kill();
+}
+
+/// A few connections each send thousands of tiny puts, whose streams exceed the free memory.
+fn burst_of_streams() {
+    const PUTS: u32 = 2000;
+    let mut members = Container::cluster(&[256]);
+    restart(&mut members);
+    assert!(write(&members, 0..168, LARGE, key));
+    let headers =
+        b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x01\x09localhost\x0f\x10\x10application/grpc";
+    let put = framed(&pb::PutRequest { key: "k".into(), ..Default::default() });
+    let request = |id| [frame(1, 4, id, headers), frame(0, 1, id, &put)].concat();
+    let mut requests = http2_connection(&[]);
+    requests.extend((0..PUTS).flat_map(|number| request(2 * number + 1)));
+    let address = members[0].client;
+    let run = || -> io::Result<()> {
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(WAIT))?;
+        stream.write_all(&requests)?;
+        let (mut responses, mut head, mut ended) = (io::BufReader::new(stream), [0; 9], 0);
+        while ended < PUTS {
+            responses.read_exact(&mut head)?;
+            let len = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            io::copy(&mut responses.by_ref().take(len.into()), &mut io::sink())?;
+            ended += u32::from(head[3] == 1 && head[4] & 1 == 1);
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        for _ in 0..20 {
+            scope.spawn(|| run().expect("every put gets a response"));
+        }
+    });
     members[0].kill();
 }
 

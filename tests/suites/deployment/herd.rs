@@ -218,8 +218,8 @@ impl Herd {
     }
 }
 
-pub fn frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
-    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], body].concat()
+pub fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
 }
 
 /// Returns the bytes of an HTTP/2 connection with windows of 16 MiB.
