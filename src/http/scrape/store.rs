@@ -8,7 +8,7 @@ use crate::{
         Kind::{Counter, Gauge},
         Page,
     },
-    service::ApiContext,
+    service::{ApiContext, quota::needed_for},
     storage::mvcc::{auth::GUEST, kept::KeptVersions},
     types::ClusterVersion,
 };
@@ -72,6 +72,11 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "callboard_memory_capacity_bytes",
         "Memory that the data may take on this member; 0 if unknown.",
         memory.limit(api.published.identity.member_id).map_or(0, capacity),
+    );
+    page.gauge(
+        "callboard_memory_largest_write_bytes",
+        "Free capacity that a write of max-request-bytes needs on every voter.",
+        needed_for(api.settings.max_request_bytes as u64),
     );
     let mut smallest = page.family(
         Gauge,

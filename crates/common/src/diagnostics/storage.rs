@@ -144,8 +144,41 @@ fn fullest_memory<'a>(
     used.max_by(|a, b| a.2.total_cmp(&b.2).then(b.1.cmp(&a.1)))
 }
 
-/// The data should not be close to a member's capacity.
+/// A member's memory should have room for more data, and for the largest write.
 pub fn memory(state: &ClusterState) -> Vec<Problem> {
+    let mut problems = full_memory(state);
+    // That warning has the same remedy.
+    if problems.iter().all(|problem| problem.severity == Severity::Advice) {
+        problems.extend(state.members.iter().find_map(|member| largest_write(state, member)));
+    }
+    problems
+}
+
+/// A write of a member's `max-request-bytes` should fit in the smallest voter.
+fn largest_write(state: &ClusterState, member: &MemberState) -> Option<Problem> {
+    let value = |name| member.metrics.value(name).map(|bytes| bytes as u64);
+    let needed = value("callboard_memory_largest_write_bytes")?;
+    let (name, memory, _) = smallest_voter(state, &member.metrics)?;
+    // The history can be compacted to make room.
+    let history = value("callboard_mvcc_history_bytes").unwrap_or(0);
+    let kept = value("callboard_memory_data_bytes")?.saturating_sub(history);
+    let free = capacity(memory).saturating_sub(kept);
+    if needed < free {
+        return None;
+    }
+    let message = format!(
+        "a write of max-request-bytes needs {} of free capacity, and {name} has {}",
+        format_size(needed),
+        format_size(free)
+    );
+    Some(Problem::new(Severity::Advice, "memory", message).because(
+        "Such a write is rejected with `database space exceeded`, and smaller ones succeed. Give \
+         that member more memory, or lower max-request-bytes",
+    ))
+}
+
+/// The data should not be close to a member's capacity.
+fn full_memory(state: &ClusterState) -> Vec<Problem> {
     let Some((member, memory, used)) =
         fullest_memory(state.members.iter(), MemberState::memory_used)
     else {

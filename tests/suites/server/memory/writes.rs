@@ -200,3 +200,15 @@ fn tiny_writes_that_copy_a_large_value_wait_for_permits() {
     let peak = memory(&server, "VmHWM:");
     assert!(peak < 256 * MIB, "the peak was {} MiB", peak / MIB);
 }
+
+#[test]
+fn doctor_names_a_request_limit_that_the_memory_cannot_serve() {
+    for (limit, is_named) in [(32 * MIB, true), (10 * MIB, false)] {
+        let server =
+            Server::start(&["--memory-limit=268435456", &format!("--max-request-bytes={limit}")]);
+        let mut command = callboard_command();
+        let output = command.args(["--endpoints", &server.endpoint(), "doctor"]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(text.contains("a write of max-request-bytes needs"), is_named, "{text}");
+    }
+}
