@@ -25,13 +25,14 @@ pub fn revoke_credentials(
     let owner = find_owner(&dir, name)?;
     let mut rollout = Rollout::new(options)?;
     let cluster = RunningCluster::require(&mut dir, console.environment)?;
+    let mut is_complete = true;
     let ports: &[Port] = match &owner {
         Owner::User(name) => {
             revoke_user(&mut dir, &cluster, name, console)?;
             &[Port::Client]
         }
         Owner::Member(name) | Owner::FormerMember(name) => {
-            revoke_member(&mut dir, name)?;
+            is_complete = revoke_member(&mut dir, name)?;
             &Port::ALL
         }
     };
@@ -42,6 +43,12 @@ pub fn revoke_credentials(
     rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
     rollout.run(&mut dir, console)?;
     check_releases(&dir, &cluster)?;
+    if !is_complete {
+        let message = "the certificates from this directory are revoked, but any that another copy \
+            of it has issued to the former member still work, because its successor's were renewed";
+        let hint = "if another copy has issued some, run `callboard setup replace-ca` for both CAs";
+        return Err(CommandError::failure(message).with_hint(hint));
+    }
     console.print(if rollout.hosts.is_none() {
         "A member accepts the revoked certificates until it has loaded these files."
     } else if !dir.authority(Port::Client).has_key() {
@@ -121,7 +128,8 @@ fn revoke_user(
     Ok(())
 }
 
-fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
+/// Returns whether the certificates from other copies of the directory are revoked too.
+fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<bool, CommandError> {
     let former = Owner::FormerMember(name.to_owned());
     let count = dir.revoke(&former)?;
     if !dir.state.members.contains_key(name) {
@@ -137,10 +145,10 @@ fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
         || (dir.authority(Port::Peer).has_issued_to(&former)
             && !dir.state.awaiting_revocations.is_empty())
     {
-        dir.revoke_unrecorded(&former)?;
         dir.notes.push(format!(
             "Revoked the certificates of the former {name}. The current {name} keeps its own."
         ));
+        return dir.revoke_unrecorded(&former);
     } else {
         return Err(CommandError::failure(format!(
             "{name} is a member of the cluster, and has no predecessor left to revoke"
@@ -149,5 +157,5 @@ fn revoke_member(dir: &mut ClusterDir, name: &str) -> Result<(), CommandError> {
             "only to retire the current {name}, first remove it from the cluster"
         )));
     }
-    Ok(())
+    Ok(true)
 }

@@ -353,18 +353,18 @@ impl Authority {
         self.revoke_until(owner, self.next_not_before(owner))
     }
 
-    /// Revokes the certificates with a member's name that are older than its `first` one. Does
-    /// nothing if it has had others, because its host may still use one of those.
+    /// Revokes the certificates with a member's name that are older than its `first` one. Returns
+    /// false instead if it has had others, because its host may still use one of those.
     pub fn revoke_predecessors(
         &mut self,
         member: &Owner,
         first: &CertificateSummary,
-    ) -> Result<(), CommandError> {
+    ) -> Result<bool, CommandError> {
         let own = self.records.certificates.iter().filter(|(_, issued)| issued.owner == *member);
-        if own.map(|(serial, _)| serial).eq([&first.serial]) {
-            self.revoke_until(member, first.not_before - 1)?;
+        if !own.map(|(serial, _)| serial).eq([&first.serial]) {
+            return Ok(false);
         }
-        Ok(())
+        self.revoke_until(member, first.not_before - 1).map(|()| true)
     }
 
     fn revoke_until(&mut self, owner: &Owner, not_before_max: i64) -> Result<(), CommandError> {
@@ -530,10 +530,12 @@ mod tests {
         let other = ca::issue_member(&authority.current.pair, &n1.common_name(), &[], earlier);
         let other = summary_of(&other.unwrap());
         let first = summary_of(&authority.issue(&n1, &[], None).unwrap());
-        authority.revoke_predecessors(&n1, &first).unwrap();
+        assert!(authority.revoke_predecessors(&n1, &first).unwrap());
         assert!(authority.is_revoked(&other) && !authority.is_revoked(&first));
 
         let renewed = summary_of(&authority.issue(&n1, &[], None).unwrap());
+        assert!(!authority.revoke_predecessors(&n1, &renewed).unwrap());
+        assert!(!authority.is_revoked(&first));
         authority.revoke_name(&n1).unwrap();
         let later = summary_of(&authority.issue(&n1, &[], None).unwrap());
         assert!(authority.is_revoked(&renewed) && !authority.is_revoked(&later));

@@ -228,7 +228,9 @@ impl ClusterDir {
     }
 
     /// Also revokes the certificates that other copies of the directory have issued to an owner.
-    pub fn revoke_unrecorded(&mut self, owner: &Owner) -> Result<(), CommandError> {
+    /// Returns false if those of a former member cannot be told from its successor's.
+    pub fn revoke_unrecorded(&mut self, owner: &Owner) -> Result<bool, CommandError> {
+        let mut is_complete = true;
         for port in Port::ALL {
             match owner {
                 Owner::User(_) if port == Port::Peer => {}
@@ -236,13 +238,14 @@ impl ClusterDir {
                 Owner::FormerMember(name) => {
                     let successor = Owner::Member(name.clone());
                     if let Some(current) = self.certificate(&successor, port) {
-                        self.authority_mut(port).revoke_predecessors(&successor, &current)?;
+                        is_complete &=
+                            self.authority_mut(port).revoke_predecessors(&successor, &current)?;
                     }
                 }
             }
         }
         self.state.awaiting_revocations = self.state.members.keys().cloned().collect();
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Returns the users whose directory has a certificate that is not revoked.
