@@ -18,7 +18,7 @@ use crate::{
     storage::{
         backup::{
             BackupError, BackupTarget, Chain, FileName, FileReader, Listing,
-            archive::{encode_full, stream_log},
+            archive::{decode_full, encode_full, stream_log},
             check_key,
             lineage::{self, Lineage},
             retention::{Retention, RetentionClock},
@@ -126,13 +126,18 @@ impl JobRunner {
         Ok(true)
     }
 
-    /// Reads log files to their checksums. Other checks report files that are missing or unavailable.
+    /// Reads files to their checksums. Other checks report files that are missing or unavailable.
     fn scrub(&mut self, files: &[FileName]) -> JobOutcome {
         let mut bytes = 0;
-        for name in files.iter().map(FileName::to_string) {
+        for (name, is_full) in files.iter().map(|file| (file.to_string(), file.is_full())) {
             let read = self.target.get(&name).and_then(|content| {
                 let mut file = ChecksumReader { content, sum: Checksum::default() };
-                stream_log(&mut file, |_| Ok(())).map(|()| file.sum.len)
+                if is_full {
+                    io::copy(&mut decode_full(&mut file)?, &mut io::sink())?;
+                } else {
+                    stream_log(&mut file, |_| Ok(()))?;
+                }
+                Ok(file.sum.len)
             });
             match read.map_err(BackupError::of(&name)) {
                 Ok(len) => bytes += len,

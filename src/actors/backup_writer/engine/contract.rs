@@ -106,7 +106,7 @@ pub enum FullBackupError {
 pub enum Lane {
     /// Uploads the log and checks the destination.
     Log,
-    /// Takes and verifies full backups, scrubs log files, and deletes expired files.
+    /// Takes and verifies full backups, scrubs files, and deletes expired files.
     Full,
 }
 
@@ -135,7 +135,7 @@ pub enum Job {
     UploadFull(FileName, Arc<State>),
     /// Verifies a full backup and marks it as verified.
     Verify(FileName),
-    /// Verifies the checksums of log files.
+    /// Verifies the checksums of files.
     Scrub(Vec<FileName>),
     /// Deletes the files that have expired at this time.
     Prune(UnixNanos),

@@ -3,7 +3,7 @@
 //! A new leader surveys the destination and compares the backup with its own history. It then
 //! continues the backup, starts a new generation, or declines to write if the backup belongs to
 //! another cluster. While it writes, it checks once per interval that the files are still there,
-//! and surveys the destination again if they are not. It also scrubs the log files in turn, and
+//! and surveys the destination again if they are not. It also scrubs the files in turn, and
 //! starts a new generation if one is corrupt.
 
 pub mod contract;
@@ -87,7 +87,7 @@ pub struct BackupEngine {
     upload_at: Duration,
     check_at: Duration,
     list_at: Duration,
-    /// When the next log files are scrubbed.
+    /// When the next files are scrubbed.
     scrub_at: Duration,
     /// A generation that must not be continued, and the error that its corrupt file has caused.
     corrupt: Option<(u64, String)>,

@@ -21,6 +21,10 @@ const FILE_BYTES: usize = 8 << 20;
 const PRUNE_BACKOFF_FACTOR: u32 = 6;
 /// The number of log files that are scrubbed at a time. It exceeds the number that are added meanwhile.
 const SCRUB_FILES: usize = 8;
+/// How often log files are scrubbed before the full backup is read again: an hour by default.
+const SCRUBS_PER_FULL: usize = 360;
+/// The same for a new leader, which cannot know when the last one has read it.
+const SCRUBS_BEFORE_FIRST_FULL: usize = 30;
 
 /// A leader's progress, from when it has found the end of the backup.
 pub(super) struct Session {
@@ -33,6 +37,8 @@ pub(super) struct Session {
     logs: Vec<FileName>,
     /// The position in `logs` of the next file to scrub.
     scrubbed: usize,
+    /// The number of scrubs before the next one of the full backup.
+    scrubs_before_full: usize,
     /// The last entry that has been added to a file.
     collected: Index,
     open: Option<OpenFile>,
@@ -89,6 +95,7 @@ impl Session {
             archived: index,
             logs: Vec::new(),
             scrubbed: 0,
+            scrubs_before_full: SCRUBS_BEFORE_FIRST_FULL,
             collected: index,
             open: None,
             full: None,
@@ -197,16 +204,21 @@ impl Session {
         std::iter::once(full).chain(last_log.copied()).collect()
     }
 
-    /// Returns the next of the log files that a restore needs, starting over after the last one.
+    /// Returns the next of the files that a restore needs, starting over after the last one.
     pub(super) fn next_scrub(&mut self) -> Option<Job> {
-        self.completed_full()?;
+        let full = self.completed_full()?;
+        if self.scrubs_before_full == 0 {
+            self.scrubs_before_full = SCRUBS_PER_FULL;
+            return Some(Job::Scrub(vec![full]));
+        }
+        self.scrubs_before_full -= 1;
         let files: Vec<_> = self.logs[self.scrubbed..].iter().take(SCRUB_FILES).copied().collect();
         self.scrubbed += files.len();
         // A pass that has reached the end must not follow the new files forever.
         if self.scrubbed == self.logs.len() {
             self.scrubbed = 0;
         }
-        (!files.is_empty()).then_some(Job::Scrub(files))
+        Some(Job::Scrub(files))
     }
 
     /// Returns whether the latest restore point in `catalog` includes what `expected` promised.
@@ -274,6 +286,7 @@ impl Session {
                 (self.backoff.0, self.cleanup) = (0, Cleanup::default());
                 self.logs.retain(|log| log.last > name.last);
                 self.scrubbed = 0;
+                self.scrubs_before_full = SCRUBS_PER_FULL;
             }
             (FullStep::Prune, Some((_, stage))) => *stage = Stage::Done,
             _ => {}

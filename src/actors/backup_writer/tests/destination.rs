@@ -37,8 +37,8 @@ fn file_of_the_wrong_size_is_replaced_at_the_next_check() {
 }
 
 #[test]
-fn corrupt_log_file_is_superseded_by_a_full_backup() {
-    for (corrupt, is_new_leader) in [(1, false), (13, false), (20, false), (13, true)] {
+fn corrupt_file_is_superseded_by_a_full_backup() {
+    for (corrupt, is_new_leader) in [(1, false), (13, false), (20, false), (13, true), (0, true)] {
         let mut backup = Fixture::new();
         assert!((0..=20).all(|_| backup.commit(1, 1)));
         backup.corrupt(&backup.catalog().files[corrupt]);
@@ -47,7 +47,8 @@ fn corrupt_log_file_is_superseded_by_a_full_backup() {
             backup.change_leader();
         }
         // The scrub overtakes the new files.
-        let failures = (0..5).filter(|_| !backup.commit(1, 2)).count();
+        let steps = if corrupt == 0 { 40 } else { 5 };
+        let failures = (0..steps).filter(|_| !backup.commit(1, 2)).count();
         let restored = backup.restore(RestorePoint::Latest).unwrap().state;
         assert_eq!(restored.revision, backup.cluster.state.revision, "file {corrupt}");
         assert_eq!((failures, backup.problems(), backup.engine().lag_seconds()), (1, vec![], 0));
