@@ -54,14 +54,16 @@ pub(super) fn load_config(
                 flags.set_proxy(is_readonly);
             }
             Variables::new(environment).and_then(|variables| {
-                match (config::read(&flags, &variables, &mut notices), last_valid) {
-                    // No operator has asked for this start, and none may be there to repair it.
-                    (Err(error), Some(text)) => {
-                        notices = vec![format!("using the last valid configuration: {error}")];
-                        config::read_with_text(&flags, &variables, text, &mut notices)
-                    }
-                    (result, _) => result,
-                }
+                let loaded = config::read(&flags, &variables, &mut notices);
+                // No operator has asked for such a start, and none may be there to repair it.
+                let Some(text) = last_valid else { return loaded };
+                let error = match &loaded {
+                    Ok(new) => node::check_files(&new.config).err().map(|it| it.to_string()),
+                    Err(error) => Some(error.to_string()),
+                };
+                let Some(error) = error else { return loaded };
+                notices = vec![format!("using the last valid configuration: {error}")];
+                config::read_with_text(&flags, &variables, text, &mut notices)
             })
         }
         Err(error) => Err(error),

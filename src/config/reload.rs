@@ -26,7 +26,8 @@ pub struct ConfigFile {
     text: LastValidText,
 }
 
-/// The text of the file at the last successful reload, or else at startup. Clones share it.
+/// The last text of the file that has been applied, and with which the member could start. Clones
+/// share it.
 #[derive(Clone)]
 pub struct LastValidText(Arc<Mutex<String>>);
 
@@ -35,7 +36,7 @@ impl LastValidText {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, text: &str) {
+    pub fn set(&self, text: &str) {
         text.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
@@ -87,8 +88,8 @@ impl ConfigFile {
     }
 
     /// Validates a new text of the file, and changes nothing. Blocks on file I/O.
-    pub fn check(&self, text: &str) -> Result<(), ConfigError> {
-        self.build(text, &mut Vec::new()).map(drop)
+    pub fn check(&self, text: &str) -> Result<Config, ConfigError> {
+        self.build(text, &mut Vec::new()).map(|(config, _)| config)
     }
 
     fn build(
@@ -120,7 +121,6 @@ impl ConfigFile {
         });
         let mailboxes = mailboxes.collect();
         self.latest = values;
-        self.text.set(text);
         Ok(Reloaded { config, mailboxes, changes, needs_restart, notices })
     }
 }
@@ -152,10 +152,8 @@ mod tests {
         assert_eq!(reload(&text.replace('5', "128")), Ok((vec![], vec!["max-txn-ops"])));
         assert!(reload("[mailbox]\nstore = 9\nwatch = 0\n").is_err());
         assert_eq!(reload("[mailbox]\n"), Ok((store("7", "4096"), vec![])));
-        let last_valid = file.last_valid_text();
         let mailboxes = file.reload(text).unwrap().mailboxes;
         assert!(file.reload("typo = 1").is_err() && file.check("").is_ok());
-        assert_eq!(last_valid.get(), text);
         assert_eq!((mailboxes["store"], mailboxes["peer-inbox"]), (7, 256));
     }
 }

@@ -7,6 +7,7 @@ use actix::Addr;
 use tokio::{signal::unix::Signal, task::spawn_blocking, time::sleep};
 use tracing::{error, info, warn};
 
+use super::check_files;
 use crate::{
     config::{Change, ConfigError, ConfigFile, Reloaded, file::read_text},
     http::server::{HttpServer, SetConnectionLimits},
@@ -14,6 +15,9 @@ use crate::{
 };
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often missing files are looked for. It is longer than a change takes to be noticed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
+const RESTART_FAILS: &str = "the configuration file is invalid; a restart would fail";
 
 /// The text of the file, or why it cannot be read.
 type Content = Result<String, ConfigError>;
@@ -61,36 +65,55 @@ pub(super) async fn on_hangup(
     let path = file.path();
     // Exactly what was last examined, so that no edit after that is missed.
     let mut known = Ok(file.last_valid_text().get());
+    let mut lacks_files = false;
     loop {
-        let changed = tokio::select! {
-            signal = hangup.recv() => if signal.is_some() { None } else { return },
-            content = next_content(&path, &known, is_watched) => Some(content),
+        let (content, is_reload) = tokio::select! {
+            signal = hangup.recv() => if signal.is_some() { (None, true) } else { return },
+            content = next_content(&path, &known, is_watched) => (Some(content), is_watched),
+            // They may be installed after the edit.
+            () = sleep(RECHECK_INTERVAL), if lacks_files => (Some(known.clone()), false),
         };
-        let is_reload = is_watched || changed.is_none();
+        let is_recheck = content.as_ref() == Some(&known);
         let examined = spawn_blocking(move || {
-            let content = changed.unwrap_or_else(|| read_text(&file.path()));
-            let result = content.clone().and_then(|text| {
-                if is_reload {
-                    file.reload(&text).map(Some)
-                } else {
-                    file.check(&text).map(|()| None)
-                }
-            });
+            let content = content.unwrap_or_else(|| read_text(&file.path()));
+            let result = content.clone().and_then(|text| examine(&mut file, &text, is_reload));
             (result, content, file)
         });
         // This fails if the runtime is shutting down.
         let Ok((result, content, same_file)) = examined.await else { return };
         (known, file) = (content, same_file);
-        api.monitoring.metrics.config_file_invalid.set(result.is_err().into());
+        lacks_files = matches!(result, Ok((_, Err(_))));
+        api.monitoring.metrics.config_file_invalid.set((lacks_files || result.is_err()).into());
         match result {
-            Ok(Some(reloaded)) => apply(&reloaded, &api, &server).await,
-            Ok(None) => {}
+            Ok((reloaded, files)) => {
+                if let Some(reloaded) = reloaded {
+                    apply(&reloaded, &api, &server).await;
+                }
+                if !is_recheck && let Err(error) = files {
+                    warn!(error, "{RESTART_FAILS}");
+                }
+            }
             Err(error) if is_reload => {
                 error!(%error, "configuration reload failed; nothing was changed");
             }
-            Err(error) => warn!(%error, "the configuration file is invalid; a restart would fail"),
+            Err(error) => warn!(%error, "{RESTART_FAILS}"),
         }
     }
+}
+
+/// Validates a text, and takes it over if `is_reload`. Also returns whether the files that it names
+/// can be used, which only a restart needs. Blocks on file I/O.
+fn examine(
+    file: &mut ConfigFile,
+    text: &str,
+    is_reload: bool,
+) -> Result<(Option<Reloaded>, Result<(), String>), ConfigError> {
+    let files = check_files(&file.check(text)?).map(drop).map_err(|error| error.to_string());
+    let reloaded = is_reload.then(|| file.reload(text)).transpose()?;
+    if is_reload && files.is_ok() {
+        file.last_valid_text().set(text);
+    }
+    Ok((reloaded, files))
 }
 
 async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>) {

@@ -186,6 +186,16 @@ fn an_invalid_file_is_reported_until_it_is_corrected() {
 }
 
 #[test]
+fn a_file_that_names_a_missing_one_is_reported_until_that_exists() {
+    let (member, dir) = (Member::start(""), tempfile::tempdir().unwrap());
+    let (to, key) = (dir.path().display(), dir.path().join("key"));
+    member.reload(&format!("backup-to = '{to}'\nbackup-key-file = '{}'\n", key.display()));
+    member.wait_for_metric("callboard_config_file_invalid 1");
+    fs::write(key, "5a".repeat(32)).unwrap();
+    member.wait_for_metric("callboard_config_file_invalid 0");
+}
+
+#[test]
 fn a_watched_file_counts_if_an_edit_is_undone_after_a_signal() {
     let options = |size: u32| format!("watch-config-file = true\nmailbox-store = {size}\n");
     let metric = |size: u32| format!(r#"callboard_mailbox_capacity{{mailbox="store"}} {size}"#);
