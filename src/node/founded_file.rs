@@ -12,20 +12,25 @@ use std::{
     io::{self, Read as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{self, Path, PathBuf},
+    sync::Arc,
+    time::Duration,
 };
 
 use callboard_common::file_owner;
 use rustix::fs::OFlags;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
     config::{ClusterState, Config, Discovery},
     identity::member_id,
+    service::ApiContext,
     types::ClusterId,
 };
 
 /// The unit's second state directory. The first is the data directory.
 const STATE_DIRECTORY: &str = "callboard-founded";
+/// How often a member that has founded its cluster alone checks whether that has grown.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the file if it shows that the member has been part of a cluster. A file that cannot be
 /// checked does so only if the option names it.
@@ -39,10 +44,33 @@ pub(super) fn find_record(config: &Config) -> Option<PathBuf> {
     default_path(config).filter(|path| has_line(path, &configured_id(config)))
 }
 
-/// Writes the record, unless it exists. A failure does not prevent the startup.
-pub(super) async fn record(config: &Config, cluster: ClusterId) {
-    let config = config.clone();
-    _ = spawn_blocking(move || write_record(&config, cluster)).await; // fails during shutdown
+/// Returns the default file if a member that lists only itself has been part of a larger cluster. It
+/// knows no peer to wait for.
+pub(super) fn find_record_of_lone_founder(config: &Config) -> Option<PathBuf> {
+    let is_decided =
+        config.auto_rejoin || config.force_new_cluster || config.unsafe_quorum_bootstrap;
+    let is_new = config.initial_cluster_state == ClusterState::New;
+    let applies = lists_only_itself(config) && is_new && !is_decided;
+    find_record(config).filter(|_| applies && config.founded_file.is_none())
+}
+
+/// Writes the record, unless it exists. The default file is written once the cluster has several
+/// voters. A failure does not prevent the startup.
+pub(super) async fn record(api: &Arc<ApiContext>) {
+    let is_due = api.settings.founded_file.is_some() || !lists_only_itself(&api.settings);
+    let api = Arc::clone(api);
+    let write = async move {
+        while !is_due && api.published.state.load().membership().voters().count() < 2 {
+            sleep(GROWTH_CHECK_INTERVAL).await;
+        }
+        let cluster = api.published.identity.cluster_id;
+        _ = spawn_blocking(move || write_record(&api.settings, cluster)).await; // fails during shutdown
+    };
+    if is_due { write.await } else { drop(actix::spawn(write)) }
+}
+
+fn lists_only_itself(config: &Config) -> bool {
+    config.initial_cluster.len() < 2 && config.discovery == Discovery::Off
 }
 
 fn write_record(config: &Config, cluster: ClusterId) {
@@ -74,11 +102,7 @@ fn write_record(config: &Config, cluster: ClusterId) {
     }
 }
 
-/// Returns the default file. A member that founds its cluster alone has none.
 fn default_path(config: &Config) -> Option<PathBuf> {
-    if config.initial_cluster.len() < 2 && config.discovery == Discovery::Off {
-        return None;
-    }
     path_outside(&config.data_dir, env::var_os("STATE_DIRECTORY").as_deref())
 }
 
@@ -123,12 +147,23 @@ fn append_line(path: &Path, line: &str, flags: OFlags) -> io::Result<()> {
     file_owner::hand_over(path);
     file.write_all(format!("{line}\n").as_bytes())?;
     file.sync_all()?;
-    File::open(Path::new(".").join(path).with_file_name("."))?.sync_all()
+    let directory = Path::new(".").join(path).with_file_name(".");
+    File::options().read(true).open(directory)?.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let golden =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/formats/founded-v1/founded");
+        let mut config = Config::default();
+        assert!(has_line(Path::new(golden), &configured_id(&config)));
+        config.initial_cluster_token.push('2');
+        assert!(!has_line(Path::new(golden), &configured_id(&config)));
+    }
 
     #[test]
     fn the_default_is_outside_the_data_directory() {

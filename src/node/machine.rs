@@ -175,6 +175,9 @@ impl Host for Machine<'_> {
         self.ports.status.borrow_mut().report = None;
         if known.is_none() {
             self.ports.status.borrow_mut().conflict = None;
+            if let Some(path) = founded_file::find_record_of_lone_founder(self.config) {
+                return Err(RunError::FormerMember(path).into());
+            }
         }
         let mut applicant = match known {
             Some(known) => discovery::former_member(self.config, known).await?,

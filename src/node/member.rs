@@ -113,7 +113,7 @@ impl<'a> RunningMember<'a> {
         actix::spawn(publish::extend_start_timeout(Arc::clone(published)));
         async move {
             publishing.await?;
-            founded_file::record(&api.settings, api.published.identity.cluster_id).await;
+            founded_file::record(&api).await;
             if let Some(hash) = root_password {
                 root_password::set(&api, hash).await;
             }

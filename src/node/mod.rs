@@ -38,7 +38,7 @@ mod threads;
 mod timed_disk;
 mod wiring;
 
-use std::{pin::pin, time::Duration};
+use std::{path::PathBuf, pin::pin, time::Duration};
 
 use futures_util::FutureExt as _;
 
@@ -69,6 +69,14 @@ pub enum RunError {
     /// The member has no usable data and must not start.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The member would found an empty cluster, although this `founded-file` shows an earlier one.
+    #[error(
+        "this member has no data, but has been part of a cluster of several members; replace it \
+         with `callboard member replace`, or start it with --auto-rejoin while the others run. To \
+         found a new, empty cluster, delete {}",
+        .0.display()
+    )]
+    FormerMember(PathBuf),
     /// The data directory could not be inspected or prepared.
     #[error(transparent)]
     Disk(#[from] DiskError),

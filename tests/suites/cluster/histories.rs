@@ -93,7 +93,7 @@ fn survivor_can_be_chosen_while_the_other_history_is_running() {
 /// Grows a cluster as kubeadm does, and wipes the member whose configuration lists only itself.
 fn grown_with_wiped_first_member() -> Cluster {
     let mut cluster = grown();
-    cluster.wipe(0);
+    cluster.lose_host(0);
     cluster
 }
 
@@ -105,7 +105,24 @@ fn grown() -> Cluster {
     }
     cluster.put(0, "/old", "1");
     cluster.agree();
+    let record = cluster[0].data_dir().with_extension("founded");
+    cluster.eventually(0, |_| record.exists().then_some(()));
     cluster
+}
+
+#[test]
+fn wiped_first_member_founds_no_empty_cluster_while_the_others_are_down() {
+    let mut cluster = grown();
+    (1..3).for_each(|n| cluster.member(n).kill());
+    cluster.wipe(0);
+    cluster.member(0).spawn();
+    assert!(!cluster.member(0).wait_exit().success());
+    cluster.member(0).wait_for_log("data.founded");
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    cluster.put(1, "/new", "2");
+    cluster.member(0).spawn_with(&["--auto-rejoin"]);
+    cluster.member(0).wait_for_log("promoted");
+    assert_eq!(cluster.get(0, "/old").as_deref(), Some("1"));
 }
 
 #[test]
@@ -155,7 +172,7 @@ fn wiped_member_that_lists_only_itself_stops_and_can_rejoin() {
     let listed = cluster.members_at(0).into_iter().find(|member| member.name == "n2").unwrap();
     let alone = format!("--initial-cluster=n2={}", listed.peer_url);
     let flags = [alone.as_str(), "--initial-cluster-state=new"];
-    cluster.wipe(2);
+    cluster.lose_host(2);
     cluster.member(2).spawn_with(&flags);
     cluster.member(2).wait_for_log("so it does not serve");
     assert_eq!(cluster.eventually(2, |client| client.get("/v2/keys/old").ok()).status(), 503);
