@@ -203,8 +203,10 @@ impl Unary {
             Unary::MemberList => rpcs.api.require_members()?,
             _ => rpcs.api.require_data()?,
         }
-        // A learner serves only status, serializable ranges, and the login they may require.
-        if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
+        // A learner serves only status, serializable ranges, and the login they may require. Unlike in
+        // etcd, it also takes part in a purge, because its files have the values too.
+        let is_for_purge = matches!(self, Unary::ListTracked | Unary::Defragment);
+        if !is_for_purge && !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             rpcs.api.reject_learner()?;
         }
         // `Status` waits only briefly for an unknown token. A range that needs no token yet is

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use test_support::{http::Request, server::Server};
+use test_support::{cluster::Cluster, http::Request, server::Server};
 
 use crate::harness::{run_line, start_cluster, succeed, wait_for_output};
 
@@ -147,4 +147,16 @@ fn a_purge_succeeds_only_when_no_member_has_the_value_in_its_files() {
     for member in &members {
         wait_for_output(member, &["get", "--prefix", "/app/", "--print-value-only"], "1\n");
     }
+}
+
+#[test]
+fn a_purge_includes_learners() {
+    let mut cluster = Cluster::start(1, &[]);
+    for line in ["track /app/", &format!("put /app/password {SECRET}"), "put /app/password new"] {
+        succeed(&cluster[0], line);
+    }
+    let learner = cluster.join(0, r#","isLearner":true"#);
+    cluster[learner].wait_ready();
+    succeed(&cluster[0], "track --purge /app/password");
+    assert_eq!(files_with_secret(&cluster[learner].data_dir()), [""; 0]);
 }

@@ -202,6 +202,7 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
     for (rpc, _, _) in Unary::ALL
         .iter()
         .filter(|row| !matches!(row.0, Unary::Range | Unary::Status | Unary::Authenticate))
+        .filter(|row| !matches!(row.0, Unary::ListTracked | Unary::Defragment))
     {
         let response = learner.unary::<_, RangeResponse>(rpc.grpc_path(), &RangeRequest::default());
         assert_rejected(response, FAILED_PRECONDITION, only_voters);
