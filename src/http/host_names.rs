@@ -91,10 +91,10 @@ fn is_localhost(host: &str) -> bool {
     top_level.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
 }
 
-/// Whether a path is one that load balancers check, under any name.
+/// Whether a path is one that load balancers and monitoring check, under any name. None has keys.
 fn is_health_route(path: &str) -> bool {
     let check = path.strip_prefix("/livez/").or(path.strip_prefix("/readyz/"));
-    matches!(path, "/health" | "/livez" | "/readyz" | "/version")
+    matches!(path, "/health" | "/metrics" | "/livez" | "/readyz" | "/version")
         || check.is_some_and(|name| name.bytes().all(|it| it.is_ascii_lowercase() || it == b'_'))
 }
 
@@ -152,7 +152,7 @@ mod tests {
             ("", "/kv/a", true),
             ("evil.example", "/readyz/non_learner", true),
             ("evil.example", "/readyz/..%2Fkv/a", false),
-            ("evil.example", "/metrics", false),
+            ("evil.example", "/metrics", true),
             ("evil.example", "/kv/health", false),
             ("127.0.0.1.evil.example", "/kv/a", false),
             ("localhost.evil.example", "/kv/a", false),

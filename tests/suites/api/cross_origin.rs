@@ -146,11 +146,11 @@ fn a_foreign_host_name_is_rejected_until_credentials_are_needed() {
     ];
     let get =
         |path: &str, headers: &[(&str, &str)]| status(addr, Request::new("GET", path), headers);
-    for path in ["/kv/?prefix", "/v2/keys/", "/services", "/ui/", "/metrics"] {
+    for path in ["/kv/?prefix", "/v2/keys/", "/services", "/ui/"] {
         assert_eq!(get(path, &rebound), 421, "{path}");
         assert_eq!(get(path, &[("Host", "db.example:2379")]), 200, "{path}");
     }
-    for path in ["/health", "/livez", "/readyz", "/version"] {
+    for path in ["/health", "/metrics", "/livez", "/readyz", "/version"] {
         assert_eq!(get(path, &rebound), 200, "{path}");
     }
     let put = Request::new("POST", "/v3/kv/put").body(PUT_BODY).header("Host", "evil.example");
