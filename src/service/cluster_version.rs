@@ -18,10 +18,12 @@ pub async fn raise_to_minimum(api: &ApiContext) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Tries [`raise_to_minimum`] once, and then in the background until it succeeds.
+/// Tries [`raise_to_minimum`] once, and then in the background until it succeeds. A leader of 0.9.0
+/// rejects it unless it has met all members, and raises the version itself when it is upgraded.
 pub async fn raise_at_startup(api: &Arc<ApiContext>) {
     let is_settled = async |api: &ApiContext| {
-        matches!(raise_to_minimum(api).await, Ok(()) | Err(RequestError::Stopped))
+        let result = raise_to_minimum(api).await;
+        matches!(result, Ok(()) | Err(RequestError::Stopped | RequestError::Unsupported(_)))
     };
     if is_settled(api).await {
         return;
