@@ -237,9 +237,9 @@ options! {
         pub max_watches_per_connection: usize = setting("max-watches-per-connection", CAPACITY, "100000",
             "Maximum v3 watches per client connection.").not_in_etcd().reloadable();
         pub cors: Vec<String> = setting("cors", Kind::Origins, "none",
-            "Comma-separated origins whose web pages may use this server; requests from other origins are rejected. none allows only the server's own pages, and * allows all origins.").zero_is_default();
+            "Comma-separated origins whose web pages may use this server; requests from other origins are rejected. The value none allows only the server's own pages, and * allows all origins.").zero_is_default().for_proxy();
         pub host_whitelist: Vec<String> = setting("host-whitelist", Kind::List, "",
-            "Comma-separated host names accepted in the Host header of requests other than gRPC, or * for all. Without it, a loopback listener that has neither TLS nor authentication accepts only IP addresses, localhost and the member's own names.");
+            "Comma-separated host names accepted in the Host header of requests other than gRPC, or * for all. Without it, a loopback listener that has neither TLS nor authentication accepts only IP addresses, localhost and the member's own names.").for_proxy();
         pub max_txn_ops: usize = setting("max-txn-ops", NUMBER, "128",
             "Maximum number of operations in a transaction. If this option is not set, a list of plain puts and deletions of single keys may be as long as max-batch-keys.").cluster_wide();
         pub max_batch_keys: usize = setting("max-batch-keys", NUMBER, "10000",

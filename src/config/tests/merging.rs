@@ -35,7 +35,7 @@ fn only_ignored_values_that_differ_are_named() {
         ("ETCD_DATA_DIR", "\"/data\""),
         ("ETCD_SCRUB_INTERVAL", "60m"),
         ("ETCD_PRE_VOTE", "1"),
-        ("ETCD_CORS", "none"),
+        ("ETCD_CORS", "*"),
     ];
     let notices = with_file("c.toml", text, &["--name=b"], &env).notices;
     assert!(notices[0].ends_with("in effect: --name, ETCD_CORS"), "{notices:?}");

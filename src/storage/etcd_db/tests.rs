@@ -261,7 +261,9 @@ fn database_opened_by_etcd_is_imported_as_an_etcd_database() {
     assert_eq!(leases[0].expires, UnixNanos(65_000_000_000));
     let on_lease: Vec<&Bytes> = state.keys_of_lease(LeaseId(77)).collect();
     assert_eq!(on_lease, ["b"]);
-    assert_eq!(state.auth().roles(), before.auth().roles());
+    let role = &state.auth().roles()["apps"];
+    assert_eq!(role.permissions, before.auth().roles()["apps"].permissions);
+    assert_eq!(role.v3_grants.len(), 2, "no permission is a v2 pattern");
     assert!(state.auth().enabled());
     let may = |state: &State, user: &str, keys: &KeyRange| {
         let permissions = state.auth().permissions_of(user, state.auth().revision()).unwrap();

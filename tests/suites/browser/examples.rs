@@ -27,7 +27,7 @@ fn wait_for_keys(page: &Page<'_>, lines: &[&str]) {
 #[test]
 fn the_page_keeps_watching() {
     let browser = Browser::shared();
-    let mut member = Dashboard::start();
+    let mut member = Dashboard::of(Server::start(&["--cors=*"]));
     // This is more than the default page of a list.
     member.put_all((0..=1000).map(|number| (format!("/ä/{number:04}"), "")));
     let page = browser.open(&page_url(&member.server.endpoint()));

@@ -13,6 +13,7 @@ use callboard::storage::{
     disk::{Disk, RealDisk},
     sim_disk::SimDisk,
 };
+use callboard::types::Version;
 use serde_json::{Value, json};
 use test_support::{
     http::{Client, RawResponse, Request, StreamingResponse, TIMEOUT, exchange_until},
@@ -216,6 +217,8 @@ fn the_peer_port_responds_to_released_members() {
     let text = released::text("peer-http.txt");
     for case in text.trim_end().split("\n\n") {
         let (request, expected) = case.split_once("\n----\n").unwrap();
+        // The handshake has not changed, but the release that has recorded it is too old.
+        let request = request.replace("0.1.0", &Version::OLDEST_PEER.to_string());
         let request = request.replace('\n', "\r\n") + "\r\n\r\n";
         let missing_line = |response: &RawResponse| {
             let response = response.text().replace(env!("CARGO_PKG_VERSION"), "0.1.0");

@@ -164,7 +164,7 @@ fn separate_listeners_serve_only_their_apis() {
     let plain = [("content-type", "text/plain")];
     let status = grpc.request(Method::POST, &plain, "/health", true).unwrap().end();
     assert_eq!(status.http, 415);
-    let request = Request::new("GET", "/health").to_bytes("x");
+    let request = Request::new("GET", "/health").to_bytes("localhost");
     let raw = exchange_raw(server.client_addr(), &request, false, std::time::Duration::ZERO);
     assert!(raw.unwrap().bytes.is_empty(), "no HTTP/1.1 response");
     for addr in [http, probes] {

@@ -313,7 +313,7 @@ fn a_change_of_a_disconnected_client_is_logged_as_abandoned() {
     // The same for an HTTP request.
     let incomplete_request = Request::new("PUT", "/kv/left").header("Content-Length", "10");
     let mut tcp = TcpStream::connect(fixture.server.client_addr()).unwrap();
-    tcp.write_all(&incomplete_request.to_bytes("x")).unwrap();
+    tcp.write_all(&incomplete_request.to_bytes("localhost")).unwrap();
     tcp.write_all(b"half").unwrap();
     drop(tcp);
     let line = fixture.wait_for_line(&[("door", "kv"), ("key", "/left")]);

@@ -149,7 +149,7 @@ fn long_polls_and_streams_are_limited() {
     let open_requests: Vec<TcpStream> = (0..3)
         .map(|_| {
             let mut tcp = TcpStream::connect(addr).unwrap();
-            tcp.write_all(&poll_key.to_bytes("x")).unwrap();
+            tcp.write_all(&poll_key.to_bytes("localhost")).unwrap();
             tcp
         })
         .collect();

@@ -308,7 +308,7 @@ fn an_http1_client_that_stops_reading_is_disconnected() {
             .map(|_| {
                 let mut tcp = TcpStream::connect(addr).unwrap();
                 rustix::net::sockopt::set_socket_recv_buffer_size(&tcp, 64 << 10).unwrap();
-                tcp.write_all(&request.to_bytes("x")).unwrap();
+                tcp.write_all(&request.to_bytes("localhost")).unwrap();
                 tcp
             })
             .collect();
