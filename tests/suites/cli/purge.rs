@@ -156,7 +156,7 @@ fn a_purge_includes_learners() {
         succeed(&cluster[0], line);
     }
     let learner = cluster.join(0, r#","isLearner":true"#);
-    cluster[learner].wait_ready();
+    cluster[learner].wait_for_log("ready to serve");
     succeed(&cluster[0], "track --purge /app/password");
     assert_eq!(files_with_secret(&cluster[learner].data_dir()), [""; 0]);
 }
