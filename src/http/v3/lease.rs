@@ -186,6 +186,9 @@ impl KeepAlive {
     /// Renews the leases on the leader, if the user is authorized.
     async fn renew(&self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
         let api = &self.rpcs.api;
+        if api.has_unchecked_alias(self.user.as_ref(), leases) {
+            api.wait_for_auth_state(Confirm::Always).await?;
+        }
         let authorize = || api.reauthorize_keep_alive(self.user.as_ref(), leases);
         api.confirm_denial(Confirm::Always, authorize).await?;
         if let Some(token) = &self.token {

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_common::lease_id::aliased_ids;
 
 use super::{
     ApiContext,
@@ -408,6 +409,19 @@ impl ApiContext {
             let mut leases = leases.iter().map(|&id| state.resolve_lease_alias(LeaseId(id)));
             leases.try_for_each(|id| v3::permits_lease(state, held, id))
         })
+    }
+
+    /// Whether this member must catch up before it can check keep-alives for these leases. An alias
+    /// that it cannot resolve may stand for any key on the leader, which only `root` is sure to be allowed.
+    pub fn has_unchecked_alias(&self, user: Option<&VerifiedUser>, leases: &[i64]) -> bool {
+        let state = self.published.state.load();
+        let is_unknown = |&id: &i64| {
+            aliased_ids(id).is_some()
+                && state.lease(state.resolve_lease_alias(LeaseId(id))).is_none()
+        };
+        state.auth().enabled()
+            && leases.iter().any(is_unknown)
+            && !user.and_then(|it| it.permissions(state.auth())).is_some_and(|it| it.is_root())
     }
 
     /// Checks a user's current permissions, unless authentication is disabled.

@@ -123,6 +123,11 @@ fn a_heartbeat_counts_through_a_member_that_has_not_applied_the_registration() {
     // A client that competes for the key does not keep it alive.
     let mut impatient = follower.client().timeout(Duration::from_millis(500));
     assert!(impatient.send(&heartbeat(ROOT).header("If-None-Match", "*")).is_err());
+    // Nor does a user who may not write it.
+    let alias = json!({"ID": key_lease_alias(b"/web").to_string()});
+    let renewal = Request::new("POST", "/v3/lease/keepalive").body(alias.to_string());
+    let mut impatient = follower.client().timeout(Duration::from_millis(500));
+    _ = impatient.send(&renewal.header("Authorization", &other));
     wait_for_renewals(0);
     thread::scope(|scope| {
         let conditional = heartbeat(ROOT).header("If-Match", registered.header("ETag").unwrap());
@@ -133,7 +138,6 @@ fn a_heartbeat_counts_through_a_member_that_has_not_applied_the_registration() {
         drop(tracer);
     });
 
-    let alias = json!({"ID": key_lease_alias(b"/web").to_string()});
     let denied = call(follower, &other, "lease/keepalive", &alias).text();
     assert!(denied.contains("permission denied"), "{denied}");
 }
