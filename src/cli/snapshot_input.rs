@@ -1,5 +1,5 @@
 //! Recognizes inputs that cannot be read as a snapshot: streams, compressed files, and copies of the
-//! marker that takes the place of etcd's database.
+//! marker file `member/snap/db`.
 
 use std::{fs, os::unix::fs::FileTypeExt as _, path::Path};
 

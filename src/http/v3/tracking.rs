@@ -40,7 +40,6 @@ impl RpcHandlers {
         let can_discard_from_largest = self
             .require_upgraded_members(&*self.api.sound_state()?, Version::DISCARD_FROM_LARGEST)
             .is_ok();
-        let rewritten = self.api.published.disk.rewritten();
         let settings = &self.api.settings;
         let paths = EtcdPaths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let list = move |state: &State| {
@@ -55,8 +54,6 @@ impl RpcHandlers {
                 enabled: state.kept().is_some(),
                 discards_from_largest: kept.discards_from_largest,
                 can_discard_from_largest,
-                purge_revision: kept.purged_at.0 as i64,
-                purge_completed: kept.purged_at.0 > 0 && rewritten.compacted >= kept.purged_at,
                 set_aside_directories: set_aside,
                 purged_keys: purges.map(|purge| Bytes::copy_from_slice(&purge.key)).collect(),
             };

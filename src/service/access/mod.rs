@@ -412,7 +412,7 @@ impl ApiContext {
     }
 
     /// Whether this member must catch up before it can check keep-alives for these leases. An alias
-    /// that it cannot resolve may stand for any key on the leader, which only `root` is sure to be allowed.
+    /// that it cannot resolve may stand for any key on the leader, so only `root` needs no check.
     pub fn has_unchecked_alias(&self, user: Option<&VerifiedUser>, leases: &[i64]) -> bool {
         let state = self.published.state.load();
         let is_unknown = |&id: &i64| {

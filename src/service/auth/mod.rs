@@ -3,7 +3,8 @@
 //!
 //! A simple token is random. Its hash is replicated through the log, so every member recognizes it.
 //! It expires after a period of inactivity or when its user changes. A JWT is self-contained and
-//! is valid as long as its signature is. Passwords and tokens never appear in logs, errors or `Debug` output.
+//! is valid as long as its signature is. Passwords and tokens never appear in logs, errors or
+//! `Debug` output.
 
 use std::{
     fmt,

@@ -121,9 +121,9 @@ impl<'a> WriteCost<'a> {
 /// The bytes that operations add to the store.
 #[derive(Clone, Copy, Default)]
 struct Growth {
-    /// From the request.
+    /// The keys and values that the request carries, with their overhead.
     own: usize,
-    /// From stored values.
+    /// The stored values that `ignore_value` copies into new versions.
     copied: usize,
 }
 

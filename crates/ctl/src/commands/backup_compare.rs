@@ -65,7 +65,7 @@ enum StatusError {
     Other(CommandError),
 }
 
-/// Runs the command.
+/// Fails unless the backup meets its expectation, as far as a running cluster can tell.
 pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
     match args.expectation {
         Expectation::Nothing => {
