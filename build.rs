@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -32,6 +32,7 @@ const FILES: [&str; 15] = [
     "cluster_version.proto",
     "replicas.proto",
     "watchers.proto",
+    "trials.proto",
     "health.proto",
     "reflection.proto",
 ];

@@ -52,6 +52,10 @@ number!(
     LeaseId(i64)
 );
 number!(
+    /// The ID of a trial, which its job chooses at random.
+    TrialId(u64)
+);
+number!(
     /// A timestamp in nanoseconds since the Unix epoch. Log entries are stamped by the member that
     /// proposed them.
     UnixNanos(u64)
@@ -110,6 +114,9 @@ impl Version {
     /// The first release that can discard versions from the largest tracked prefix.
     pub const DISCARD_FROM_LARGEST: Version = Version(0, 8, 0);
 
+    /// The first release that has [`ClusterVersion::LATEST`].
+    pub const LATEST_CLUSTER_VERSION: Version = Version(0, 10, 0);
+
     /// Parses a version such as `0.2.0`. A pre-release is not accepted, because it may lack
     /// commands of the release.
     pub fn parse(text: &str) -> Option<Version> {
@@ -136,11 +143,14 @@ pub enum ClusterVersion {
     /// A key and a directory at the same path are independent of each other.
     #[serde(rename = "0.5")]
     V0_5,
+    /// The cluster can hold trials.
+    #[serde(rename = "0.10")]
+    V0_10,
 }
 
 impl ClusterVersion {
     /// The newest version that this binary supports.
-    pub const LATEST: ClusterVersion = ClusterVersion::V0_5;
+    pub const LATEST: ClusterVersion = ClusterVersion::V0_10;
 }
 
 impl fmt::Display for ClusterVersion {
@@ -148,6 +158,7 @@ impl fmt::Display for ClusterVersion {
         f.write_str(match self {
             ClusterVersion::V0_4 => "0.4",
             ClusterVersion::V0_5 => "0.5",
+            ClusterVersion::V0_10 => "0.10",
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -20,10 +20,11 @@ const FILES: [&str; 13] = [
     "cluster_version.proto",
     "replicas.proto",
     "watchers.proto",
+    "trials.proto",
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.
-const READS: [&str; 22] = [
+const READS: [&str; 23] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -45,6 +46,7 @@ const READS: [&str; 22] = [
     "PurgedKeys",
     "GetWriteLimits",
     "ListTracked",
+    "ListTrials",
     "GetClusterVersion",
 ];
 

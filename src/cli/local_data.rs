@@ -68,14 +68,14 @@ impl LocalData for StoredData {
         callboard_common::file_owner::follow(&request.data_dir);
         let (notices, cluster) = (loaded.notice_lines(), new_cluster(request)?);
         let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
-        let RestoredMember { cluster, member, state } =
+        let RestoredMember { cluster, member, state, notices: reverts } =
             member_init::restore(&disk, loaded.state, cluster, &request.data_dir, wal_dir)
                 .map_err(|error| match error {
                     MemberInitError::Revision(_) => LocalDataError::read(&request.file, error),
                     error => LocalDataError::storage(error),
                 })?;
         Ok(format!(
-            "{notices}restored revision {} with {} keys into {}: cluster {cluster:x} of {count}, added member {:x}",
+            "{notices}{reverts}restored revision {} with {} keys into {}: cluster {cluster:x} of {count}, added member {:x}",
             state.revision,
             state.key_count(),
             request.data_dir.display(),

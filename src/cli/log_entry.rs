@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use crate::{
     command::{
         AuthChange, Command, CompareResult, CompareTarget, KeyRange, MemberChange, Permission,
-        Proposal, TrackingChange, V2Command, V2Op, V2Write, V3Compare, V3DeleteRange, V3Op, V3Put,
-        V3Range, V3RequestOp, V3Txn,
+        Proposal, TrackingChange, TrialCommand, TrialOp, TrialWrite, V2Command, V2Op, V2Write,
+        V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
     },
     http::v3::pb::{
         authpb,
@@ -107,6 +107,12 @@ fn request(command: Command) -> Value {
             json!({ "raise_revision": { "revision": revision.to_string() } })
         }
         Command::RaiseClusterVersion => json!({ "cluster_version_set": { "ver": "0.5" } }),
+        Command::RaiseClusterVersionV0_10 => json!({ "cluster_version_set": { "ver": "0.10" } }),
+        Command::Trial(TrialCommand { id, op, .. }) => {
+            let mut request = trial_request(op);
+            request["ID"] = id.to_string().into();
+            json!({ "trial": request })
+        }
         Command::Track { change, .. } => json!({ "track": tracking_request(&change) }),
         Command::DiscardFromLargest { .. } => {
             json!({ "track": { "action": "DISCARD_FROM_LARGEST" } })
@@ -133,6 +139,25 @@ fn tracking_request(change: &TrackingChange) -> Value {
         TrackingChange::Stop { prefix } => json!({ "action": "STOP", "prefix": readable(prefix) }),
         TrackingChange::Purge { key } => json!({ "action": "PURGE", "key": readable(key) }),
         TrackingChange::Limit { bytes } => json!({ "action": "LIMIT", "bytes_max": bytes }),
+    }
+}
+
+fn trial_request(op: TrialOp) -> Value {
+    let write = |write: TrialWrite| {
+        let mod_revision = write.mod_revision.to_string();
+        json!({ "put": put(write.put), "delete": write.is_deletion, "mod_revision": mod_revision })
+    };
+    match op {
+        TrialOp::Open(change) => json!({
+            "action": "OPEN",
+            "writes": change.writes.into_iter().map(write).collect::<Vec<_>>(),
+            "replaces": change.replaces.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "kept_keys": change.kept_keys.iter().map(|key| readable(key)).collect::<Vec<_>>(),
+        }),
+        TrialOp::Renew => json!({ "action": "RENEW" }),
+        TrialOp::Accept => json!({ "action": "ACCEPT" }),
+        TrialOp::Revert => json!({ "action": "REVERT" }),
+        TrialOp::Expire { .. } => json!({ "action": "EXPIRE" }),
     }
 }
 

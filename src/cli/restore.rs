@@ -175,10 +175,13 @@ impl MemberArgs {
 }
 
 /// Describes the restored data, and how to start the member.
-fn summary(source: &str, RestoredMember { cluster, member, state }: &RestoredMember) -> String {
+fn summary(
+    source: &str,
+    RestoredMember { cluster, member, state, notices }: &RestoredMember,
+) -> String {
     let auth = state.auth();
     format!(
-        "restored from {source}: revision {}, compacted {}, {} keys, {} leases, {} users, {} roles, \
+        "{notices}restored from {source}: revision {}, compacted {}, {} keys, {} leases, {} users, {} roles, \
          authentication {}\n\
          new cluster {cluster:x} with one member {:x}: name {}, peer URLs {}\n\
          start it with the same --name and --initial-advertise-peer-urls; to add other members, use `callboard member add`, \

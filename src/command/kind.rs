@@ -1,6 +1,6 @@
 //! Classifies commands for messages that must not reveal keys or values.
 
-use super::{AuthChange, Command, V2Op, V3Command, V3Op};
+use super::{AuthChange, Command, TrialCommand, TrialOp, V2Op, V3Command, V3Op};
 
 impl Command {
     /// The [kind](Command::kind) of all changes to users, roles and the authentication setting.
@@ -39,7 +39,15 @@ impl Command {
             Command::Checkpoint => "corruption check",
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
-            Command::RaiseClusterVersion => "cluster version change",
+            Command::RaiseClusterVersion | Command::RaiseClusterVersionV0_10 => {
+                "cluster version change"
+            }
+            Command::Trial(command) => match command.op {
+                TrialOp::Open(_) => "deployment",
+                TrialOp::Renew => "trial renewal",
+                TrialOp::Accept => "trial acceptance",
+                TrialOp::Revert | TrialOp::Expire { .. } => "automatic revert",
+            },
             Command::Track { .. } | Command::DiscardFromLargest { .. } => "tracking change",
         }
     }
@@ -53,6 +61,8 @@ impl Command {
                 | Command::Members(_)
                 | Command::Checkpoint
                 | Command::RaiseClusterVersion
+                | Command::RaiseClusterVersionV0_10
+                | Command::Trial(TrialCommand { op: TrialOp::Renew | TrialOp::Accept, .. })
                 | Command::Track { .. }
                 | Command::DiscardFromLargest { .. }
                 | Command::Alarm { .. }

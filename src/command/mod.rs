@@ -10,6 +10,7 @@ mod key_range;
 mod kind;
 pub(crate) mod msgpack;
 mod tracking;
+mod trial;
 mod v2_auth;
 mod v3;
 mod versions;
@@ -23,12 +24,13 @@ use crate::types::{Index, LeaseId, MemberId, Revision, UnixNanos};
 pub use hashes::{PasswordHash, TokenHash};
 pub use key_range::{KeyRange, prefix_range_end};
 pub use tracking::TrackingChange;
+pub use trial::{TrialChange, TrialCommand, TrialOp, TrialWrite};
 pub use v2_auth::{V2AuthChange, V2Permissions, V2RolePut, V2UserPut};
 pub use v3::{
     AuthChange, AuthInfo, CompareResult, CompareTarget, Permission, SortOrder, SortTarget,
     V3Command, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
 };
-pub use versions::{UnsupportedCommand, required_version};
+pub use versions::{UnsupportedCommand, required_version, version_to_check};
 
 /// Identifies a proposal among those of the same proposer. The outcome is returned to the caller
 /// waiting on this ID.
@@ -228,6 +230,12 @@ pub enum Command {
         /// The user that made the request, or `None` if authentication is disabled.
         caller: Option<AuthInfo>,
     },
+    /// Raises the cluster version to 0.10.
+    #[serde(rename = "RaiseClusterVersion@0.10.0")]
+    RaiseClusterVersionV0_10,
+    /// Opens, renews or ends a trial. Requires cluster version 0.10.
+    #[serde(rename = "Trial@0.10.0")]
+    Trial(TrialCommand),
 }
 
 impl Command {
@@ -238,6 +246,7 @@ impl Command {
             Command::V3(V3Command { caller, .. })
             | Command::RaiseRevision { caller, .. }
             | Command::DiscardFromLargest { caller }
+            | Command::Trial(TrialCommand { caller, .. })
             | Command::Track { caller, .. } => caller.as_ref(),
             _ => None,
         };

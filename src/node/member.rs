@@ -43,6 +43,8 @@ pub(super) struct RunningMember<'a> {
     api: Arc<ApiContext>,
     backup: Option<BackupHandle>,
     runtime: MemberRuntime,
+    /// Whether it has started with the initial state of a new cluster, and an empty log.
+    is_new: bool,
 }
 
 /// The HTTP server on the client and metrics ports.
@@ -66,6 +68,7 @@ impl<'a> RunningMember<'a> {
         if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
             return Err(RunError::Removed);
         }
+        let is_new = opened.recovered.is_new_cluster();
         actix::spawn(adoption::report_kept_files(config, Arc::clone(metrics)));
         let dns = BoundDns::bind(config)?;
         let peers =
@@ -95,7 +98,7 @@ impl<'a> RunningMember<'a> {
             Some(dns) => Some(dns.start(config, &api).await?),
             None => None,
         };
-        Ok(RunningMember { config, _dns: dns, api, backup, runtime })
+        Ok(RunningMember { config, _dns: dns, api, backup, runtime, is_new })
     }
 
     /// Returns a future that publishes the member's name and URLs through the log, and then sets
@@ -105,7 +108,7 @@ impl<'a> RunningMember<'a> {
         &self,
         root_password: Option<PasswordHash>,
     ) -> impl Future<Output = Result<(), RunError>> + use<> {
-        let (config, api) = (self.config, Arc::clone(&self.api));
+        let (config, api, is_new) = (self.config, Arc::clone(&self.api), self.is_new);
         let MemberRuntime { actors, published, .. } = &self.runtime;
         let publishing =
             publish::publish(config, published, actors.raft_node.clone(), &actors.raft_limiter);
@@ -117,7 +120,7 @@ impl<'a> RunningMember<'a> {
             if let Some(hash) = root_password {
                 root_password::set(&api, hash).await;
             }
-            service::cluster_version::raise_at_startup(&api).await;
+            service::cluster_version::raise_at_startup(&api, is_new).await;
             // The first clients would otherwise be told that the data is stale.
             let current = api.published.freshness.until(|it| !it.state.is_stale());
             _ = tokio::time::timeout(api.settings.election_timeout, current).await;

@@ -66,6 +66,7 @@ pub(crate) mod sizes;
 mod stale_reads;
 pub mod staleness;
 pub(crate) mod token_exchange;
+pub(crate) mod trials;
 pub(crate) mod v2_access;
 pub mod watchers;
 

@@ -10,9 +10,9 @@ use crate::{
         current_entry::CurrentEntry,
         mvcc::{CompactError, LeaseChange, MemberError, State, record::RevisionRecord},
         v2_tree::{self, V2StoreError, permissions},
-        v3::{self, RangeResults, V3Applied},
+        v3::{self, RangeResults, V3Applied, V3ApplyOutcome},
     },
-    types::{Index, Revision, Term},
+    types::{ClusterVersion, Index, Revision, Term},
 };
 
 /// The result of a command, for its proposer.
@@ -52,6 +52,15 @@ pub struct ApplyOutcome {
     pub records: SmallVec<[Arc<RevisionRecord>; 1]>,
     /// The changed leases, for the leader's timers.
     pub leases: SmallVec<[LeaseChange; 2]>,
+}
+
+impl ApplyOutcome {
+    /// Takes the revisions and leases of a v3 command, and returns its result.
+    fn add(&mut self, outcome: V3ApplyOutcome) -> Applied {
+        self.records = outcome.records;
+        self.leases = outcome.leases;
+        Applied::V3(outcome.applied)
+    }
 }
 
 impl State {
@@ -122,10 +131,11 @@ impl State {
                 }
                 Applied::Members(applied)
             }
-            Command::RaiseClusterVersion => {
-                outcome
-                    .leases
-                    .extend(self.raise_cluster_version().into_iter().map(LeaseChange::Revoked));
+            Command::RaiseClusterVersion | Command::RaiseClusterVersionV0_10 => {
+                let is_minimum = *command == Command::RaiseClusterVersion;
+                let version = if is_minimum { ClusterVersion::V0_5 } else { ClusterVersion::V0_10 };
+                let removed = self.raise_cluster_version(version);
+                outcome.leases.extend(removed.into_iter().map(LeaseChange::Revoked));
                 Applied::Published
             }
             Command::Checkpoint => Applied::Checkpoint,
@@ -141,11 +151,9 @@ impl State {
                 Applied::Alarm { is_reported }
             }
             Command::V3(command) => {
-                let v3_outcome = v3::apply_with(self, term, *time, command, results);
-                outcome.records = v3_outcome.records;
-                outcome.leases = v3_outcome.leases;
-                Applied::V3(v3_outcome.applied)
+                outcome.add(v3::apply_with(self, term, *time, command, results))
             }
+            Command::Trial(command) => outcome.add(v3::apply_trial(self, term, *time, command)),
             Command::RaiseRevision { caller, revision } => {
                 Applied::V3(v3::raise_revision(self, caller.as_ref(), *revision))
             }
@@ -156,6 +164,9 @@ impl State {
                 Applied::V3(v3::track(self, caller.as_ref(), *time, change))
             }
         };
+        if self.trials().open().len() > 0 && !matches!(command, Command::Trial(_)) {
+            outcome.records.iter().for_each(|record| self.end_overwritten_trials(record));
+        }
         if let Some(dirs_before) = dirs_before {
             for record in &outcome.records {
                 self.keep_changes(record, command.user(), &dirs_before);

@@ -23,6 +23,7 @@ use super::{
     roster::Roster,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
     state_file::{self, StateFileError},
+    v3,
     wal::{Wal, WalError, WalMeta, WalOptions},
 };
 use crate::{
@@ -194,6 +195,8 @@ pub struct RestoredMember {
     pub cluster: ClusterId,
     pub member: Member,
     pub state: State,
+    /// A line for each open trial that the restore has reverted.
+    pub notices: String,
 }
 
 /// Writes the files for a member of a new cluster that starts from `state`. The directory must not
@@ -209,6 +212,7 @@ pub fn restore(
     root: &Path,
     wal_dir: Option<&Path>,
 ) -> Result<RestoredMember, MemberInitError> {
+    let notices = v3::revert_open_trials(&mut state);
     if let Some(by) = cluster.bump_revision {
         state.raise_revision(by)?;
     }
@@ -234,7 +238,7 @@ pub fn restore(
     };
     let roster = Roster::restored(&state);
     write_first_files(disk, &data_dir, meta, &state, roster, WalOptions::default())?;
-    Ok(RestoredMember { cluster, member, state })
+    Ok(RestoredMember { cluster, member, state, notices })
 }
 
 /// Returns whether the restore source has a checksum that covers all of it. A copy of etcd's own

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     command::{Proposal, UnsupportedCommand},
-    types::{ClusterId, Index, Term},
+    types::{ClusterId, ClusterVersion, Index, Term},
 };
 
 /// The reason that a member cannot start from its data.
@@ -135,6 +135,17 @@ pub struct Recovered {
     pub replayed: u64,
     /// The most recent logins in the log, oldest first. The state holds no tokens.
     pub logins: Vec<ReplayedLogin>,
+}
+
+impl Recovered {
+    /// Returns whether the member has never run, and has the initial state of a cluster that is founded,
+    /// or made from etcd's data. Other restored data keeps its cluster version.
+    pub fn is_new_cluster(&self) -> bool {
+        self.hard_state == HardState::default()
+            && self.replayed == 0
+            && !self.state.members().is_empty()
+            && self.state.cluster_version() == ClusterVersion::V0_4
+    }
 }
 
 /// Reads the snapshot and the log without modifying them. `initial_state` returns the state before

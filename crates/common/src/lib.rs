@@ -20,3 +20,4 @@ pub mod replica;
 pub mod services;
 pub mod sizes;
 pub mod tls;
+pub mod trials;

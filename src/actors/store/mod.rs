@@ -17,6 +17,7 @@ mod lease_clock;
 mod lessor;
 mod range_hub;
 mod range_subscribers;
+pub mod trial_timers;
 pub(crate) mod v3_lessor;
 pub mod watch_channel;
 

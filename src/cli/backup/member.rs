@@ -71,10 +71,10 @@ pub(super) fn write_data_dir(
         return Ok(args.member.restore_alone(loaded, "a snapshot", bump, dir)?);
     };
     let (count, members) = (all.len(), all.into_iter().map(InitialMember::into_texts).collect());
-    let RestoredMember { cluster, member, state } =
+    let RestoredMember { cluster, member, state, notices } =
         args.member.restore(state, members, own, IdSeed::Backup, bump, dir)?;
     Ok(format!(
-        "restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
+        "{notices}restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
          it starts at revision {}\n\
          restore the others with --position {position} --bump-revision {bump} and their own \
          --name, check that they print the same cluster ID, and start them all; in a cluster from \

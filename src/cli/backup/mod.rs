@@ -30,7 +30,10 @@ use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
-    storage::backup::{BackupError, FileName, RestorePoint, Restored, lineage},
+    storage::{
+        backup::{BackupError, FileName, RestorePoint, Restored, lineage},
+        v3,
+    },
     types::ClusterId,
 };
 
@@ -251,22 +254,26 @@ fn restore_prefix(
         return Err(CommandError::Shortfall(text));
     }
     let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
-    let (restored, _scratch, warning) =
+    let (mut restored, _scratch, warning) =
         restore_selected(&mut source.with_progress(), args, streams)?;
     if let Some(warning) = &warning {
         streams.print_error(format_args!("warning: {}", warning.text));
     }
     let revision = restored.state.revision;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
+    let description = describe(&restored);
+    for line in v3::revert_open_trials(&mut restored.state).lines() {
+        streams.print_error(line);
+    }
     let contents = prefix::contents(&restored.state, prefix.as_bytes());
     if !contents.leased.is_empty() {
         let count = contents.leased.len();
         streams.print_error(format_args!("skipping keys that had a lease or a TTL: {count}"));
     }
     if contents.keys.is_empty() && contents.directories.is_empty() {
-        return Err(CommandError::NoKeys(prefix, describe(&restored)));
+        return Err(CommandError::NoKeys(prefix, description));
     }
-    streams.print_error(describe(&restored));
+    streams.print_error(description);
     drop(restored);
     let unconfirmed = warning.filter(|it| !it.has_keys && !args.accept_earlier);
     let options = PrefixOptions {

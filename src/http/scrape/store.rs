@@ -1,5 +1,7 @@
 //! Metrics for the keyspace and v2 operations.
 
+use callboard_common::trials::OPEN_TRIALS_METRIC;
+
 use callboard_common::capacity::capacity;
 
 use super::load;
@@ -51,6 +53,11 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "callboard_tracked_bytes",
         "Approximate bytes of the versions of tracked keys. Compaction does not free them.",
         state.kept().map_or(0, KeptVersions::size_bytes),
+    );
+    page.gauge(
+        OPEN_TRIALS_METRIC,
+        "Deployments that the cluster reverts unless their jobs accept them.",
+        state.trials().open().len() as u64,
     );
     page.counter(
         "callboard_tracked_discarded_versions_total",

@@ -46,7 +46,7 @@ impl RpcHandlers {
     }
 }
 
-fn key_write(write: KeyWrite) -> batch::KeyWrite {
+pub(super) fn key_write(write: KeyWrite) -> batch::KeyWrite {
     batch::KeyWrite {
         key: write.key,
         value: (!write.delete).then_some(write.value),

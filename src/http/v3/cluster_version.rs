@@ -14,7 +14,7 @@ use crate::{
     command::Command,
     service::{access::Confirm, caller::RequestContext},
     storage::v2_tree::permissions,
-    types::ClusterVersion,
+    types::{ClusterVersion, Version},
 };
 
 impl RpcHandlers {
@@ -44,7 +44,9 @@ impl RpcHandlers {
         self.require_current_root(caller).await?;
         let version = || self.api.published.state.load().cluster_version();
         if version() < ClusterVersion::LATEST {
-            self.api.propose(Command::RaiseClusterVersion).await?;
+            let state = self.api.sound_state()?;
+            self.require_upgraded_members(&state, Version::LATEST_CLUSTER_VERSION)?;
+            self.api.propose(Command::RaiseClusterVersionV0_10).await?;
             tracing::info!(cluster_version = %version(), "raised the cluster version");
         }
         Ok(RaiseClusterVersionResponse {

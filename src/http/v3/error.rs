@@ -295,7 +295,7 @@ impl From<V3Error> for RpcError {
             V3Error::AuthOldRevision => RpcError::AuthOldRevision,
             V3Error::PermissionDenied => RpcError::PermissionDenied,
             V3Error::Auth(error) => error.into(),
-            V3Error::Tracking(error) => {
+            V3Error::Tracking(_) | V3Error::Trial(_) => {
                 RpcError::with_text(Code::FailedPrecondition, error.to_string())
             }
         }

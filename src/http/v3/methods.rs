@@ -263,6 +263,9 @@ unary! {
     HashKV "/etcdserverpb.Maintenance/HashKV" ["/v3/maintenance/hashkv"] hash_kv;
     GetWriteLimits "/callboardpb.Batch/GetWriteLimits" ["/v3/batch/getwritelimits"] get_write_limits;
     WriteKeys "/callboardpb.Batch/WriteKeys" ["/v3/batch/writekeys"] write_keys;
+    OpenTrial "/callboardpb.Trials/OpenTrial" ["/v3/trials/open"] open_trial;
+    UpdateTrial "/callboardpb.Trials/UpdateTrial" ["/v3/trials/update"] update_trial;
+    ListTrials "/callboardpb.Trials/ListTrials" ["/v3/trials/list"] list_trials;
     RevisionTimes "/callboardpb.History/RevisionTimes" ["/v3/history/revisiontimes"] revision_times;
     ExpiringDirectories "/callboardpb.History/ExpiringDirectories" ["/v3/history/expiringdirectories"] expiring_directories;
     Changes "/callboardpb.History/Changes" ["/v3/history/changes"] changes;

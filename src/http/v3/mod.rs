@@ -46,6 +46,7 @@ mod range_stream;
 mod revision_times;
 mod slow;
 mod tracking;
+pub mod trials;
 mod watch;
 
 /// Whether a transaction passes the stateless checks.

@@ -133,7 +133,11 @@ impl RpcHandlers {
     }
 
     /// Names the members and replicas that a command of the `required` release might stop.
-    fn require_upgraded_members(&self, state: &State, required: Version) -> Result<(), RpcError> {
+    pub(super) fn require_upgraded_members(
+        &self,
+        state: &State,
+        required: Version,
+    ) -> Result<(), RpcError> {
         let published = &self.api.published;
         let others = state.members().iter().filter(|it| it.id != published.identity.member_id);
         let outdated = others.filter_map(|member| {

@@ -22,7 +22,7 @@ use super::{
     load::trace,
 };
 use crate::{
-    command::{AuthInfo, KeyRange, V3Op, V3Txn},
+    command::{AuthInfo, KeyRange, TrialChange, V3Op, V3Txn},
     memory::BudgetClient,
     storage::{
         mvcc::{
@@ -31,7 +31,7 @@ use crate::{
         },
         v3::{self, MissingPermission},
     },
-    types::LeaseId,
+    types::{LeaseId, TrialId},
 };
 
 mod denial;
@@ -241,6 +241,30 @@ impl ApiContext {
         let has_keys = matches!(op, V3Op::Put(_) | V3Op::DeleteRange(_) | V3Op::Txn(_));
         let found = if has_keys { found.for_keys()? } else { found };
         found.check(|state, held| v3::permits(state, held, op))?;
+        Ok(Some(found.user.into_auth_info(found.state.auth())))
+    }
+
+    /// Authorizes a request about a trial, which belongs to its author and to root. Returns the user
+    /// for the log entry.
+    pub fn authorize_trial(
+        &self,
+        caller: &RequestContext,
+        id: TrialId,
+        change: Option<&TrialChange>,
+    ) -> Result<Option<AuthInfo>, AccessError> {
+        let Some(found) = self.authenticate(caller)? else {
+            let state = self.published.state.load();
+            let user = self.optional_user(&state, caller);
+            return Ok(user.map(|user| user.into_auth_info(state.auth())));
+        };
+        let found = found.for_keys()?;
+        found.check(|state, held| {
+            let status = state.trials().status(id);
+            if status.is_some_and(|it| it.author() != Some(&found.user.name)) && !held.is_root() {
+                return Err(MissingPermission::Root);
+            }
+            change.map_or(Ok(()), |change| v3::permits_trial(state, held, change))
+        })?;
         Ok(Some(found.user.into_auth_info(found.state.auth())))
     }
 

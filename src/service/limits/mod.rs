@@ -16,7 +16,7 @@ pub(crate) mod copies;
 
 use crate::{
     actors::store::watch_channel::WatchMailbox,
-    command::{Command, V2Command, V3Op},
+    command::{Command, TrialOp, V2Command, V3Op},
     config::Config,
     service::limits::{connections::ConnectionMetrics, copies::CopyLimiter},
 };
@@ -92,7 +92,13 @@ impl RequestClass {
                 V3Op::Auth(_) | V3Op::ReleaseContender { .. } => None,
                 _ => Some(RequestClass::Writes),
             },
+            Command::Trial(command) => match command.op {
+                TrialOp::Open(_) => Some(RequestClass::Writes),
+                TrialOp::Renew => Some(RequestClass::Leases),
+                TrialOp::Accept | TrialOp::Revert | TrialOp::Expire { .. } => None,
+            },
             Command::Expire { .. }
+            | Command::RaiseClusterVersionV0_10
             | Command::Compact { .. }
             | Command::PublishMember { .. }
             | Command::Members(_)

@@ -1,7 +1,10 @@
 //! Estimates the space that a write takes, and the memory that it needs until it is applied.
 
 use crate::{
-    command::{CompareTarget, KeyRange, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
+    command::{
+        CompareTarget, KeyRange, TrialChange, TrialWrite, V2Command, V2Op, V3Op, V3Put,
+        V3RequestOp, V3Txn,
+    },
     storage::mvcc::State,
 };
 
@@ -62,6 +65,20 @@ impl<'a> WriteCost<'a> {
             _ => Growth::default(),
         };
         WriteCost { space: growth.own as u64, copied_bytes: growth.copied, ..cost }
+    }
+
+    /// Returns the cost of a change whose trial also holds the previous values.
+    pub fn of_trial(state: &State, change: &'a TrialChange) -> WriteCost<'a> {
+        let mut cost = WriteCost { other_operations: change.writes.len(), ..WriteCost::default() };
+        cost.bytes = change.kept_keys.iter().map(|key| key.len()).sum();
+        for TrialWrite { put, is_deletion, .. } in &change.writes {
+            let growth = cost.add_put(state, put);
+            // As with other deletions, a full store must be able to free space.
+            if !is_deletion {
+                cost.space += (growth.own + KEY_BYTES + stored_bytes(state, &put.key)) as u64;
+            }
+        }
+        cost
     }
 
     /// Accounts for the copied values that have grown since the estimate.

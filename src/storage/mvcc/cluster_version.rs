@@ -15,13 +15,14 @@ impl State {
         self.cluster_version
     }
 
-    /// Raises the version to 0.5, without changing a key or a TTL. Returns the leases that it has
-    /// removed.
-    pub(crate) fn raise_cluster_version(&mut self) -> Vec<LeaseId> {
-        if self.cluster_version >= ClusterVersion::V0_5 {
+    /// Raises the version to at least `version`, without changing a key or a TTL. Returns the leases
+    /// that it has removed.
+    pub(crate) fn raise_cluster_version(&mut self, version: ClusterVersion) -> Vec<LeaseId> {
+        let before = self.cluster_version;
+        self.cluster_version = before.max(version);
+        if before >= ClusterVersion::V0_5 {
             return Vec::new();
         }
-        self.cluster_version = ClusterVersion::V0_5;
         for dir in &self.dirs.clone() {
             for path in ancestors(&dir.path).rev() {
                 if self.dirs.contains(path) {

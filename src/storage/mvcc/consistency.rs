@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn contradictions_are_found() {
         let mut store = TestStore::new();
-        store.state.raise_cluster_version();
+        store.state.raise_cluster_version(ClusterVersion::V0_5);
         store.v2_set("/a/b/c", 60);
         store.grant(7).unwrap();
         store.put_on("leased", 7).unwrap();

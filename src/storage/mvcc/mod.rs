@@ -19,6 +19,7 @@ pub mod reconfig;
 pub mod record;
 mod state;
 mod tracking;
+pub mod trials;
 pub mod watch;
 
 pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};

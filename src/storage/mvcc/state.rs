@@ -11,6 +11,7 @@ use super::{
     kept::KeptVersions,
     membership::{Member, Membership},
     record::{Attached, DirRecord, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord},
+    trials::Trials,
     watch::{bounds_below, is_tree_key},
 };
 use crate::{
@@ -47,6 +48,7 @@ pub struct State {
     pub(crate) history: Tree<Arc<RevisionRecord>>,
     /// The versions that outlast compaction. `None` until the first `track`, and never afterward.
     pub(crate) kept: Option<Arc<KeptVersions>>,
+    pub(crate) trials: Arc<Trials>,
     pub(crate) membership: Arc<Membership>,
     /// The active alarms.
     pub(crate) alarms: Arc<BTreeSet<(MemberId, AlarmKind)>>,
@@ -79,6 +81,7 @@ impl State {
             attached: Tree::new(),
             history: Tree::new(),
             kept: None,
+            trials: Arc::default(),
             membership: Arc::new(Membership::new(members)),
             alarms: Arc::default(),
             auth: Arc::default(),
@@ -221,9 +224,10 @@ impl State {
         self.history.len()
     }
 
-    /// Returns the estimated bytes of the keys, the history and the kept versions.
+    /// Returns the estimated bytes of the keys, the history, the kept versions and the open trials.
     pub fn data_bytes(&self) -> u64 {
-        self.live_bytes + self.history_bytes + self.kept.as_ref().map_or(0, |it| it.size_bytes())
+        let kept = self.kept.as_ref().map_or(0, |kept| kept.size_bytes());
+        self.live_bytes + self.history_bytes + kept + self.trials.size_bytes
     }
 
     /// Returns the estimated size of the state in bytes, which is compared with the quota.
@@ -244,9 +248,12 @@ impl State {
         self.live_footprint.total() + self.history_memory_bytes() + kept + leases
     }
 
-    /// A value that the history has too is counted in both, until it is compacted.
+    /// Returns the memory of the kept versions and the open trials. A value that the history has too
+    /// is counted in both, until it is compacted.
     fn kept_footprint(&self) -> Footprint {
-        self.kept.as_ref().map(|kept| kept.footprint).unwrap_or_default()
+        let mut footprint = self.trials.footprint;
+        footprint += self.kept.as_ref().map(|kept| kept.footprint).unwrap_or_default();
+        footprint
     }
 
     /// Returns the part of [`Self::memory_bytes`] that a compaction of all history would free.

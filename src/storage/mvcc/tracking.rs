@@ -37,6 +37,8 @@ pub enum TrackingError {
     UntrackedKey,
     #[error("no further prefix can be tracked during the NOSPACE alarm")]
     NoSpace,
+    #[error("an open deployment has this key and its previous value; wait until it has ended")]
+    OpenTrial,
 }
 
 /// The v2 directories at some revision.
@@ -102,6 +104,11 @@ impl State {
                 if !prefixes.iter().any(|it| key.starts_with(&it.prefix)) =>
             {
                 TrackingError::UntrackedKey
+            }
+            TrackingChange::Purge { key }
+                if self.trials().open().any(|trial| trial.previous.contains_key(key)) =>
+            {
+                TrackingError::OpenTrial
             }
             TrackingChange::Limit { bytes: 0 } => TrackingError::InvalidLimit,
             _ => return Ok(()),

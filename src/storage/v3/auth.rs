@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::{V3Error, V3Outcome};
 use crate::{
     command::{
-        AuthChange, KeyRange, V3Command, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
+        AuthChange, AuthInfo, KeyRange, TrialChange, V3Command, V3DeleteRange, V3Op, V3Put,
+        V3Range, V3RequestOp, V3Txn,
     },
     storage::mvcc::{
         State,
@@ -29,7 +30,6 @@ pub enum MissingPermission {
 /// Checks that the caller of a command may execute it. Commands that the member proposes internally
 /// need no permission. Neither does a login, whose user is not authenticated yet.
 pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Error> {
-    let auth = state.auth();
     let needs_no_caller = matches!(
         command.op,
         V3Op::LeaseExpire { .. }
@@ -37,13 +37,36 @@ pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Erro
             | V3Op::ReleaseContender { .. }
             | V3Op::Auth(AuthChange::Login { .. })
     );
-    if !auth.enabled() || needs_no_caller {
+    if needs_no_caller {
         return Ok(());
     }
-    let caller = command.caller.as_ref().ok_or(V3Error::Auth(AuthError::UserEmpty))?;
-    let permissions = auth.permissions_of(&caller.user, caller.auth_revision);
-    permits(state, permissions.ok_or(V3Error::AuthOldRevision)?, &command.op)
-        .map_err(|_| V3Error::PermissionDenied)
+    let Some(permissions) = permissions_of(state, command.caller.as_ref())? else { return Ok(()) };
+    permits(state, permissions, &command.op).map_err(|_| V3Error::PermissionDenied)
+}
+
+/// Returns the permissions of a command's user, or `None` if authentication is disabled.
+pub(super) fn permissions_of<'a>(
+    state: &'a State,
+    caller: Option<&AuthInfo>,
+) -> Result<Option<&'a EffectivePermissions>, V3Error> {
+    if !state.auth().enabled() {
+        return Ok(None);
+    }
+    let caller = caller.ok_or(V3Error::Auth(AuthError::UserEmpty))?;
+    let permissions = state.auth().permissions_of(&caller.user, caller.auth_revision);
+    Ok(Some(permissions.ok_or(V3Error::AuthOldRevision)?))
+}
+
+/// Checks that `permissions` allow the conditional writes of a trial.
+pub fn permits_trial(
+    state: &State,
+    permissions: &EffectivePermissions,
+    change: &TrialChange,
+) -> Result<(), MissingPermission> {
+    change.writes.iter().try_for_each(|write| {
+        permits_read(permissions, &KeyRange::one(write.put.key.clone()))?;
+        permits_put(state, permissions, &write.put)
+    })
 }
 
 /// Checks that `permissions` allow `op`.

@@ -1,6 +1,6 @@
 //! Errors of v3 operations. The API converts them to etcd's codes and messages.
 
-use crate::storage::mvcc::{TrackingError, auth::AuthError};
+use crate::storage::mvcc::{TrackingError, auth::AuthError, trials::TrialError};
 
 /// The reason that a v3 operation failed. Nothing was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,4 +40,6 @@ pub enum V3Error {
     Auth(AuthError),
     #[error(transparent)]
     Tracking(TrackingError),
+    #[error(transparent)]
+    Trial(TrialError),
 }

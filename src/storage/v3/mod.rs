@@ -15,6 +15,7 @@ mod purged;
 mod range;
 mod revisions;
 mod times;
+mod trial;
 mod txn;
 mod txn_reads;
 mod write_txn;
@@ -23,7 +24,7 @@ pub use apply::{apply, discard_from_largest, raise_revision, track};
 pub(super) use apply::{apply_unchecked, apply_with};
 pub use auth::{
     MissingPermission, permits, permits_lease, permits_lease_keys, permits_range, permits_read,
-    permits_txn,
+    permits_trial, permits_txn,
 };
 pub use browse::{FolderEntry, Page, count_keys, list_folder, search_keys};
 pub use change_list::{ListedChange, Selection, list_changes};
@@ -36,6 +37,7 @@ pub use purged::{last_replacement, may_be_purged_at, uncompacted_purge};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
 pub use times::{AmbiguousTime, compacted_stamp, revision_at};
+pub use trial::{apply_trial, revert_open_trials};
 pub(super) use txn::has_put;
 pub use txn::{read_txn, read_txn_cost, writes};
 pub use txn_reads::{

@@ -10,6 +10,7 @@ use crate::{
         LeaseChange,
         auth::V2AuthOutcome,
         record::{KeyRecord, RevisionRecord},
+        trials::TrialStatus,
     },
     types::Revision,
 };
@@ -42,6 +43,8 @@ pub enum V3Outcome {
     RaisedFrom(Revision),
     /// The number of kept versions that were discarded.
     Discarded(usize),
+    /// What has become of a trial. `None` if there is no such trial.
+    Trial(Option<TrialStatus>),
     /// The command has no further result.
     Done,
 }

@@ -10,9 +10,10 @@ use callboard::http::v3::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, ConfirmRequest, DifferencesRequest,
             ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
-            ImportUserRequest, KeyWrite, ListTrackedRequest, PurgedKeysRequest,
-            RaiseClusterVersionRequest, RaiseRevisionRequest, RevisionTimesRequest,
-            StoreCopyRequest, TrackRequest, WatchedRange, WriteKeysRequest,
+            ImportUserRequest, KeyWrite, ListTrackedRequest, ListTrialsRequest, OpenTrialRequest,
+            PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest, TrackRequest, UpdateTrialRequest, WatchedRange,
+            WriteKeysRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -107,6 +108,12 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         Unary::WriteKeys => of!(Bob WriteKeysRequest {
             writes: vec![KeyWrite { key: key(), ..Default::default() }],
         }),
+        Unary::OpenTrial => of!(Bob OpenTrialRequest {
+            writes: vec![KeyWrite { key: key(), mod_revision: 1, ..Default::default() }],
+            ..Default::default()
+        }),
+        Unary::UpdateTrial => of!(AnyUser UpdateTrialRequest::default()),
+        Unary::ListTrials => of!(Bob ListTrialsRequest { key: key(), ..Default::default() }),
         Unary::PurgedKeys => of!(Bob PurgedKeysRequest { keys: vec![key()], revision: 0 }),
         Unary::Confirm => of!(Bob ConfirmRequest {
             watcher: "web-1".into(),

@@ -33,7 +33,7 @@ impl World {
         if !random.per_mille(self.settings.generated_per_mille) {
             return None;
         }
-        let is_latest = state.cluster_version() == ClusterVersion::LATEST;
+        let is_latest = state.cluster_version() >= ClusterVersion::V0_5;
         let is_due = !is_latest && self.settings.raise_at.is_some_and(|at| at <= self.now);
         if is_due && random.per_mille(300) {
             return Some(Command::RaiseClusterVersion);

@@ -34,6 +34,8 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
             ("v3", post("migration/raiserevision", json!({"revision": revision.0})))
         }
         Command::RaiseClusterVersion
+        | Command::RaiseClusterVersionV0_10
+        | Command::Trial(_)
         | Command::Track { .. }
         | Command::DiscardFromLargest { .. }
         | Command::Expire { .. }

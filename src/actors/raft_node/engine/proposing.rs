@@ -10,7 +10,7 @@ use super::{
     ProposeError, RaftEffect, RaftEngine,
 };
 use crate::{
-    command::{MemberChange, ProposalId, required_version},
+    command::{MemberChange, ProposalId, version_to_check},
     types::Version,
     wire::{CheckedForward, ForwardRejected},
 };
@@ -80,7 +80,7 @@ impl RaftEngine {
     /// Returns the version that a proposal requires, if another member is not known to run it. A
     /// replica holds nothing up: one that is too old exits, and names the release that it needs.
     pub(super) fn missing_version(&self, proposal: &[u8]) -> Option<Version> {
-        let required = required_version(proposal).filter(|it| *it > Version::OLDEST_PEER)?;
+        let required = version_to_check(proposal).filter(|it| *it > Version::OLDEST_PEER)?;
         let members = self.membership.members().iter();
         let mut peers = members.filter(|it| it.id != self.config.id && !it.is_replica());
         let is_supported = peers.all(|peer| {
@@ -103,7 +103,7 @@ impl RaftEngine {
             let promotion = pending.members
                 && matches!(membership_change(&pending.data), Some(MemberChange::Promote { .. }));
             // A rejection carries no reason, so report the most likely one.
-            let error = match required_version(&pending.data) {
+            let error = match version_to_check(&pending.data) {
                 Some(version) => ProposeError::Unsupported(version),
                 None if promotion => ProposeError::LearnerNotReady,
                 None => ProposeError::TooManyRequests,

@@ -1,6 +1,6 @@
 //! The Store's state machine: applies batches to the state and matches changes to watchers.
 //!
-//! On the leader, it also decides which leases have expired and how much history to compact. Time
+//! On the leader, it also decides which leases and trials have expired, and how much history to compact. Time
 //! advances with [`StoreInput::Tick`].
 
 mod leases;
@@ -16,6 +16,7 @@ use super::{
     deferral::Space,
     lessor::Lessor,
     range_hub::RangeHub,
+    trial_timers::TrialTimers,
     v3_lessor::V3Lessor,
 };
 use crate::{
@@ -147,6 +148,7 @@ pub struct StoreEngine {
     patterns: BTreeMap<SubscriptionId, WatchPattern>,
     lessor: Lessor,
     v3_lessor: V3Lessor,
+    trial_timers: TrialTimers,
     /// When this member started.
     started: UnixNanos,
     /// Whether it has applied a lease checkpoint that was proposed since then, or received a
@@ -189,6 +191,7 @@ impl StoreEngine {
             patterns,
             lessor,
             v3_lessor,
+            trial_timers: TrialTimers::default(),
             started: now,
             has_new_checkpoint: false,
             tick_wait: 0,
@@ -430,6 +433,10 @@ impl StoreEngine {
     fn tick(&mut self, is_leader: bool, term: Term) -> Vec<StoreEffect> {
         let mut effects = Vec::new();
         self.tick_leases(is_leader, term, &mut effects);
+        if is_leader {
+            let expiries = self.trial_timers.tick(term, &self.state);
+            effects.extend(expiries.into_iter().map(StoreEffect::Propose));
+        }
         let size = HistorySize {
             revision: self.state.revision,
             compacted: self.state.compacted,

@@ -461,6 +461,7 @@ fn apply_error(change: &V2AuthChange, error: V3Error) -> V2AuthHttpError {
         }
         V3Error::Auth(_)
         | V3Error::Tracking(_)
+        | V3Error::Trial(_)
         | V3Error::KeyNotFound
         | V3Error::LeaseNotFound
         | V3Error::LeaseExists

@@ -6,7 +6,7 @@ use std::any::Any;
 use super::{
     RpcHandlers,
     error::RpcError,
-    pb::callboardpb::WriteKeysResponse,
+    pb::callboardpb::{TrialResponse, TrialState, WriteKeysResponse},
     pb::etcdserverpb::{ResponseHeader, TxnResponse},
 };
 use crate::{
@@ -156,6 +156,9 @@ impl RpcAuditGuard<'_> {
                 let succeeded = response.downcast_ref::<TxnResponse>().map(|txn| txn.succeeded);
                 let of_batch = response.downcast_ref::<WriteKeysResponse>().map(|it| it.succeeded);
                 let succeeded = succeeded.or(of_batch).filter(|_| operation.op == "txn");
+                let of_trial = response.downcast_ref::<TrialResponse>();
+                let is_open = of_trial.map(|it| it.state() != TrialState::Unknown);
+                let succeeded = succeeded.or(is_open.filter(|_| operation.op == "trial-open"));
                 let revision = header.map(|header| header.revision as u64);
                 self.rpcs.log_event(self.caller, operation, user, "ok", revision, succeeded);
             }

@@ -10,9 +10,10 @@ use crate::{
         callboardpb::{
             AddReplicaRequest, ChangesRequest, ConfirmRequest, DifferencesRequest,
             ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
-            ImportUserRequest, ListTrackedRequest, PurgedKeysRequest, RaiseClusterVersionRequest,
-            RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest, TrackRequest,
-            WriteKeysRequest, track_request,
+            ImportUserRequest, KeyWrite, ListTrackedRequest, ListTrialsRequest, OpenTrialRequest,
+            PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
+            RevisionTimesRequest, StoreCopyRequest, TrackRequest, UpdateTrialRequest,
+            WriteKeysRequest, track_request, update_trial_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -83,7 +84,10 @@ operations! {
     HashKvRequest |_| AuditedOperation::rejections_only("hash-kv");
     RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
     GetWriteLimitsRequest |_| AuditedOperation::rejections_only("write-limits");
-    WriteKeysRequest batch;
+    WriteKeysRequest |r| batch("txn", &r.writes);
+    OpenTrialRequest |r| batch("trial-open", &r.writes).trial(r.id);
+    UpdateTrialRequest update_trial;
+    ListTrialsRequest |r| AuditedOperation::rejections_only("trial-list").range(&r.key, &r.range_end);
     PurgedKeysRequest |_| AuditedOperation::rejections_only("purged-keys");
     ListTrackedRequest |_| AuditedOperation::rejections_only("track-list");
     ConfirmRequest |_| AuditedOperation::rejections_only("confirm");
@@ -148,6 +152,10 @@ impl AuditedOperation {
         if id == 0 { self } else { self.lease(id) }
     }
 
+    fn trial(self, id: u64) -> AuditedOperation {
+        self.details("trial", format!("{id:x}"))
+    }
+
     fn member(self, id: u64) -> AuditedOperation {
         self.details("member", format!("{id:x}"))
     }
@@ -158,12 +166,21 @@ fn contender_operation(op: &'static str, leader: Option<&LeaderKey>) -> AuditedO
     leader.map_or(operation.clone(), |leader| operation.key(&leader.key))
 }
 
-/// Describes a batch as the transaction that it becomes.
-fn batch(request: &WriteKeysRequest) -> AuditedOperation {
-    let writes = request.writes.iter();
-    let keys =
-        writes.map(|it| AuditedKeys::new(if it.delete { "delete" } else { "put" }, &it.key, b""));
-    AuditedOperation { success_writes: keys.collect(), ..AuditedOperation::of("txn") }
+/// Describes a batch like the transaction that it becomes.
+fn batch(op: &'static str, writes: &[KeyWrite]) -> AuditedOperation {
+    let keys = writes.iter().map(|write| {
+        AuditedKeys::new(if write.delete { "delete" } else { "put" }, &write.key, b"")
+    });
+    AuditedOperation { success_writes: keys.collect(), ..AuditedOperation::of(op) }
+}
+
+fn update_trial(request: &UpdateTrialRequest) -> AuditedOperation {
+    let operation = match request.action() {
+        update_trial_request::Action::Renew => AuditedOperation::rejections_only("trial-renew"),
+        update_trial_request::Action::Accept => AuditedOperation::of("trial-accept"),
+        update_trial_request::Action::Revert => AuditedOperation::of("trial-revert"),
+    };
+    operation.trial(request.id)
 }
 
 fn track(request: &TrackRequest) -> AuditedOperation {

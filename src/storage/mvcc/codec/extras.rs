@@ -4,8 +4,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    CodecError, DIR, HEAD, KEPT_CHANGE, KEY, KeyWire, LEASE, Loader, REVISION, RevisionWire, TAIL,
-    TRACKING, Tail, buffered, dir_wire, encode_front, kept, state_of,
+    CodecError, DIR, ENDED_TRIAL, HEAD, KEPT_CHANGE, KEY, KeyWire, LEASE, Loader, REVISION,
+    RevisionWire, TAIL, TRACKING, TRIAL, Tail, buffered, dir_wire, encode_front, kept, state_of,
+    trials,
 };
 use crate::{
     storage::{
@@ -40,6 +41,7 @@ pub fn encode_extras<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>)
     }
     let (leases, dirs) = (state.leases.len() as u64, state.dirs.len() as u64);
     let kept = kept::encode(state, &mut put)?;
+    trials::encode(state, &mut put)?;
     put(&Tail { kind: TAIL, leases, dirs, revisions, keys: 0, kept })
 }
 
@@ -85,7 +87,7 @@ impl ExtrasLoader {
         let front = &mut self.front;
         match bytes.get(1) {
             Some(&REVISION) if front.head.is_some() && front.tail.is_none() => {}
-            Some(&(HEAD | LEASE | DIR | TRACKING | KEPT_CHANGE | TAIL)) => {
+            Some(&(HEAD | LEASE | DIR | TRACKING | KEPT_CHANGE | TRIAL | ENDED_TRIAL | TAIL)) => {
                 return front.push(bytes);
             }
             Some(&KEY) => return Err(front.misplaced("is a key, which is not allowed here")),
@@ -120,13 +122,15 @@ impl ExtrasLoader {
 
     /// Returns the state without keys or history, and the extras of each revision.
     pub fn finish(self) -> Result<(State, BTreeMap<Revision, RevisionExtras>), CodecError> {
-        let Loader { head: Some(head), tail: Some(tail), leases, dirs, kept, .. } = self.front
+        let Loader { head: Some(head), tail: Some(tail), leases, dirs, kept, trials, .. } =
+            self.front
         else {
             return Err(CodecError::Incomplete);
         };
         let found = [leases.len(), dirs.len(), self.revisions.len(), 0];
         if found.map(|count| count as u64) != [tail.leases, tail.dirs, tail.revisions, tail.keys]
             || kept.as_ref().map(|it| it.count() as u64) != tail.kept
+            || !head.has_trials(&trials)
         {
             let what = "has counts that do not match the records";
             return Err(CodecError::Misplaced { number: self.front.number, what });
@@ -134,6 +138,7 @@ impl ExtrasLoader {
         let mut state = State {
             leases: Tree::from_sorted(leases),
             kept: kept.map(Arc::new),
+            trials: Arc::new(trials),
             ..state_of(&head)
         };
         for dir in dirs {

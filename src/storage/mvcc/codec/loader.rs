@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 
 use super::{
-    COMPACTED, ChangeWire, CodecError, DIR, HEAD, Head, InlineKey, KEPT_CHANGE, KEY, KeyWire,
-    LEASE, REVISION, RevisionWire, TAIL, TRACKING, Tail, fast_path, state_of,
+    COMPACTED, ChangeWire, CodecError, DIR, ENDED_TRIAL, HEAD, Head, InlineKey, KEPT_CHANGE, KEY,
+    KeyWire, LEASE, REVISION, RevisionWire, TAIL, TRACKING, TRIAL, Tail, fast_path, state_of,
 };
 use crate::{
     storage::{
@@ -20,6 +20,7 @@ use crate::{
                 Action, Attached, Change, DirBefore, DirChange, DirRecord, KeyRecord, LeaseRecord,
                 RevisionRecord,
             },
+            trials::Trials,
         },
         tree::{Builder, Item, Tree},
     },
@@ -44,6 +45,7 @@ pub struct Loader {
     /// Keys with a lease.
     leased: Vec<KeyRecord>,
     pub(super) kept: Option<KeptVersions>,
+    pub(super) trials: Trials,
     pub(super) partial: Option<PartialRecord>,
     /// A state whose versions are reused.
     pub(super) shared: Option<Arc<State>>,
@@ -128,6 +130,8 @@ impl Loader {
             }
             (TRACKING, ..) => self.push_tracking(bytes)?,
             (KEPT_CHANGE, ..) => self.push_kept_change(bytes)?,
+            (TRIAL, ..) => self.push_trial(bytes)?,
+            (ENDED_TRIAL, ..) => self.push_ended_trial(bytes)?,
             (TAIL, ..) => self.tail = Some(self.decode(bytes)?),
             _ => return Err(self.misplaced("has an unknown kind")),
         }
@@ -143,7 +147,10 @@ impl Loader {
         let actual = [self.leases.len(), self.dirs.len(), self.history.len(), self.keys.len()];
         let expected = [tail.leases, tail.dirs, tail.revisions, tail.keys];
         let kept = self.kept.as_ref().map(|kept| kept.count() as u64);
-        if actual.map(|count| count as u64) != expected || kept != tail.kept {
+        if actual.map(|count| count as u64) != expected
+            || kept != tail.kept
+            || !head.has_trials(&self.trials)
+        {
             return Err(self.misplaced("has counts that do not match the records"));
         }
         let expected_len = head.revision.0.checked_sub(head.compacted.0.max(1));
@@ -168,6 +175,7 @@ impl Loader {
             history: Tree::from_sorted(self.history),
             keys: self.keys.finish(),
             kept: self.kept.map(Arc::new),
+            trials: Arc::new(self.trials),
             compacted_record: self.compacted_record,
             ..state_of(head)
         })

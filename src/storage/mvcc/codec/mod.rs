@@ -2,7 +2,7 @@
 //!
 //! Each record is a MessagePack array whose first element is the record type. The order is: one
 //! head, the leases, the directory markers, the compacted revision, the revisions in the history,
-//! the keys, the kept versions, and one tail with record counts. A key or revision refers to a version
+//! the keys, the kept versions, the trials, and one tail with record counts. A key or revision refers to a version
 //! that is part of the history by its revision and its position among that revision's
 //! changes. See docs/internals/on-disk-format.md for the layout.
 
@@ -15,6 +15,7 @@ mod parts;
 mod scanner;
 #[cfg(test)]
 mod tests;
+mod trials;
 
 pub use delta::{accounts_hash, apply_delta, encode_delta, keys_hash};
 pub use extras::{ExtrasLoader, RevisionExtras, encode_extras};
@@ -31,6 +32,7 @@ use super::{
     membership::{Member, Membership},
     record::{Change, DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, RevisionRecord},
     state::State,
+    trials::Trials,
 };
 use crate::{
     command::AlarmKind,
@@ -68,6 +70,8 @@ const TAIL: u8 = 6;
 const COMPACTED: u8 = 7;
 const TRACKING: u8 = 8;
 const KEPT_CHANGE: u8 = 9;
+const TRIAL: u8 = 10;
+const ENDED_TRIAL: u8 = 11;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -85,6 +89,20 @@ struct Head {
     /// Omitted at version 0.4, whose records earlier releases must be able to read and hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_version: Option<ClusterVersion>,
+    /// The number of open and ended trials. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trials: Option<u64>,
+}
+
+impl Head {
+    /// Returns whether the state has these trials.
+    fn has_trials(&self, trials: &Trials) -> bool {
+        self.trials == count_of(trials)
+    }
+}
+
+fn count_of(trials: &Trials) -> Option<u64> {
+    Some((trials.open().len() + trials.ended().len()) as u64).filter(|count| *count > 0)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,6 +249,7 @@ fn encode_with<E>(
         put(&(KEY, key_wire(state, key)))?;
     }
     let kept = kept::encode(state, &mut put)?;
+    trials::encode(state, &mut put)?;
     put(&Tail {
         kind: TAIL,
         leases: state.leases.len() as u64,
@@ -278,6 +297,7 @@ fn head_of(state: &State) -> Head {
         alarms: (*state.alarms).clone(),
         auth: (has_version || *state.auth != AuthState::default()).then(|| (*state.auth).clone()),
         cluster_version: has_version.then_some(state.cluster_version),
+        trials: count_of(state.trials()),
     }
 }
 

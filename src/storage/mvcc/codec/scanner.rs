@@ -3,7 +3,8 @@
 use serde::de::DeserializeOwned;
 
 use super::{
-    COMPACTED, CodecError, DIR, HEAD, Head, KEPT_CHANGE, KEY, LEASE, REVISION, TAIL, TRACKING, Tail,
+    COMPACTED, CodecError, DIR, ENDED_TRIAL, HEAD, Head, KEPT_CHANGE, KEY, LEASE, REVISION, TAIL,
+    TRACKING, TRIAL, Tail,
 };
 use crate::types::{Index, Revision, UnixNanos};
 
@@ -26,6 +27,7 @@ pub struct Scanner {
     revisions: u64,
     keys: u64,
     kept: Option<u64>,
+    trials: u64,
     last_change: Option<UnixNanos>,
 }
 
@@ -65,6 +67,7 @@ impl Scanner {
             (Some(KEPT_CHANGE), Some(_), None) if self.kept.is_some() => {
                 self.kept = self.kept.map(|count| count + 1);
             }
+            (Some(TRIAL | ENDED_TRIAL), Some(_), None) => self.trials += 1,
             (Some(TAIL), Some(_), None) => self.tail = Some(self.decode()?),
             _ => return Err(self.misplaced("has a kind that is not allowed there")),
         }
@@ -79,7 +82,9 @@ impl Scanner {
             return Err(CodecError::Incomplete);
         };
         let expected = [tail.leases, tail.dirs, tail.revisions, tail.keys];
-        if [self.leases, self.dirs, self.revisions, self.keys] != expected || self.kept != tail.kept
+        if [self.leases, self.dirs, self.revisions, self.keys] != expected
+            || self.kept != tail.kept
+            || self.trials != head.trials.unwrap_or(0)
         {
             return Err(self.misplaced("has counts that do not match the records"));
         }

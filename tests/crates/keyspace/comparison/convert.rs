@@ -111,6 +111,7 @@ fn v3_result(applied: &V3Applied) -> Result<Outcome, V3Error> {
         Ok(V3Outcome::RaisedFrom(revision)) => Outcome::RaisedFrom(revision.0),
         Ok(V3Outcome::Done | V3Outcome::V2Auth(_) | V3Outcome::Discarded(_)) => Outcome::Done,
         Err(V3Error::Auth(error)) if *error != AuthError::UserEmpty => Outcome::InvalidAuthChange,
+        Ok(V3Outcome::Trial(_)) => unreachable!("the generator opens no trials"),
         Err(error) => return Err(*error),
     })
 }

@@ -146,6 +146,9 @@ impl Model {
                 return Response::V3(self.revision, admitted.map(|()| Outcome::Done));
             }
             Command::RaiseClusterVersion => self.raise_version(),
+            Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
+                unreachable!("the simulation of deployments covers trials")
+            }
             Command::Alarm { member, kind, raised: true } => {
                 self.alarms.insert((member.0, *kind));
             }

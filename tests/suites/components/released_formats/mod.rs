@@ -59,6 +59,8 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Remove { .. }) => "member-remove",
         Command::Members(MemberChange::Update { .. }) => "member-update",
         Command::RaiseClusterVersion => "raise-cluster-version",
+        Command::RaiseClusterVersionV0_10 => "raise-cluster-version-0.10",
+        Command::Trial(_) => "trial-open",
         Command::Track { .. } => "track-start",
         Command::DiscardFromLargest { .. } => "discard-from-largest",
         Command::Checkpoint => "checkpoint",

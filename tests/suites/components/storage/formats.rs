@@ -236,10 +236,10 @@ fn a_long_record_is_read_in_parts_and_verified() {
 fn commands_version_1_stay_readable() {
     use callboard::command::{
         AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Proposal, ProposalId,
-        TrackingChange, V2AuthChange, V2AuthInfo, V2Command, V2Op, V2Permissions, V2RolePut,
-        V2UserPut, V2Write, V3Command, V3Op,
+        TrackingChange, TrialChange, TrialCommand, TrialOp, TrialWrite, V2AuthChange, V2AuthInfo,
+        V2Command, V2Op, V2Permissions, V2RolePut, V2UserPut, V2Write, V3Command, V3Op, V3Put,
     };
-    use callboard::types::UnixNanos;
+    use callboard::types::{LeaseId, TrialId, UnixNanos};
 
     let v2 = |caller| {
         let write = V2Write { value: "v".into(), ttl: Some(5), ..V2Write::default() };
@@ -263,8 +263,25 @@ fn commands_version_1_stay_readable() {
         revoke: V2Permissions::default(),
     };
     let track = |change| Command::Track { caller: Some(root()), change };
+    let trial =
+        |op| Command::Trial(TrialCommand { caller: Some(root()), id: TrialId(1 << 60), op });
+    let put = V3Put { key: "/a".into(), value: "v".into(), lease: LeaseId(9), ..V3Put::default() };
+    let change = TrialChange {
+        writes: vec![TrialWrite { put, is_deletion: false, mod_revision: Revision(5) }],
+        replaces: vec![TrialId(4)],
+        kept_keys: vec!["/b".into()],
+        is_final: false,
+        keys_max: 10_000,
+        bytes_max: 1 << 20,
+    };
     for (name, command) in [
         ("raise-cluster-version", Command::RaiseClusterVersion),
+        ("raise-cluster-version-0.10", Command::RaiseClusterVersionV0_10),
+        ("trial-open", trial(TrialOp::Open(change))),
+        ("trial-renew", trial(TrialOp::Renew)),
+        ("trial-accept", trial(TrialOp::Accept)),
+        ("trial-revert", trial(TrialOp::Revert)),
+        ("trial-expire", trial(TrialOp::Expire { renewals: 3, term: Term(2) })),
         ("track-start", track(TrackingChange::Start { prefix: "/a/".into(), versions: 20 })),
         ("track-stop", track(TrackingChange::Stop { prefix: "/a/".into() })),
         ("track-purge", track(TrackingChange::Purge { key: "/a/b".into() })),

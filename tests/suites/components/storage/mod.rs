@@ -8,4 +8,5 @@ mod install;
 mod salvage;
 mod shared_paths;
 mod tracking;
+mod trials;
 mod wal;

@@ -1,0 +1,63 @@
+//! Record format 5, which has the trials.
+
+use callboard::{
+    command::{
+        AuthInfo, Command, Proposal, ProposalId, TrialChange, TrialCommand, TrialOp, TrialWrite,
+        V3Put,
+    },
+    storage::{mvcc::State, state_file, v3},
+    types::{ClusterId, MemberId, Revision, Term, TrialId, UnixNanos},
+};
+
+use super::shared_paths::{run, through_golden_snapshot};
+
+fn apply(state: &mut State, command: Command) {
+    let proposal = Proposal { id: ProposalId(1), member: MemberId(1), time: UnixNanos(7), command };
+    state.apply(state.applied_index.next(), Term(1), Some(&proposal));
+}
+
+fn update(state: &mut State, id: u64, op: TrialOp) {
+    let caller = Some(AuthInfo { user: "ann".to_owned(), auth_revision: 1 });
+    apply(state, Command::Trial(TrialCommand { caller, id: TrialId(id), op }));
+}
+
+/// Opens a trial that sets `/a` and `/b` to its ID, and replaces any other.
+fn open(state: &mut State, id: u64) {
+    let write = |key: &'static str| TrialWrite {
+        put: V3Put { key: key.into(), value: id.to_string().into(), ..V3Put::default() },
+        is_deletion: false,
+        mod_revision: state.key(key.as_bytes()).map_or(Revision(0), |key| key.mod_revision),
+    };
+    let change = TrialChange {
+        writes: vec![write("/a"), write("/b")],
+        replaces: state.trials().open().map(|trial| trial.id).collect(),
+        keys_max: 2,
+        bytes_max: 100,
+        ..TrialChange::default()
+    };
+    update(state, id, TrialOp::Open(change));
+}
+
+#[test]
+fn trials_with_every_outcome_are_stored_as_in_the_golden_snapshot() {
+    let mut state = State::new(Vec::new());
+    apply(&mut state, Command::RaiseClusterVersionV0_10);
+    let expire = TrialOp::Expire { renewals: 0, term: Term(1) };
+    for (id, op) in [(11, TrialOp::Accept), (12, TrialOp::Revert), (13, expire)] {
+        open(&mut state, id);
+        update(&mut state, id, op);
+    }
+    open(&mut state, 14);
+    v3::revert_open_trials(&mut state);
+    open(&mut state, 15);
+    run(&mut state, "del /b");
+    open(&mut state, 16);
+    open(&mut state, 17);
+    update(&mut state, 17, TrialOp::Renew);
+
+    let mut loaded = through_golden_snapshot(&state, "state-v5/trials.snap.hex");
+    assert_eq!(state_file::meta_of(&loaded, ClusterId(1), MemberId(1)).state_version, 5);
+    assert_eq!((loaded.trials().open().len(), loaded.trials().ended().len()), (1, 6));
+    update(&mut loaded, 17, TrialOp::Revert);
+    assert_eq!(run(&mut loaded, "compact"), "/a=15");
+}
