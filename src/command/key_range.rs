@@ -62,6 +62,12 @@ impl KeyRange {
         key >= self.key.as_ref() && (self.is_open() || key < self.range_end.as_ref())
     }
 
+    /// Returns whether a key is in both ranges.
+    pub fn overlaps(&self, other: &KeyRange) -> bool {
+        let first = (&self.key).max(&other.key);
+        self.contains(first) && other.contains(first)
+    }
+
     /// Returns the bounds for a lookup in an ordered map. `None` if the range is empty.
     pub fn bounds(&self) -> Option<KeyBounds<'_>> {
         if self.is_one() {

@@ -7,7 +7,7 @@
 //! (`/metrics`), [`log_level`], `cluster` and `ui` (the dashboard). `activity` reports the clients
 //! and watchers.
 
-mod activity;
+pub(crate) mod activity;
 mod api_set;
 pub mod app;
 mod availability;

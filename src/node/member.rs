@@ -161,6 +161,7 @@ impl<'a> RunningMember<'a> {
         if has_data || api.published.state.load().revision > Revision(1) {
             api.monitoring.watchers.record_restart();
         }
+        super::watcher_names::start(&runtime.locked, api);
         warn_of_open_access(self.config, api);
         let (start, socket_files) = ports.into_client_ports().await;
         server
@@ -286,6 +287,7 @@ fn start_maintenance(api: &Arc<ApiContext>) {
     actix::spawn(service::overload::expire_peaks(Arc::clone(api)));
     actix::spawn(api.monitoring.maintain());
     actix::spawn(service::memory::count_catalog(Arc::clone(api)));
+    actix::spawn(http::activity::names::follow_peers(Arc::clone(api)));
     actix::spawn(service::login::renew_tokens(Arc::clone(api)));
     actix::spawn(service::token_exchange::fetch_missed_logins(Arc::clone(api)));
 }

@@ -36,6 +36,7 @@ mod stop;
 mod store_files;
 mod threads;
 mod timed_disk;
+mod watcher_names;
 mod wiring;
 
 use std::{path::PathBuf, pin::pin, time::Duration};

@@ -207,6 +207,7 @@ impl MemberRuntime {
                 clients: Arc::default(),
                 slow_log: service::load::SlowLog::default(),
                 watchers: Arc::new(service::watchers::WatcherTable::new(memory.absent_watchers)),
+                remembered_names: Arc::default(),
                 audit,
                 telemetry: Some(telemetry),
                 start_time: crate::clock::wall_clock(),

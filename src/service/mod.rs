@@ -152,6 +152,8 @@ pub struct Monitoring {
     pub slow_log: load::SlowLog,
     /// The watches and long polls.
     pub watchers: Arc<watchers::WatcherTable>,
+    /// The named watchers that the members cannot list themselves.
+    pub remembered_names: Arc<watchers::remembered::RememberedNames>,
     /// The audit log, if it is enabled.
     pub audit: Option<AuditLog>,
     /// Changes the log level. `None` if logging is not set up.

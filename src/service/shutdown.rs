@@ -23,6 +23,11 @@ impl ShutdownSignal {
         self.waiters.notify_waiters();
     }
 
+    /// Whether the signal has been triggered.
+    pub fn is_triggered(&self) -> bool {
+        self.is_triggered.load(Ordering::SeqCst)
+    }
+
     /// Completes once the signal is triggered, immediately if it already is. Connections poll this
     /// on every request, so only a task's first poll takes a lock.
     pub async fn triggered(&self) {

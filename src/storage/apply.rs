@@ -165,7 +165,7 @@ impl State {
             }
         };
         if self.trials().open().len() > 0 && !matches!(command, Command::Trial(_)) {
-            outcome.records.iter().for_each(|record| self.end_overwritten_trials(record));
+            outcome.records.iter().for_each(|record| self.trials.end_overwritten(record));
         }
         if let Some(dirs_before) = dirs_before {
             for record in &outcome.records {

@@ -48,3 +48,4 @@ pub mod tree;
 pub mod v2_tree;
 pub mod v3;
 pub mod wal;
+pub mod watchers_record;

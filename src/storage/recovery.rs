@@ -141,7 +141,7 @@ impl Recovered {
     /// Returns whether the member has never run, and has the initial state of a cluster that is founded,
     /// or made from etcd's data. Other restored data keeps its cluster version.
     pub fn is_new_cluster(&self) -> bool {
-        self.hard_state == HardState::default()
+        self.report.hard_state == HardState::default()
             && self.replayed == 0
             && !self.state.members().is_empty()
             && self.state.cluster_version() == ClusterVersion::V0_4

@@ -6,7 +6,7 @@
 use percent_encoding::{AsciiSet, percent_encode};
 use serde::{Deserialize, Serialize};
 
-use crate::{named_watchers::NamedWatchers, percent::escaping_all_but};
+use crate::{named_watchers::NamedWatchers, percent::escaping_all_but, trials::OpenTrial};
 
 /// The agent of `callboard top`. Its watch only observes, so it is not listed as a watcher.
 pub const TOP_AGENT: &str = "callboard-top";
@@ -324,6 +324,9 @@ pub struct WatchersReport {
     pub next: Option<String>,
     /// The watchers that have a name. `None` from members before 0.8.0.
     pub named: Option<NamedWatchers>,
+    /// The deployments of these keys that the cluster holds, oldest first.
+    #[serde(default)]
+    pub trials: Vec<OpenTrial>,
     /// The members whose watchers are missing or, if a revision was requested, may be.
     pub unavailable: Vec<Unavailable>,
 }

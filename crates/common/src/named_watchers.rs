@@ -13,9 +13,10 @@ const NAME_BYTES_MAX: usize = 128;
 pub const REASON_BYTES_MAX: usize = 512;
 /// How long a member holds a `Confirm` call.
 pub const CONFIRM_TIME: Duration = Duration::from_secs(10);
-/// How long a running watcher may be without a request, between two polls or while it moves to
-/// another member.
+/// How long a watcher counts after it has closed its request, as it does to move to another member.
 pub const ABSENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a watcher counts after a response, or after its member has stopped responding.
+pub const RESPONSE_ABSENCE_MAX: Duration = Duration::from_mins(3);
 
 /// A watcher's name is empty, too long or not printable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +72,31 @@ pub enum LockState {
     Holding,
 }
 
+/// A watcher's place in the queue of its rolling lock. The keys are shown as text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueuePlace {
+    /// The name of the lock.
+    pub lock: String,
+    /// The watcher's own key. Empty until it has one.
+    pub key: String,
+    /// The key that it waits for. Empty if there is none.
+    pub ahead: String,
+    /// Whether that key records an instance that has rejected the change, or has vanished while trying it.
+    pub is_held_back: bool,
+}
+
+/// Why a watcher has no open request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AbsenceKind {
+    /// The client has closed its request.
+    Closed,
+    /// It has its response, and has not polled again.
+    BetweenPolls,
+    /// Its member does not respond or has restarted, and it has not been seen since.
+    MemberUnavailable,
+}
+
 /// A watcher with a name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NamedWatcher {
@@ -84,24 +110,44 @@ pub struct NamedWatcher {
     pub reason: Option<String>,
     /// The time for which no request has been open.
     pub absent_seconds: Option<f64>,
+    /// Why no request is open. A member of 0.9.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absence: Option<AbsenceKind>,
+    /// The time since an earlier process with this name has vanished without notice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub killed_seconds: Option<f64>,
     /// Why it is pending, if it has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_reason: Option<String>,
     /// Whether it holds its rolling lock or waits for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock: Option<LockState>,
+    /// Its place in the queue of that lock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<Box<QueuePlace>>,
     /// Whether it has confirmed the state, and is pending only because it has disappeared since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_applied: bool,
-    /// Its longest recent pause, if it polls periodically and is between two polls.
+    /// Its longest recent pause, if it polls periodically and is between two polls. Jobs of 0.9.0
+    /// wait for that long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_seconds: Option<f64>,
 }
 
 impl NamedWatcher {
-    /// Returns for how many seconds it may be without a request although it is running.
-    pub fn absent_seconds_max(&self) -> f64 {
-        ABSENCE_MAX.as_secs_f64() + self.pause_seconds.unwrap_or(0.0)
+    /// Whether it has no open request, but has not closed one either.
+    pub fn is_expected(&self) -> bool {
+        self.absence.map_or(self.pause_seconds.is_some(), |kind| kind != AbsenceKind::Closed)
+    }
+
+    /// Returns for how long it counts without a request.
+    pub fn absence_max(&self) -> Duration {
+        if self.is_expected() { RESPONSE_ABSENCE_MAX } else { ABSENCE_MAX }
+    }
+
+    /// Whether it is running, for all that is known.
+    pub fn is_there(&self) -> bool {
+        self.absent_seconds.is_none_or(|seconds| seconds < self.absence_max().as_secs_f64())
     }
 }
 
@@ -126,6 +172,9 @@ pub struct NamedWatchers {
     pub stopped: Vec<NamedWatcher>,
     /// `None` from members before 0.9.0.
     pub outdated: Option<Vec<OutdatedMember>>,
+    /// The members that have not responded, and may have watchers that are not listed. `None` from a
+    /// member of 0.9.0, which lists none of their watchers.
+    pub unknown_members: Option<Vec<String>>,
     /// The time since a member has last restarted, if that was within three minutes.
     pub restarted_seconds: Option<f64>,
 }

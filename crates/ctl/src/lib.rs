@@ -4,15 +4,16 @@
 //! requests with `Context::call`, and prints a `Report`, which implements the output formats.
 //!
 //! Imports go in one direction: [`callboard_client`] ← [`callboard_migrate`], `keys`, `documents`,
-//! `cluster`, `v2` ← `commands` ← `backup`.
+//! `cluster`, `v2` ← `deployment`, `instance` ← `commands` ← `backup`.
 
 pub mod backup;
 mod cluster;
 pub mod commands;
 mod context_check;
-mod deployment;
+pub mod deployment;
 mod documents;
 mod flag_errors;
+pub mod instance;
 pub mod keys;
 mod local_member;
 mod v2;

@@ -12,6 +12,7 @@ use callboard_common::{
 
 use super::{
     members::Parts,
+    names::MissingNames,
     query::{ClientsQuery, encode_position},
 };
 use crate::{
@@ -55,12 +56,13 @@ pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsRe
 /// has been waiting for a change.
 pub fn watchers(
     parts: Parts<MemberWatchers>,
+    missing: MissingNames,
     limit: usize,
     needs_certainty: bool,
     wait: Duration,
 ) -> WatchersReport {
     let Parts { mut responses, unavailable } = parts;
-    let named = Some(named_watchers(&mut responses, limit, wait));
+    let named = Some(named_watchers(&mut responses, missing, limit, wait));
     let mut report = WatchersReport { named, unavailable, ..WatchersReport::default() };
     let mut replaced = BTreeSet::new();
     // For each fingerprint, its polls and the names of the members that have any.
@@ -129,10 +131,11 @@ pub fn watchers(
 /// Takes the requests of named watchers out of the members' parts, and combines them.
 fn named_watchers(
     responses: &mut [(Member, MemberWatchers)],
+    missing: MissingNames,
     limit: usize,
     wait: Duration,
 ) -> NamedWatchers {
-    let (mut requests, mut outdated) = (Vec::new(), Vec::new());
+    let (MissingNames { mut requests, unknown_members }, mut outdated) = (missing, Vec::new());
     for (member, part) in &mut *responses {
         if !part.has_named_processes {
             let before = if part.named.is_some() { "0.9.0" } else { "0.8.0" }.to_owned();
@@ -150,6 +153,7 @@ fn named_watchers(
     let uptime = |left: u64| RETENTION.as_secs().saturating_sub(left) as f64;
     NamedWatchers {
         outdated: Some(outdated),
+        unknown_members: Some(unknown_members),
         restarted_seconds: seconds_left.filter(|left| *left > 0).map(uptime),
         ..named::combine(requests, limit, wait)
     }

@@ -2,14 +2,15 @@
 //! which watchers have been sent a change. See docs/monitoring-reference.md for the reference.
 //!
 //! [`query`] parses the parameters, [`members`] exchanges the members' parts of a report, and
-//! [`combine`] merges them.
+//! [`combine`] merges them. [`names`] supplies the named watchers of members that do not respond.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, http::StatusCode, web::ServiceConfig};
 use bytes::Bytes;
+use callboard_common::activity::WatchersReport;
 
-use self::{members::PartError, query::QueryError};
+use self::{peers::PartError, query::QueryError};
 use super::{
     context::ConnectionContext,
     long_poll::LongPoll,
@@ -22,12 +23,14 @@ use crate::{
     clock::wall_clock,
     service::{
         access::Confirm, caller::RequestContext, jobs::JOBS, limits::LimitExceeded, load::usage,
-        watchers::lag,
+        trials::open_trials, watchers::lag,
     },
 };
 
 mod combine;
 pub(super) mod members;
+pub(crate) mod names;
+mod peers;
 mod query;
 
 /// How long the latest change may take to be sent before its watchers are listed as behind.
@@ -179,13 +182,22 @@ async fn watchers(
         tokio::time::sleep(SEND_TIME).await;
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
-    let wait = query.disconnected_within;
+    let (wait, keys) = (query.disconnected_within, query.keys.clone());
     let mut parts = members::collect(api, &target, members::own_watchers(api, query)).await;
     for request in parts.responses.iter_mut().filter_map(|(_, part)| part.named.as_mut()).flatten()
     {
         request.protect_reason(|keys| api.authorize_read(caller, keys).is_ok());
     }
-    let combine = move || combine::watchers(parts, limit, requested.is_some(), wait);
+    let shared = Arc::clone(api);
+    let combine = move || {
+        let responded = parts.responses.iter().map(|(member, _)| member.id).collect();
+        let missing = names::recall(&shared, &responded, &keys);
+        let trials = open_trials(&shared.published.state.load(), &keys, wall_clock());
+        WatchersReport {
+            trials,
+            ..combine::watchers(parts, missing, limit, requested.is_some(), wait)
+        }
+    };
     let report = JOBS.report_scans.run(api.connection(), combine).await;
     let mut report = report.map_err(RpcError::from)?;
     report.revision = wanted.min(current).0;

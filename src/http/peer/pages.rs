@@ -32,7 +32,7 @@ pub async fn handle(api: &PeerApiContext, head: &http::request::Parts) -> PeerRe
     response
 }
 
-/// Serves this member's part of `/clients` or `/watchers` to another member.
+/// Serves this member's part of `/clients` or `/watchers`, or its named watchers, to another member.
 pub async fn activity(api: &PeerApiContext, head: &http::request::Parts) -> PeerResponse {
     let Some(api) = api.client_api.get() else {
         return text(StatusCode::NOT_FOUND, "404 page not found\n");

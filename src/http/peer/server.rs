@@ -33,7 +33,10 @@ use super::{
 use crate::{
     actors::peer::dial::Connected,
     http::{
-        activity::members::{CLIENTS_PATH, WATCHERS_PATH},
+        activity::{
+            members::{CLIENTS_PATH, WATCHERS_PATH},
+            names::NAMES_PATH,
+        },
         server::{
             BoundListener, BoundUnixListener,
             accept::{AcceptError, Security, Socket, TLS_HANDSHAKE, accept},
@@ -240,7 +243,9 @@ async fn route(
             pages::method_not_allowed("GET")
         }
         REPORT_PATH => api.registry.report(&api.published).await,
-        CLIENTS_PATH | WATCHERS_PATH => pages::activity(api, &request.into_parts().0).await,
+        CLIENTS_PATH | WATCHERS_PATH | NAMES_PATH => {
+            pages::activity(api, &request.into_parts().0).await
+        }
         REJOIN_PATH => rejoin::handle(api, address, request).await,
         STREAM_PATH | REVERSE_STREAM_PATH if !is_upgrade(request.headers()) => {
             let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");

@@ -187,8 +187,9 @@ fn parse_request(
     let conditions = Conditions::parse(headers)?.with_tag(params.tag.as_deref());
     let has_state = params.since.is_some() || conditions.oldest_known().is_some();
     let (watcher, rejected) = (params.watcher.take(), params.rejected.take());
-    let confirmation = Confirmation::parse(watcher.as_deref(), rejected.as_deref(), has_state)
-        .map_err(|error| RestError::bad(error.to_string()))?;
+    let confirmation =
+        Confirmation::parse(watcher.as_deref(), rejected.as_deref(), params.stopped, has_state)
+            .map_err(|error| RestError::bad(error.to_string()))?;
     Ok(Box::new(RestRequest {
         api: api.clone(),
         folders: request.app_data().cloned().expect("`routes` has added them"),
@@ -286,6 +287,8 @@ impl RestRequest {
         let Params { prefix, wait, folders, .. } = self.params;
         if self.params.history {
             Box::pin(self.history()).await
+        } else if wait && self.params.stopped {
+            Box::pin(self.record_stop()).await
         } else if wait && !prefix && self.conditions.is_only_none_match() {
             Box::pin(self.wait_for_state()).await
         } else if wait && self.conditions.is_only_none_match() {

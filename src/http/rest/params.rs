@@ -14,7 +14,7 @@ pub const LIMIT_MAX: i64 = 10_000;
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 24] = [
+pub const PARAMETER_NAMES: [&str; 25] = [
     "after",
     "before",
     "contains",
@@ -33,6 +33,7 @@ pub const PARAMETER_NAMES: [&str; 24] = [
     "rev",
     "serializable",
     "since",
+    "stopped",
     "tag",
     "timeout",
     "ttl",
@@ -91,6 +92,8 @@ pub struct Params {
     pub watcher: Option<Box<str>>,
     /// `rejected`: why it has not applied that state.
     pub rejected: Option<Box<str>>,
+    /// `stopped`: the client exits.
+    pub stopped: bool,
     /// `list`: send the existing keys before the changes.
     pub list: bool,
     /// `folders`: list the direct children of a folder.
@@ -126,6 +129,7 @@ impl Default for Params {
             tag: None,
             watcher: None,
             rejected: None,
+            stopped: false,
             list: false,
             folders: false,
             contains: None,
@@ -162,6 +166,7 @@ impl Params {
             "tag" | "etag" => self.tag = Some(text(value)),
             "watcher" => self.watcher = Some(text(value)),
             "rejected" => self.rejected = Some(text(value)),
+            "stopped" => self.stopped = flag(name, value)?,
             "prefix" => self.prefix = flag(name, value)?,
             "keys_only" => self.keys_only = flag(name, value)?,
             "serializable" => self.serializable = flag(name, value)?,
@@ -201,7 +206,8 @@ impl Params {
 
     /// Like [`Self::allow_only`], but also allows the parameters that every long poll has.
     pub fn allow_in_poll(&self, names: &[&str]) -> Result<(), RestError> {
-        const COMMON: [&str; 6] = ["prefix", "wait", "timeout", "max_stale", "watcher", "rejected"];
+        const COMMON: [&str; 7] =
+            ["prefix", "wait", "timeout", "max_stale", "watcher", "rejected", "stopped"];
         self.allow_matching(|name| COMMON.contains(&name) || names.contains(&name))
     }
 

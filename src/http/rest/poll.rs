@@ -75,6 +75,13 @@ impl RestRequest {
         Ok(self.caller.stale_age().is_none().then(is_newer))
     }
 
+    /// Records that a named watcher exits. The request may have all parameters of its polls.
+    pub(super) async fn record_stop(&mut self) -> Result<ApiResponse, RestError> {
+        self.authorize_poll().await?;
+        self.register(Revision(0)).complete();
+        Ok(response::empty(StatusCode::NO_CONTENT))
+    }
+
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
     fn register(&self, start: Revision) -> WatcherGuard {
         let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
@@ -130,9 +137,9 @@ impl RestRequest {
     async fn next_events(&self, since: i64) -> Result<ApiResponse, RpcError> {
         let (api, mut watch) = (&self.api, self.start_poll(Revision(since as u64))?);
         let mut listing = self.register(Revision(since as u64));
-        let change = watch.next().await?;
+        let change = watch.next().await;
         listing.complete();
-        let Some(change) = change else {
+        let Some(change) = change? else {
             let revision = Box::pin(watch.poll.unchanged_until(api)).await;
             if self.params.since.is_some() {
                 listing.advance(revision);
@@ -181,12 +188,12 @@ impl RestRequest {
             if is_timed_out {
                 break after;
             }
-            is_timed_out = match self.start_poll(after)?.next().await {
+            is_timed_out = match listing.track(self.start_poll(after))?.next().await {
                 Err(RpcError::Compacted) => false,
-                change => change?.is_none(),
+                change => listing.track(change)?.is_none(),
             };
             // This member's state is at least as new as that of the first, linearizable read.
-            found = self.read_key(true).await?;
+            found = listing.track(self.read_key(true).await)?;
         };
         let response = if let Some(tag) = newer_tag(revision) {
             let mut response = response::empty(StatusCode::NOT_MODIFIED);
@@ -246,11 +253,12 @@ impl RestRequest {
             }
             drop(list.json); // it is not needed while waiting
             let published = || api.published.state.load().revision;
-            (is_timed_out, revision) = match self.start_poll(list.revision)?.next().await {
+            let change = listing.track(self.start_poll(list.revision))?.next().await;
+            (is_timed_out, revision) = match change {
                 Ok(Some(change)) => (false, change.shared.record.revision),
                 Ok(None) => (true, published()),
                 Err(RpcError::Compacted) => (false, published()),
-                Err(error) => return Err(error.into()),
+                Err(error) => return listing.track(Err(error.into())),
             };
         };
         api.reauthorize_watch(self.caller.authenticated.as_ref(), &keys).map_err(RpcError::from)?;

@@ -29,7 +29,7 @@ use crate::{
         MailboxMetrics, Metrics, Page, REJOIN_STEPS,
     },
     published::Unavailable,
-    service::{ApiContext, limits::RequestClass, watchers::named},
+    service::{ApiContext, limits::RequestClass},
     storage::roster::StoreSummary,
     tls::CertificateMetrics,
     types::MemberId,
@@ -102,7 +102,7 @@ fn has_leader(page: &mut Page, has_leader: bool) {
 
 /// Only the numbers, because the page may be open to users who may not list the watchers.
 fn named_watchers(page: &mut Page, api: &ApiContext) {
-    let named = named::count(&api.monitoring.watchers);
+    let named = api.monitoring.watchers.count_named();
     let counts = [named.rejected, named.pending, named.applied].map(|count| count as u64);
     let help = "Named watchers by what they have last told this member, within three minutes.";
     page.family(Gauge, "callboard_named_watchers", help)

@@ -139,6 +139,10 @@ impl ServicesRequest {
         let (api, query) = (&self.api, &self.query);
         let mut auth_change = query.waits.then(|| api.polls().next_auth_change());
         let mut shared = self.shared_view()?;
+        if query.is_stop {
+            self.register(&shared).complete();
+            return Ok(response::empty(StatusCode::NO_CONTENT));
+        }
         let mut view = shared.view(self.api.connection(), false).await?;
         let is_required = |tag: &String| {
             tag == "*" || (!self.is_etag_weak() && *stale::split_tag(tag).0 == *view.etag)
@@ -168,7 +172,8 @@ impl ServicesRequest {
             return self.response(is_known, &shared, view, listing).await;
         }
         let unreached = query.since.map(Revision).filter(|&since| since > view.revision);
-        let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
+        let (first_etag, permit) =
+            (Rc::clone(&view.etag), listing.track(PollPermit::acquire(api))?);
         loop {
             listing.share(&view.unchanged);
             view.body = None; // it is not needed while waiting
@@ -179,7 +184,8 @@ impl ServicesRequest {
                     next = shared.next_view(&view, query.max_stale.is_none()) => next.map(Some),
                 }
             };
-            let woken = self.poll.wait(api, self.caller.max_stale.as_deref(), pin!(change)).await?;
+            let woken = self.poll.wait(api, self.caller.max_stale.as_deref(), pin!(change)).await;
+            let woken = listing.track(woken)?;
             auth_change = Some(api.polls().next_auth_change());
             let (is_timed_out, permitted) = (woken.is_none(), self.shared_view()?);
             view = match woken.flatten() {

@@ -83,7 +83,9 @@ pub struct ServicesQuery {
     pub has_etag_parameter: bool,
     /// The entity tags in `If-Match`, without quotes. Weak ones keep their `W/`.
     pub required_etags: Vec<String>,
-    /// `watcher` and `rejected`.
+    /// The parameter `stopped`.
+    pub is_stop: bool,
+    /// `watcher`, `rejected` and `stopped`.
     pub confirmation: Option<Box<Confirmation>>,
 }
 
@@ -133,7 +135,7 @@ impl ServicesQuery {
         let has_state = parsed.since.is_some()
             || (!parsed.known_etags.is_empty() && parsed.known_etags.iter().all(|tag| tag != "*"));
         parsed.confirmation =
-            Confirmation::parse(watcher.as_deref(), rejected.as_deref(), has_state)
+            Confirmation::parse(watcher.as_deref(), rejected.as_deref(), parsed.is_stop, has_state)
                 .map_err(|error| invalid(error.to_string()))?;
         if !parsed.waits && parsed.confirmation.is_some() {
             return Err(invalid("parameter watcher requires the parameter wait".into()));
@@ -206,6 +208,7 @@ impl ServicesQuery {
                 self.known_etags = vec![bare_tag(value).to_owned()];
                 self.has_etag_parameter = true;
             }
+            "stopped" => self.is_stop = flag()?,
             "wait" => self.waits = flag()?,
             "timeout" => {
                 self.timeout = Some(
@@ -215,7 +218,7 @@ impl ServicesQuery {
             "since" => self.since = Some(value.parse().map_err(|_| expected("a revision"))?),
             _ => {
                 return Err(invalid(format!(
-                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, etag, timeout, since, watcher or rejected"
+                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, max_stale, wait, etag, timeout, since, watcher, rejected or stopped"
                 )));
             }
         }

@@ -1,6 +1,8 @@
 //! The `Confirm` RPC, with which a client of the v3 API is a named watcher.
 
-use callboard_common::named_watchers::{CONFIRM_TIME, LockState, shortened_reason};
+use callboard_common::named_watchers::{
+    CONFIRM_TIME, LockState, QueuePlace, REASON_BYTES_MAX, shortened_reason,
+};
 use smallvec::SmallVec;
 use tokio::time::sleep;
 
@@ -53,11 +55,11 @@ impl RpcHandlers {
         let mut listing = watchers.register_named(interest, None, revision, confirmation);
         listing.advance(revision);
         if !is_last {
-            tokio::select! {
-                () = sleep(CONFIRM_TIME) => {}
-                error = api.watches_interrupted() => return Err(error.into()),
-                () = api.gives_up(RequestKind::FailFast) => return Err(RpcError::NoLeader),
-            }
+            listing.track(tokio::select! {
+                () = sleep(CONFIRM_TIME) => Ok(()),
+                error = api.watches_interrupted() => Err(error.into()),
+                () = api.gives_up(RequestKind::FailFast) => Err(RpcError::NoLeader),
+            })?;
         }
         listing.complete();
         Ok(ConfirmResponse { header: self.header(api.published.state.load().revision) })
@@ -75,7 +77,7 @@ fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
         return Err(invalid("a watcher must have keys, and at most 256 KiB of them".to_owned()));
     }
     let rejected = Some(&*rejected).filter(|reason| !reason.is_empty());
-    let mut confirmation = Confirmation::parse(Some(&watcher), rejected, true)
+    let mut confirmation = Confirmation::parse(Some(&watcher), rejected, false, true)
         .map_err(|error| invalid(error.to_string()))?;
     if let Some(confirmation) = &mut confirmation {
         confirmation.process = process;
@@ -91,7 +93,16 @@ fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
 fn process_status(request: &ConfirmRequest) -> ProcessStatus {
     let holding = request.holds_lock.then_some(LockState::Holding);
     let crashed = request.crashed.then_some(ProcessExit::Crashed);
+    let text = |text: &str| text[..text.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+    let place = || QueuePlace {
+        lock: text(&request.lock),
+        key: text(&request.lock_key),
+        ahead: text(&request.key_ahead),
+        is_held_back: request.held_back,
+    };
     ProcessStatus {
+        queue: (!request.lock.is_empty()).then(place).map(Box::new),
+        is_unhealthy: request.unhealthy,
         id: request.process,
         sequence: request.sequence,
         is_busy: request.busy,

@@ -1,7 +1,7 @@
 //! What a named watcher says about the state that it has last received.
 
 use callboard_common::named_watchers::{
-    InvalidWatcherName, LockState, parse_watcher_name, shortened_reason,
+    InvalidWatcherName, LockState, QueuePlace, parse_watcher_name, shortened_reason,
 };
 use tokio::time::Instant;
 
@@ -15,7 +15,9 @@ pub struct Confirmation {
     pub rejection: Option<String>,
     /// Whether the request names a state. Otherwise it only shows that the watcher exists.
     pub has_state: bool,
-    /// `None` for a poll, and for a command of 0.8.0.
+    /// Whether a long-poll client says that it exits.
+    pub is_stop: bool,
+    /// `None` for a poll.
     pub process: Option<ProcessStatus>,
 }
 
@@ -29,6 +31,9 @@ pub struct ProcessStatus {
     pub is_busy: bool,
     pub pending_reason: Option<String>,
     pub lock: Option<LockState>,
+    pub queue: Option<Box<QueuePlace>>,
+    /// Whether its health check fails after the confirmation. The rejection says how.
+    pub is_unhealthy: bool,
     /// `Some` in its last call.
     pub exit: Option<ProcessExit>,
 }
@@ -42,32 +47,41 @@ pub enum ProcessExit {
     Crashed,
 }
 
-/// The parameters `watcher` and `rejected` are invalid.
+/// The parameters `watcher`, `rejected` and `stopped` are invalid.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum InvalidConfirmation {
     #[error(transparent)]
     Name(#[from] InvalidWatcherName),
-    #[error("parameter rejected requires the parameter watcher")]
+    #[error("parameters rejected and stopped require the parameter watcher")]
     Unnamed,
 }
 
 impl Confirmation {
-    /// Parses the parameters `watcher` and `rejected`. Returns `None` if the request has neither.
+    /// Parses the parameters `watcher`, `rejected` and `stopped`. Returns `None` if the request has none.
     pub fn parse(
         watcher: Option<&str>,
         rejected: Option<&str>,
+        is_stop: bool,
         has_state: bool,
     ) -> Result<Option<Box<Confirmation>>, InvalidConfirmation> {
         let Some(name) = watcher else {
-            return rejected.map_or(Ok(None), |_| Err(InvalidConfirmation::Unnamed));
+            let is_unnamed = rejected.is_some() || is_stop;
+            return if is_unnamed { Err(InvalidConfirmation::Unnamed) } else { Ok(None) };
         };
         let (name, rejection) = (parse_watcher_name(name)?, rejected.map(shortened_reason));
-        Ok(Some(Box::new(Confirmation { name, rejection, has_state, process: None })))
+        let has_state = has_state && !is_stop;
+        Ok(Some(Box::new(Confirmation { name, rejection, has_state, is_stop, process: None })))
     }
 
-    /// Returns why the process exits, if this is its last call.
+    /// Returns why the watcher exits, if this is its last request.
     pub fn exit(&self) -> Option<ProcessExit> {
-        self.process.as_ref()?.exit
+        if self.is_stop { Some(ProcessExit::Stopped) } else { self.process.as_ref()?.exit }
+    }
+
+    /// Whether the rejection is a failure after the watcher had confirmed the state.
+    pub fn has_failed_later(&self) -> bool {
+        self.exit() == Some(ProcessExit::Crashed)
+            || self.process.as_ref().is_some_and(|process| process.is_unhealthy)
     }
 
     /// Logs the rejection, if it is one.
@@ -90,6 +104,9 @@ impl Confirmation {
     /// Returns the size of its text.
     pub fn bytes(&self) -> usize {
         let pending = self.process.as_ref().and_then(|process| process.pending_reason.as_ref());
-        self.name.len() + self.rejection.iter().chain(pending).map(String::len).sum::<usize>()
+        let queue = self.process.iter().filter_map(|process| process.queue.as_deref());
+        let places = queue.flat_map(|place| [&place.lock, &place.key, &place.ahead]);
+        let texts = self.rejection.iter().chain(pending).chain(places);
+        self.name.len() + texts.map(String::len).sum::<usize>()
     }
 }

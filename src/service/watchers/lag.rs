@@ -148,7 +148,7 @@ pub fn report(
 ) -> Result<MemberWatchers, TooExpensive> {
     let (now, mut entries, mut named) = (Instant::now(), Vec::new(), Vec::new());
     table.for_each(|entry| {
-        let Entry { watcher, ended } = &entry;
+        let Entry { watcher, ended, .. } = &entry;
         let retention =
             if watcher.interest.is_long_poll { RETENTION } else { query.disconnected_within };
         if ended.is_none_or(|ended| now - ended < retention)
@@ -159,7 +159,7 @@ pub fn report(
             if watcher.confirmation.is_some() {
                 named.push((is_idle, watcher.confirmed(), entry.clone()));
             }
-            if watcher.interest.api != CONFIRM_API {
+            if watcher.interest.api != CONFIRM_API && !watcher.is_stop() {
                 entries.push((is_idle, watcher.sent(), entry));
             }
         }
@@ -178,7 +178,7 @@ pub fn report(
     };
     let mut listed = Vec::new();
     for (is_idle, sent, entry) in &entries {
-        let Entry { watcher, ended } = entry;
+        let Entry { watcher, ended, .. } = entry;
         let is_behind = watcher.start > state.revision
             || changes.is_behind(&watcher.interest, *sent, *is_idle)?;
         let is_affected = match query.changed_after {
@@ -257,9 +257,8 @@ fn named_requests<'a>(
             }
             None => None,
         };
-        let Some(mut request) = NamedRequest::new(entry, has_seen, is_affected, now) else {
-            continue;
-        };
+        let Some(sighting) = entry.sighting(now) else { continue };
+        let mut request = NamedRequest::new(sighting, has_seen, is_affected);
         // A watcher that has been gone since before the wait may no longer be running.
         let within = query.disconnected_within;
         if !within.is_zero() && entry.ended.is_some_and(|ended| now - ended >= within) {
@@ -287,11 +286,11 @@ fn status(
     behind: bool,
     now: Instant,
 ) -> WatcherStatus {
-    let Entry { watcher, ended } = entry;
+    let Entry { watcher, ended, .. } = entry;
     let Interest { api, is_long_poll, ranges, selection } = &watcher.interest;
     // A recursive v2 watch is shown as the keys in its directory. Other ranges than the requested
     // ones may belong to another user.
-    let mut relevant = ranges.iter().filter(|range| overlap(range, requested));
+    let mut relevant = ranges.iter().filter(|range| range.overlaps(requested));
     let keys = if *selection == Selection::V2 { ranges.last() } else { relevant.next() };
     let (name, keys) = (watcher.client.name(), keys.cloned().unwrap_or_default());
     let address = watcher.remote.map_or(name.address.clone(), |remote| remote.to_string());
@@ -317,13 +316,8 @@ fn status(
 
 /// Whether a watcher receives changes to any of `keys`.
 fn watches(interest: &Interest, keys: &KeyRange) -> bool {
-    interest.ranges.iter().any(|range| overlap(range, keys))
+    interest.ranges.iter().any(|range| range.overlaps(keys))
         && (!keys.is_one() || is_visible(interest, &keys.key))
-}
-
-fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
-    let first = (&a.key).max(&b.key);
-    a.contains(first) && b.contains(first)
 }
 
 /// Whether the watcher's API reports a key that is in its ranges.

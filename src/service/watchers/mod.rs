@@ -5,15 +5,17 @@
 //! | `table` | the table of watches and long polls |
 //! | `confirmation` | what a named watcher says in a request |
 //! | `named` | decides which named watchers have applied a change |
+//! | `remembered` | the named watchers of members that cannot list them |
 //! | `lag` | decides from the history which watchers are behind |
 //! | `shared_identity` | detects long-poll clients that can hide each other |
 //!
 //! A watcher's client comes from [`super::load`], and its position from `service::progress`.
 //! Everything else is derived when a report is requested.
 
-pub(crate) mod confirmation;
+pub mod confirmation;
 pub(crate) mod lag;
-pub(crate) mod named;
+pub mod named;
+pub mod remembered;
 pub(crate) mod shared_identity;
 pub(crate) mod table;
 

@@ -92,6 +92,11 @@ impl State {
         }
     }
 
+    /// Returns the open trials, and those that have recently ended.
+    pub fn trials(&self) -> &Trials {
+        &self.trials
+    }
+
     /// Returns the initial state of a cluster, as if an entry at index 1 had added `members`. No
     /// log contains that entry, so a member that joins later with an empty log is always sent a
     /// snapshot.

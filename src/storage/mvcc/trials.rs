@@ -10,7 +10,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    State,
     footprint::Footprint,
     record::{Action, Change, KeyRecord, RevisionRecord},
 };
@@ -200,6 +199,28 @@ impl Trials {
         self.push_ended(EndedTrial { id, author, revision, outcome, ended, undone });
     }
 
+    /// Ends the trials whose keys have got another value in a revision that is not a trial's own.
+    pub(crate) fn end_overwritten(self: &mut Arc<Trials>, record: &RevisionRecord) {
+        let touched = self.open().map(|trial| (trial, trial.changes_in(record)));
+        let touched = touched.filter(|(_, changes)| !changes.is_empty());
+        let (mut overwritten, mut updated) = (Vec::new(), Vec::new());
+        for (trial, changes) in touched {
+            if record.action == Action::Expire {
+                updated.push(without_expired_directory_keys(trial, &changes));
+            } else if let Some(change) = changes.into_iter().find(|it| has_other_value(it)) {
+                let key = &change.key()[..change.key().len().min(QUOTED_BYTES_MAX)];
+                overwritten.push((Arc::clone(trial), Bytes::copy_from_slice(key)));
+            }
+        }
+        for trial in updated {
+            Arc::make_mut(self).insert(trial);
+        }
+        for (trial, key) in overwritten {
+            let outcome = TrialOutcome::Overwritten(key);
+            Arc::make_mut(self).end(&trial, outcome, record.revision, Vec::new());
+        }
+    }
+
     pub(super) fn push_ended(&mut self, trial: EndedTrial) {
         let ended = Arc::make_mut(&mut self.ended);
         if ended.len() == ENDED_TRIALS_MAX {
@@ -230,35 +251,6 @@ impl TrialStatus {
         match self {
             TrialStatus::Open(trial) => trial.author.as_deref(),
             TrialStatus::Ended(trial) => trial.author.as_deref(),
-        }
-    }
-}
-
-impl State {
-    /// Returns the open trials, and those that have recently ended.
-    pub fn trials(&self) -> &Trials {
-        &self.trials
-    }
-
-    /// Ends the trials whose keys have got another value in a revision that is not a trial's own.
-    pub(crate) fn end_overwritten_trials(&mut self, record: &RevisionRecord) {
-        let touched = self.trials.open().map(|trial| (trial, trial.changes_in(record)));
-        let touched = touched.filter(|(_, changes)| !changes.is_empty());
-        let (mut overwritten, mut updated) = (Vec::new(), Vec::new());
-        for (trial, changes) in touched {
-            if record.action == Action::Expire {
-                updated.push(without_expired_directory_keys(trial, &changes));
-            } else if let Some(change) = changes.into_iter().find(|it| has_other_value(it)) {
-                let key = &change.key()[..change.key().len().min(QUOTED_BYTES_MAX)];
-                overwritten.push((Arc::clone(trial), Bytes::copy_from_slice(key)));
-            }
-        }
-        for trial in updated {
-            Arc::make_mut(&mut self.trials).insert(trial);
-        }
-        for (trial, key) in overwritten {
-            let outcome = TrialOutcome::Overwritten(key);
-            Arc::make_mut(&mut self.trials).end(&trial, outcome, record.revision, Vec::new());
         }
     }
 }

@@ -116,6 +116,7 @@ fn had_effect(applied: &Applied) -> bool {
             | V3Outcome::RaisedFrom(_)
             | V3Outcome::Done
             | V3Outcome::Discarded(_)
+            | V3Outcome::Trial(_)
             | V3Outcome::TxnWithoutResults { .. }
             | V3Outcome::V2Auth(_) => true,
             V3Outcome::DeleteRange(many, _) => *many > 0,

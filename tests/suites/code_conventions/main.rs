@@ -58,7 +58,7 @@ fn top_module(path: &str) -> Option<&str> {
 }
 
 /// The files that must be pure although they are not engines.
-const BESIDE_ENGINES: [&str; 14] = [
+const BESIDE_ENGINES: [&str; 15] = [
     "src/memory/pool/ledger.rs",
     "src/actors/raft_node/conf_change.rs",
     "src/actors/raft_node/contract.rs",
@@ -71,6 +71,7 @@ const BESIDE_ENGINES: [&str; 14] = [
     "src/actors/snapshotter/driver/mod.rs",
     "src/actors/store/compactor.rs",
     "src/actors/store/lessor.rs",
+    "src/actors/store/trial_timers.rs",
     "src/actors/store/v3_lessor.rs",
     "src/actors/store/range_hub/mod.rs",
 ];
@@ -88,6 +89,7 @@ fn is_pure(path: &str) -> bool {
             is_engine || BESIDE_ENGINES.contains(&path)
         }
         _ if path.starts_with("crates/ctl/src/deployment/procedure/") => true,
+        _ if path.starts_with("crates/ctl/src/instance/engine/") => true,
         _ => path.starts_with("crates/migrate/src/engine/") && !path.contains("/tests/"),
     }
 }

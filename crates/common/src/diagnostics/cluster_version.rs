@@ -9,7 +9,7 @@ pub fn outdated(state: &ClusterState) -> Vec<Problem> {
     let Some(latest) = state.available_cluster_version() else { return Vec::new() };
     let message = format!("the cluster version can be raised to {latest}");
     let problem = Problem::new(Severity::Advice, "cluster-version", message).because(
-        "This enables corrections for paths that both v2 and v3 clients use. It cannot be undone: \
+        "`--revert-on-failure` requires that. It cannot be undone: \
          older releases can then neither join the cluster nor read its files",
     );
     vec![problem.client("cluster-version raise")]

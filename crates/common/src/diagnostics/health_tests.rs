@@ -167,6 +167,7 @@ const CHANGES: &[Row<fn(&mut ClusterState)>] = &[
             set_metrics(state, index, &[info]);
         }
     }),
+    ("open-trial", ADVICE, |state| set_metrics(state, 1, &["callboard_open_trials 1"])),
     ("exposed-key", ADVICE, |state| {
         state.exposed_keys.push(ExposedKey {
             key: "k".into(),

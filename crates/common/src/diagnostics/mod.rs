@@ -143,6 +143,7 @@ const CHECKS: &[Check] = &[
     load::open_files,
     load::audit_log,
     watchers::rejections,
+    watchers::open_trials,
     v2_polls::rereads,
     services::dns_user,
     services::dns_address_limit,

@@ -1,7 +1,7 @@
-//! Checks whether named watchers reject the state of their keys.
+//! Checks whether named watchers reject the state of their keys, and whether a change is on trial.
 
 use super::{Problem, Severity};
-use crate::{cluster::ClusterState, named_watchers::Verdict};
+use crate::{cluster::ClusterState, named_watchers::Verdict, trials::OPEN_TRIALS_METRIC};
 
 /// The name of the check that reports a rejected change.
 pub const REJECTION_CHECK: &str = "change-rejected";
@@ -18,6 +18,18 @@ pub fn rejections(state: &ClusterState) -> Vec<Problem> {
     let message = "a named watcher has rejected a change to its keys";
     let problem = Problem::new(Severity::Advice, REJECTION_CHECK, message).because(
         "It keeps older values, and may be unable to start again. Correct the keys, or revert the change",
+    );
+    vec![problem.client("watchers ''")]
+}
+
+/// A deployment is under way. This is only advice, because the trial ends by itself.
+pub fn open_trials(state: &ClusterState) -> Vec<Problem> {
+    let mut counts = state.members.iter().filter_map(|it| it.metrics.value(OPEN_TRIALS_METRIC));
+    if !counts.any(|count| count > 0.0) {
+        return Vec::new();
+    }
+    let problem = Problem::new(Severity::Advice, "open-trial", "a deployment is on trial").because(
+        "The cluster restores the previous values unless the deployment's job accepts the change",
     );
     vec![problem.client("watchers ''")]
 }

@@ -1,14 +1,17 @@
 //! Requests `/clients`, `/usage` and `/watchers`. Any member can serve them, and collects the other
 //! members' parts itself.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
     output::without_control_characters,
 };
-use callboard_common::activity::{Unavailable, WatchersReport};
+use callboard_common::{
+    activity::{Unavailable, WatchersReport},
+    named_watchers::{NamedWatchers, QueuePlace},
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
@@ -24,6 +27,21 @@ const HEDGE_DELAY: Duration = Duration::from_millis(500);
 const COMPARISON_TIME: Duration = Duration::from_secs(4);
 /// The default timeout. It includes the time that a member waits for the others.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns a line for each key that holds up a rolling lock, and is not a running watcher's place in it.
+pub fn lock_obstacles(named: &NamedWatchers) -> Vec<String> {
+    let places = || named.watchers.iter().filter_map(|watcher| watcher.queue.as_deref());
+    let own_keys: BTreeSet<_> = places().map(|place| &place.key).collect();
+    let blocked = places().filter(|it| !it.ahead.is_empty() && !own_keys.contains(&it.ahead));
+    let describe = |QueuePlace { lock, ahead, is_held_back, .. }: &QueuePlace| {
+        one_line(&if *is_held_back {
+            format!("the rollout under {lock} has stopped at the instance that {ahead} records")
+        } else {
+            format!("the key {ahead} holds up the lock {lock}")
+        })
+    };
+    blocked.map(describe).collect::<BTreeSet<_>>().into_iter().collect()
+}
 
 /// A client for the reports of a cluster.
 pub struct ActivityClient {

@@ -27,7 +27,7 @@ pub const NAMED_MAX: usize = 20;
 /// them, has the ID `wait`.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct WaitOptions {
-    /// How long to wait for the watchers
+    /// How long to wait for the watchers. With --applied-by, each step of the rollout gets this long
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "wait")]
     #[arg(value_parser = parse_duration)]
     pub timeout: Duration,

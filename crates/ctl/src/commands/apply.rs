@@ -16,7 +16,7 @@ use callboard_client::{
 use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
-    deployment::{Change, DeployedKeys, PlanKind, current_revision, deploy},
+    deployment::{Change, DeployedKeys, Scope, current_revision, deploy, procedure::PlanKind},
     documents::source::{self, SourceOptions},
     keys::{
         changes::{self, PendingWrite, PlannedChange},
@@ -88,8 +88,8 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     let wanted = load(context, args)?;
     let DeploymentArgs { wait_for_watchers, options, .. } = args.deployment;
     if let Some(policy) = args.deployment.policy() {
-        let selection = prefix_parameter(&wanted.watched_folder()?);
-        return Box::pin(deploy(context, policy, selection, wanted)).await;
+        let scope = Scope::Folder(wanted.watched_folder()?);
+        return Box::pin(deploy(context, policy, scope, wanted)).await;
     }
     let changes = wanted.find_changes().await?;
     if changes.is_empty() {
@@ -147,12 +147,7 @@ impl Wanted<'_> {
         for folder in &self.pruned {
             changes.append(&mut changes::to_delete(self.context, folder, &keys).await?);
         }
-        // What was not read may still define these keys.
-        let is_skipped = |key: &[u8]| {
-            let mut rests = self.skipped.iter().filter_map(|name| key.strip_prefix(&name[..]));
-            rests.any(|rest| rest.is_empty() || rest.starts_with(b"/"))
-        };
-        changes.retain(|change| change.after.is_some() || !is_skipped(&change.key));
+        changes.retain(|change| change.after.is_some() || self.is_pruned(&change.key));
         changes.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(changes)
     }
@@ -243,7 +238,14 @@ impl Change for Wanted<'_> {
         let changed: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
         let unchanged = self.entries.iter().filter(|(key, _)| !changed.contains(key));
         let unchanged = unchanged.cloned().collect();
-        Ok((kind, DeployedKeys { changes, unchanged, replaces_leases: false }))
+        Ok((kind, DeployedKeys { changes, unchanged, ..DeployedKeys::default() }))
+    }
+
+    fn is_pruned(&self, key: &[u8]) -> bool {
+        // What was not read may still define these keys.
+        let mut rests = self.skipped.iter().filter_map(|name| key.strip_prefix(&name[..]));
+        self.pruned.iter().any(|folder| key.starts_with(folder))
+            && !rests.any(|rest| rest.is_empty() || rest.starts_with(b"/"))
     }
 
     async fn review(&self, kind: PlanKind, keys: &DeployedKeys) -> Result<bool, CommandError> {
@@ -256,11 +258,8 @@ impl Change for Wanted<'_> {
         if kind == PlanKind::Split {
             warn_of_split(context, keys.changes.len() as u64);
         }
-        if self.args.deployment.revert_on_failure
-            && (kind == PlanKind::Split || !keys.can_be_undone(context).await?)
-        {
-            let message = "--revert-on-failure requires that the change and its reversal each fit in \
-                           one transaction";
+        if self.args.deployment.revert_on_failure && kind == PlanKind::Split {
+            let message = "--revert-on-failure requires that the change fits in one revision";
             return Err(CommandError::failure(message).with_hint("nothing was written"));
         }
         self.confirm(&keys.changes).await

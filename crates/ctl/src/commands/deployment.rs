@@ -1,8 +1,12 @@
 //! The options with which `put` and `apply` wait for watchers.
 
+use std::time::Duration;
+
+use callboard_client::settings::parse_duration;
+
 use crate::{
     cluster::delivery::WaitOptions,
-    deployment::{AppliedBy, Policy},
+    deployment::procedure::{AppliedBy, Policy},
 };
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -15,10 +19,14 @@ pub struct DeploymentArgs {
     #[arg(long, value_name = "all|N", group = "wait", conflicts_with = "at_least")]
     #[arg(value_parser = parse_applied_by)]
     pub applied_by: Option<AppliedBy>,
-    /// If --applied-by fails or the command is canceled, restore the previous values in one revision,
-    /// unless one of the keys has changed again
+    /// Have the cluster restore the previous values if --applied-by fails, or if the command is canceled
+    /// or killed. A later deployment of these keys replaces this one
     #[arg(long, requires = "applied_by", conflicts_with = "wait_for_watchers")]
     pub revert_on_failure: bool,
+    /// After the last confirmation, still revert the change for this long if an instance crashes or fails
+    /// its health check
+    #[arg(long, value_name = "DURATION", requires = "revert_on_failure", value_parser = parse_duration)]
+    bake: Option<Duration>,
     #[command(flatten)]
     pub options: WaitOptions,
 }
@@ -27,7 +35,12 @@ impl DeploymentArgs {
     /// Returns `None` without `--applied-by`.
     pub fn policy(&self) -> Option<Policy> {
         let (timeout, reverts) = (self.options.timeout, self.revert_on_failure);
-        Some(Policy { applied_by: self.applied_by?, timeout, reverts })
+        Some(Policy {
+            applied_by: self.applied_by?,
+            timeout,
+            reverts,
+            bake: self.bake.unwrap_or_default(),
+        })
     }
 }
 

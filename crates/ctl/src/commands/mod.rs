@@ -7,6 +7,7 @@ pub(crate) mod backup_compare;
 pub(crate) mod backup_now;
 pub(crate) mod backup_prefix;
 mod check;
+mod check_target;
 mod clients;
 mod cluster_version;
 mod compaction;

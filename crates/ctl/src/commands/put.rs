@@ -26,7 +26,7 @@ use callboard_client::{
 use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter},
-    deployment::{Change, DeployedKeys, PlanKind, deploy},
+    deployment::{Change, DeployedKeys, Scope, deploy, procedure::PlanKind},
     keys::{
         changes::PlannedChange, expiring::put_with_ttl, lease_ids::resolve_lease_id,
         writer::conflict,
@@ -130,8 +130,9 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         && has_lease(context, &request.key).await;
     let put = Put { context, request, ttl: args.ttl, is_detaching };
     if let Some(policy) = args.deployment.policy() {
+        let scope = Scope::Key(put.request.key.clone());
         let change = DeployedPut { put, reverts: policy.reverts, current: None, response: None };
-        return Box::pin(deploy(context, policy, keys, change)).await;
+        return Box::pin(deploy(context, policy, scope, change)).await;
     }
     let wait = if args.deployment.wait_for_watchers {
         Some(DeliveryWait::before_write(context, args.deployment.options, &keys).await?)
@@ -226,12 +227,24 @@ impl Change for DeployedPut<'_> {
             Err(error) => return Err(error),
         };
         let before = self.current.as_ref().and_then(|current| current.kvs.first());
+        if before.is_none() && self.reverts && (request.ignore_value || request.ignore_lease) {
+            return Err(CommandError::failure("etcdserver: key not found"));
+        }
         let kept = before.filter(|_| request.ignore_value).map(|before| &before.value);
         let after = Some(kept.unwrap_or(&request.value).clone());
         let changes =
             vec![PlannedChange { key: request.key.clone(), before: before.cloned(), after }];
-        let replaces_leases = !request.ignore_lease;
-        Ok((PlanKind::Atomic, DeployedKeys { changes, unchanged: Vec::new(), replaces_leases }))
+        let keys = DeployedKeys {
+            changes,
+            unchanged: Vec::new(),
+            lease: (!request.ignore_lease).then_some(request.lease),
+            is_unconditional: self.current.is_none() || self.put.ttl.is_some(),
+        };
+        Ok((PlanKind::Atomic, keys))
+    }
+
+    fn is_pruned(&self, _: &[u8]) -> bool {
+        false
     }
 
     async fn review(&self, _: PlanKind, _: &DeployedKeys) -> Result<bool, CommandError> {

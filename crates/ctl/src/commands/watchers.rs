@@ -18,10 +18,11 @@ use callboard_common::{
     activity::{WatcherStatus, WatchersReport},
     go_values::format_duration,
     named_watchers::{LockState, NamedWatcher, NamedWatchers},
+    trials::OpenTrial,
 };
 
 use crate::cluster::{
-    activity::{ActivityClient, one_line, require_complete},
+    activity::{ActivityClient, lock_obstacles, one_line, require_complete, shown_key},
     delivery::{self, DeliveryWait, WaitOptions, count_watchers},
 };
 
@@ -30,7 +31,7 @@ use crate::cluster::{
 /// Combines the watches and long polls of all members and APIs. A watcher is behind if a change to
 /// these keys has not been sent to it. "Sent" means written to its connection, not applied by its
 /// program. A second table shows whether each named watcher has applied or rejects the keys, and
-/// whether it holds its rolling lock or waits for it. Exits with status 1 if a member does not
+/// whether it holds its rolling lock or waits for it. Open trials follow. Exits with status 1 if a member does not
 /// respond. With authentication enabled, this needs the permission to write the whole prefix.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
@@ -130,6 +131,15 @@ fn named_table(named: &NamedWatchers) -> Table {
     Table { headings, rows: named.watchers.iter().map(row).collect() }.without_empty_columns()
 }
 
+fn describe_trial(
+    OpenTrial { revision, user, age_seconds, keys, first_key }: &OpenTrial,
+) -> String {
+    let user = if user.is_empty() { String::new() } else { format!(" by {}", one_line(user)) };
+    let age = format_duration(Duration::from_secs(*age_seconds as u64));
+    let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
+    format!("On trial for {age}: revision {revision}{user}, with {}{more}.", shown_key(first_key))
+}
+
 /// The result of `watchers`.
 struct WatcherList<'a>(&'a WatchersReport);
 
@@ -163,6 +173,10 @@ impl Report for WatcherList<'_> {
             text.line(&format!(
                 "Named: {applied} applied, {pending} pending, {rejected} rejected."
             ));
+            lock_obstacles(named).iter().for_each(|line| text.line(&format!("Blocked: {line}.")));
+        }
+        for trial in &self.0.trials {
+            text.line(&describe_trial(trial));
         }
     }
 

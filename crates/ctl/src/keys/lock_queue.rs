@@ -20,7 +20,7 @@ use callboard_client::{
                 range_request::{SortOrder, SortTarget},
                 request_op, response_op,
             },
-            mvccpb::event::EventType,
+            mvccpb::{Event, event::EventType},
         },
         client::Client,
     },
@@ -93,19 +93,42 @@ impl<'a> LockQueue<'a> {
 
     /// Reads the last `count` keys that were created up to `revision`, newest first.
     pub async fn last_until(&self, revision: i64, count: i64) -> Result<RangeResponse, RpcError> {
-        let request = RangeRequest {
+        self.call(self.last_until_request(revision, count)).await
+    }
+
+    /// Returns the request of [`Self::last_until`].
+    pub fn last_until_request(&self, revision: i64, count: i64) -> RangeRequest {
+        RangeRequest {
             max_create_revision: revision,
             sort_target: SortTarget::Create.into(),
             sort_order: SortOrder::Descend.into(),
             limit: count,
             ..range_of(&self.prefix)
-        };
-        self.call(request).await
+        }
     }
 
     /// Waits until a key may have been deleted since `start_revision`.
     pub async fn wait_deleted(&self, key: Bytes, start_revision: i64) -> Result<(), RpcError> {
         let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
+        self.wait(request, |event| event.r#type() == EventType::Delete).await
+    }
+
+    /// Waits until any of `keys` may have changed since `start_revision`.
+    pub async fn wait_changed(
+        &self,
+        keys: RangeRequest,
+        start_revision: i64,
+    ) -> Result<(), RpcError> {
+        let RangeRequest { key, range_end, .. } = keys;
+        self.wait(WatchCreateRequest { key, range_end, start_revision, ..<_>::default() }, |_| true)
+            .await
+    }
+
+    async fn wait(
+        &self,
+        request: WatchCreateRequest,
+        is_awaited: fn(&Event) -> bool,
+    ) -> Result<(), RpcError> {
         let mut watcher = Watcher::new(self.context, self.client, request);
         watcher.is_quiet = self.is_quiet;
         loop {
@@ -113,9 +136,8 @@ impl<'a> LockQueue<'a> {
             let WatchUpdate::Response(response) = watcher.next_update().await? else {
                 return Ok(());
             };
-            let mut events = response.events.iter();
             // A canceled watch was overtaken by compaction; the caller rechecks the key.
-            if response.canceled || events.any(|event| event.r#type() == EventType::Delete) {
+            if response.canceled || response.events.iter().any(is_awaited) {
                 return Ok(());
             }
         }
@@ -134,7 +156,8 @@ impl<'a> LockQueue<'a> {
         self.client.call(request, self.limit).await.map(drop)
     }
 
-    async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
+    /// Sends a request until a member serves it.
+    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
         self.context.call_until_served(self.client, request, self.limit).await
     }
 }

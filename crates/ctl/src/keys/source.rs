@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::keys::{
     cache::{CacheFile, CachedKeys, CachedRange},
     range::Pages,
-    watched_ranges::WatchedRanges,
+    version::KeysVersion,
 };
 
 /// The shortest time between two reads that no change has caused.
@@ -35,34 +35,24 @@ pub struct CacheArgs {
     pub cache: Option<PathBuf>,
 }
 
-/// Identifies the state of a set of keys. It changes when one of them is deleted or written, even
-/// with the same value, but not with other keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeysVersion {
-    count: usize,
-    mod_revision_max: i64,
-}
-
-impl KeysVersion {
-    pub fn of<'k>(keys: impl IntoIterator<Item = &'k KeyValue>) -> KeysVersion {
-        keys.into_iter().fold(KeysVersion::default(), |version, key| KeysVersion {
-            count: version.count + 1,
-            mod_revision_max: version.mod_revision_max.max(key.mod_revision),
-        })
-    }
-}
-
 /// Reads ranges at one revision, either all from the cluster or all from the cache.
 pub struct RangeReader<'a> {
     context: &'a Context,
     record: CachedKeys,
     is_cached: bool,
+    /// Whether a member without a leader has served any of them.
+    is_stale: bool,
 }
 
 impl RangeReader<'_> {
     /// Returns the revision of the keys, or 0 if none have been read.
     pub fn revision(&self) -> i64 {
         self.record.revision
+    }
+
+    /// Whether the keys come from the cache.
+    pub fn is_cached(&self) -> bool {
+        self.is_cached
     }
 
     /// Returns the version of the keys that have been read.
@@ -86,6 +76,7 @@ impl RangeReader<'_> {
                 (record.revision, record.cluster_id) = (header.revision, header.cluster_id);
                 record.stale_seconds = context.client().await?.staleness.last_age().as_secs();
             }
+            self.is_stale |= context.client().await?.staleness.is_stale();
             keys.extend(page.kvs);
         }
         self.add(request, keys.clone(), false);
@@ -134,6 +125,8 @@ pub struct KeySource<'a> {
     context: &'a Context,
     cache: Option<CacheFile>,
     phase: Phase,
+    /// Whether access was denied, and no current member has granted it since.
+    is_denied: bool,
     /// The result of the last read from the cluster, until the command accepts it.
     latest: Option<CachedKeys>,
     /// The last keys that the command has accepted, which are those in the cache.
@@ -148,6 +141,7 @@ impl<'a> KeySource<'a> {
         let (cache, phase) = (cache.transpose()?, Phase::Starting);
         Ok(KeySource {
             context,
+            is_denied: cache.as_ref().is_some_and(CacheFile::is_empty),
             cache,
             phase,
             latest: None,
@@ -169,7 +163,7 @@ impl<'a> KeySource<'a> {
         let mut reader = self.cluster_reader();
         let error = match Box::pin(work(&mut reader))
             .await
-            .and_then(|result| self.check_not_older(&reader.record).map(|()| result))
+            .and_then(|result| self.check_not_older(&reader).map(|()| result))
         {
             Ok(result) => {
                 if mem::replace(&mut self.phase, Phase::Connected) == Phase::Cached {
@@ -190,7 +184,7 @@ impl<'a> KeySource<'a> {
             Ok(loaded) => loaded,
             Err(cause) => return Err(unusable(&cause)),
         };
-        let mut reader = RangeReader { context: self.context, record, is_cached: true };
+        let mut reader = self.cache_reader(record);
         let result = Box::pin(work(&mut reader)).await.map_err(|cause| unusable(&cause))?;
         if mem::replace(&mut self.phase, Phase::Cached) == Phase::Starting {
             self.context.note(format_args!(
@@ -215,21 +209,12 @@ impl<'a> KeySource<'a> {
         work: impl AsyncFn(&mut RangeReader<'a>) -> Result<T, CommandError>,
     ) -> Option<T> {
         let (record, _) = self.cache.as_ref()?.load().ok()?;
-        work(&mut RangeReader { context: self.context, record, is_cached: true }).await.ok()
+        work(&mut self.cache_reader(record)).await.ok()
     }
 
-    /// Waits until the keys should be read again: after a change or, if they came from the cache,
-    /// once a member responds.
-    pub async fn changed(&mut self, watched: &mut WatchedRanges<'_>) -> Result<(), CommandError> {
-        if self.is_cached() {
-            Box::pin(self.wait_for_member()).await;
-            return Ok(());
-        }
-        let result = tokio::select! {
-            result = watched.changed() => result,
-            result = Box::pin(self.keep_fresh()) => result,
-        };
-        result.inspect_err(|error| self.check_denial(error))
+    /// Keeps the cache fresh. Returns only if the keys have come from it, once a member responds.
+    pub async fn maintain_cache(&mut self) {
+        if self.is_cached() { self.wait_for_member().await } else { self.keep_fresh().await }
     }
 
     async fn wait_for_member(&mut self) {
@@ -247,10 +232,10 @@ impl<'a> KeySource<'a> {
     }
 
     /// Confirms the cache from time to time, so that keys that never change do not expire from it.
-    async fn keep_fresh(&mut self) -> Result<(), CommandError> {
+    async fn keep_fresh(&mut self) {
         let Some(cache) = &self.cache else { return pending().await };
         let interval = (cache.max_stale / 10).min(REFRESH_INTERVAL).saturating_sub(RETRY_DELAY);
-        let client = self.context.client().await?;
+        let Ok(client) = self.context.client().await else { return pending().await };
         loop {
             // A watch retries after this denial, instead of returning it.
             if timeout(interval, client.certificate_rejected()).await.is_ok() {
@@ -273,28 +258,35 @@ impl<'a> KeySource<'a> {
             };
             result.inspect_err(|error| self.check_denial(error))?;
         }
-        self.check_not_older(&reader.record)?;
+        self.check_not_older(&reader)?;
         if reader.record.ranges == self.accepted {
             self.save(reader.record);
         }
         Ok(())
     }
 
-    /// Treats a stale member like an outage if it would take the command back behind its cache.
-    fn check_not_older(&self, record: &CachedKeys) -> Result<(), CommandError> {
-        if self.phase == Phase::Connected
-            || !self.cache.as_ref().is_some_and(|it| it.is_newer_than(record))
-        {
+    /// Treats a stale member like an outage if it would take the command back behind a denial, or behind
+    /// its cache.
+    fn check_not_older(&mut self, reader: &RangeReader<'_>) -> Result<(), CommandError> {
+        self.is_denied &= reader.is_stale;
+        let is_cache_newer = |cache: &CacheFile| cache.is_newer_than(&reader.record);
+        let message = if self.is_denied {
+            "after a denial, only a member with a leader can grant access again"
+        } else if self.phase != Phase::Connected && self.cache.as_ref().is_some_and(is_cache_newer) {
+            "the member's copy is older than the cache"
+        } else {
             return Ok(());
-        }
-        let mut error = CommandError::failure("the member's copy is older than the cache");
-        error.kind = Some(FailureKind::Outage);
-        Err(error)
+        };
+        Err(CommandError { kind: Some(FailureKind::Outage), ..CommandError::failure(message) })
     }
 
     fn cluster_reader(&self) -> RangeReader<'a> {
         let record = self.cache.as_ref().map(CacheFile::start_record).unwrap_or_default();
-        RangeReader { context: self.context, record, is_cached: false }
+        RangeReader { context: self.context, record, is_cached: false, is_stale: false }
+    }
+
+    fn cache_reader(&self, record: CachedKeys) -> RangeReader<'a> {
+        RangeReader { context: self.context, record, is_cached: true, is_stale: false }
     }
 
     /// Writes the cache. A failure is only a warning, because the command has its keys.
@@ -307,17 +299,18 @@ impl<'a> KeySource<'a> {
         self.accepted = record.ranges;
     }
 
-    fn check_denial(&mut self, error: &CommandError) {
+    /// Empties the cache if `error` is a denial.
+    pub fn check_denial(&mut self, error: &CommandError) {
         if error.kind == Some(FailureKind::Denial) {
             self.discard();
         }
     }
 
     fn discard(&mut self) {
-        (self.phase, self.latest) = (Phase::Connected, None);
+        (self.phase, self.latest, self.is_denied) = (Phase::Connected, None, true);
         match self.cache.as_ref().map(CacheFile::discard) {
-            Some(Ok(true)) => self.warn("removed", &"access was denied"),
-            Some(Err(cause)) => self.warn("cannot remove", &cause),
+            Some(Ok(true)) => self.warn("emptied", &"access was denied"),
+            Some(Err(cause)) => self.warn("cannot empty", &cause),
             Some(Ok(false)) | None => {}
         }
     }

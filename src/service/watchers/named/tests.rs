@@ -6,11 +6,11 @@ use super::*;
 
 /// Returns a request without a process, which began and perhaps ended that many seconds ago.
 fn poll(state: Verdict, age_seconds: f64, absent_seconds: Option<f64>) -> NamedRequest {
-    let name = "web-1".to_owned();
+    let (name, absence) = ("web-1".to_owned(), absent_seconds.map(|_| AbsenceKind::Closed));
     NamedRequest {
         age_seconds,
         known_seconds: age_seconds,
-        watcher: NamedWatcher { name, state, absent_seconds, ..NamedWatcher::default() },
+        watcher: NamedWatcher { name, state, absent_seconds, absence, ..NamedWatcher::default() },
         ..NamedRequest::default()
     }
 }
@@ -108,6 +108,22 @@ fn all_processes_with_one_name_must_apply_a_change() {
         check(case, requests, &[expected]);
     }
     check("the only one is stopped", [call(1, 1, open(Applied, 5.0)), stopped(1, 2.0)], &[]);
+}
+
+#[test]
+fn a_poller_counts_between_polls_until_it_says_that_it_has_stopped() {
+    let paused = |seconds| {
+        let mut request = ended(Pending, 200.0, seconds);
+        request.watcher.absence = Some(AbsenceKind::BetweenPolls);
+        request
+    };
+    let quick = || NamedRequest { present_seconds: 300.0, ..open(Applied, 2.0) };
+    let stop = || NamedRequest { is_stopped: true, ..ended(Pending, 1.0, 1.0) };
+    check("a slow one shares the name", [paused(170.0), quick()], &[Pending]);
+    check("it has not returned", [paused(190.0), quick()], &[Applied]);
+    check("stopped between polls", [paused(20.0), stop()], &[]);
+    check("stopped during a poll", [ended(Pending, 9.0, 1.1), stop()], &[]);
+    check("another one still polls", [open(Pending, 9.0), stop()], &[Pending]);
 }
 
 #[test]

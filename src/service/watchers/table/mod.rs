@@ -4,6 +4,8 @@
 //! its next poll for the same keys takes it over. A watch that ends with unsent changes also stays,
 //! so that a client which is disconnected for not reading does not pass for one that has read.
 
+mod guard;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -18,22 +20,23 @@ use std::{
 
 use callboard_common::{
     activity::{REGISTER_AGENT, TOP_AGENT},
-    named_watchers::ABSENCE_MAX,
+    named_watchers::{ABSENCE_MAX, AbsenceKind, NamedWatchers, RESPONSE_ABSENCE_MAX},
 };
 use smallvec::SmallVec;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
-use super::{confirmation::Confirmation, shared_identity::OpenTime};
+use self::guard::Registration;
+pub use self::guard::WatcherGuard;
+use super::{
+    confirmation::Confirmation,
+    named::{self, NamedRequest, Sighting},
+    shared_identity::OpenTime,
+};
 use crate::{
     command::KeyRange,
     service::{
-        load::{
-            clients::{ClientCounters, ClientKey},
-            lock,
-            slow_log::LineLimit,
-            trace,
-        },
-        progress::{Progress, Receipt},
+        load::{clients::ClientKey, lock, slow_log::LineLimit, trace},
+        progress::Progress,
     },
     types::Revision,
 };
@@ -45,7 +48,7 @@ const OBSERVERS: [&str; 3] = [DASHBOARD_AGENT, REGISTER_AGENT, TOP_AGENT];
 /// The API of a `Confirm` call. It receives no changes, so only its name is listed.
 pub const CONFIRM_API: &str = "confirm";
 /// How long a watcher without an open request is remembered.
-pub const RETENTION: Duration = Duration::from_mins(3);
+pub const RETENTION: Duration = RESPONSE_ABSENCE_MAX;
 /// The approximate size of an entry without its keys.
 const ENTRY_BYTES: usize = 512;
 /// A poll that begins within this time of the end of another continues it.
@@ -140,6 +143,11 @@ impl Watcher {
         Some(self.known.sent().max(shared.unwrap_or_default())).filter(|it| it.0 > 0)
     }
 
+    /// Whether this is no poll, but a client's notice that it exits.
+    pub fn is_stop(&self) -> bool {
+        self.confirmation.as_ref().is_some_and(|confirmation| confirmation.is_stop)
+    }
+
     fn rejection(&self) -> Option<&str> {
         self.confirmation.as_ref()?.rejection.as_deref()
     }
@@ -196,6 +204,8 @@ pub struct Entry {
     pub watcher: Arc<Watcher>,
     /// When its request ended, if it has.
     pub ended: Option<Instant>,
+    /// Whether the member has ended the request with a response, rather than the client by closing it.
+    has_response: bool,
 }
 
 impl Entry {
@@ -216,18 +226,24 @@ impl Entry {
     pub fn expected_pause(&self) -> Option<Duration> {
         let watcher = &self.watcher;
         let (ended, (pause, returned)) = self.ended.zip(watcher.pauses)?;
-        (watcher.is_complete.load(Relaxed) && ended - returned < RETENTION).then_some(pause)
+        (self.has_response && ended - returned < RETENTION).then_some(pause)
     }
 
-    /// Whether the client has a request open, or has had a response and is still expected to repeat it.
-    pub fn is_present(&self, now: Instant) -> bool {
-        let Entry { watcher, ended } = self;
-        let gap_max = if watcher.interest.api == CONFIRM_API {
-            POLL_GAP_MAX
-        } else {
-            ABSENCE_MAX + self.expected_pause().unwrap_or_default()
-        };
-        ended.is_none_or(|ended| watcher.is_complete.load(Relaxed) && now - ended < gap_max)
+    /// Describes the request, if it has a name.
+    pub fn sighting(&self, now: Instant) -> Option<Sighting<'_>> {
+        let watcher = &self.watcher;
+        let kind = if self.has_response { AbsenceKind::BetweenPolls } else { AbsenceKind::Closed };
+        Some(Sighting {
+            confirmation: watcher.confirmation.as_ref()?,
+            user: &watcher.client.user,
+            fingerprint: watcher.name_fingerprint,
+            started: now - watcher.started,
+            created: now - watcher.created,
+            present_since: now - watcher.present_since,
+            earlier_presence: watcher.earlier_presence.map(|(from, to)| (now - from, now - to)),
+            ended: self.ended.map(|ended| (kind, now - ended)),
+            pause: self.expected_pause(),
+        })
     }
 }
 
@@ -236,6 +252,7 @@ impl Entry {
 pub struct WatcherTable {
     entries: Mutex<Entries>,
     rejection_lines: LineLimit,
+    name_changes: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -264,7 +281,7 @@ impl Entries {
         }
     }
 
-    fn end_absence(&mut self, Entry { watcher, ended }: &Entry) {
+    fn end_absence(&mut self, Entry { watcher, ended, .. }: &Entry) {
         if let Some(ended) = *ended {
             self.absent.remove(&(ended, watcher.id));
             self.absent_bytes -= watcher.bytes();
@@ -295,8 +312,9 @@ impl Entries {
         })
     }
 
-    fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant) {
-        self.by_id.insert(watcher.id, Entry { watcher: Arc::clone(watcher), ended: Some(now) });
+    fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant, has_response: bool) {
+        let entry = Entry { watcher: Arc::clone(watcher), ended: Some(now), has_response };
+        self.by_id.insert(watcher.id, entry);
         self.absent.insert((now, watcher.id));
         self.absent_bytes += watcher.bytes();
         if watcher.interest.is_long_poll {
@@ -315,7 +333,11 @@ impl WatcherTable {
     /// Creates a table that keeps `absent_bytes_max` of watchers without an open request.
     pub fn new(absent_bytes_max: usize) -> WatcherTable {
         let entries = Mutex::new(Entries { absent_bytes_max, ..Entries::default() });
-        WatcherTable { entries, rejection_lines: LineLimit::default() }
+        WatcherTable {
+            entries,
+            rejection_lines: LineLimit::default(),
+            name_changes: <_>::default(),
+        }
     }
 
     /// Adds a watcher of the current request, which needs the changes after revision `after`. If
@@ -356,6 +378,10 @@ impl WatcherTable {
         if let Some(process) = confirmation.as_ref().and_then(|it| it.process.as_ref()) {
             process.id.hash(&mut hasher);
         }
+        // The notice of an exit must not replace the poll of another client with the same name.
+        if confirmation.as_ref().is_some_and(|it| it.is_stop) {
+            hasher.write_u8(0);
+        }
         let (fingerprint, now, is_long_poll) =
             (hasher.finish(), Instant::now(), interest.is_long_poll);
         let mut entries = lock(&self.entries);
@@ -385,9 +411,9 @@ impl WatcherTable {
             is_blocked,
             half_closed: Arc::clone(&connection.half_closed),
         };
-        let (mut position, mut is_repeated) = (after, false);
+        let (mut position, mut is_repeated, mut is_continued) = (after, false, false);
         if is_long_poll {
-            if let Some(Entry { watcher: previous, ended }) =
+            if let Some(Entry { watcher: previous, ended, has_response }) =
                 entries.take_previous(fingerprint, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
@@ -397,6 +423,7 @@ impl WatcherTable {
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
+                    is_continued = has_response;
                     watcher.present_since = previous.present_since;
                     watcher.earlier_presence = previous.earlier_presence;
                 } else {
@@ -409,8 +436,12 @@ impl WatcherTable {
         }
         watcher.progress.advance(position.unwrap_or(start));
         let watcher = Arc::new(watcher);
-        entries.by_id.insert(watcher.id, Entry { watcher: Arc::clone(&watcher), ended: None });
+        let entry = Entry { watcher: Arc::clone(&watcher), ended: None, has_response: false };
+        entries.by_id.insert(watcher.id, entry);
         drop(entries);
+        if watcher.confirmation.as_ref().is_some_and(|it| !is_continued || it.exit().is_some()) {
+            self.announce_names();
+        }
         if let Some(confirmation) = watcher.confirmation.as_ref().filter(|_| !is_repeated) {
             confirmation.log(&client.key, &self.rejection_lines);
         }
@@ -432,15 +463,37 @@ impl WatcherTable {
             };
             let Some(last) = chunk.last() else { return };
             next = last.watcher.id + 1;
-            for Entry { watcher, ended } in chunk {
+            for Entry { watcher, ended, has_response } in chunk {
                 let abandoned = watcher.abandoned().filter(|_| ended.is_none());
                 if abandoned.is_none()
                     || !lock(&self.entries).has_successor(&watcher, Instant::now())
                 {
-                    visit(Entry { watcher, ended: ended.or(abandoned) });
+                    visit(Entry { watcher, ended: ended.or(abandoned), has_response });
                 }
             }
         }
+    }
+
+    /// Returns a number that increases whenever a named watcher may have arrived or left.
+    pub fn name_changes(&self) -> watch::Receiver<u64> {
+        self.name_changes.subscribe()
+    }
+
+    fn announce_names(&self) {
+        self.name_changes.send_modify(|version| *version += 1);
+    }
+
+    /// Counts the named watchers for the metrics. This needs no history, because a change ends a watcher's
+    /// request.
+    pub fn count_named(&self) -> NamedWatchers {
+        let (now, mut requests) = (Instant::now(), Vec::new());
+        if self.has_had_names() {
+            self.for_each(|entry| {
+                let judge = |sighting| NamedRequest::new(sighting, !entry.is_busy(), None);
+                requests.extend(entry.sighting(now).map(judge));
+            });
+        }
+        named::combine(requests, 0, Duration::ZERO)
     }
 
     /// Whether any watcher has had a name.
@@ -475,83 +528,6 @@ impl WatcherTable {
             }
         }
         true
-    }
-}
-
-/// Keeps a watcher open until it is dropped. The default is not listed.
-#[derive(Default)]
-pub struct WatcherGuard(Option<Box<Registration>>);
-
-struct Registration {
-    table: Arc<WatcherTable>,
-    counters: Arc<ClientCounters>,
-    watcher: Arc<Watcher>,
-}
-
-impl WatcherGuard {
-    fn watcher(&self) -> Option<&Watcher> {
-        self.0.as_ref().map(|registration| &*registration.watcher)
-    }
-
-    /// Returns the receipt for a response with the changes up to `revision`.
-    pub fn receipt(&self, revision: Revision) -> Option<Receipt> {
-        self.watcher().map(|watcher| watcher.progress.receipt(revision))
-    }
-
-    /// Records that the client needs nothing up to `revision`.
-    pub fn advance(&self, revision: Revision) {
-        self.watcher().inspect(|watcher| watcher.progress.advance(revision));
-        self.set_known(revision);
-    }
-
-    /// Records that the state which the request names includes the changes up to `revision`.
-    pub fn set_known(&self, revision: Revision) {
-        self.watcher().inspect(|watcher| watcher.known.advance(revision));
-    }
-
-    /// Records whether the watcher has read the history and waits for new changes.
-    pub fn set_live(&self, is_live: bool) {
-        self.watcher().inspect(|watcher| watcher.is_live.store(is_live, Relaxed));
-    }
-
-    /// Makes the watcher advance with `shared` too, instead of any earlier shared progress.
-    pub fn share(&self, shared: &Arc<Progress>) {
-        if let Some(watcher) = self.watcher()
-            && let Some(earlier) = lock(&watcher.shared).replace(Arc::clone(shared))
-        {
-            watcher.progress.advance(earlier.sent());
-        }
-    }
-
-    /// Records that the poll has a response, or that the client has canceled the watch.
-    pub fn complete(&mut self) {
-        self.watcher().inspect(|watcher| watcher.is_complete.store(true, Relaxed));
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        let Registration { table, counters, watcher } = self;
-        let is_complete = watcher.is_complete.load(Relaxed);
-        let started = watcher.started;
-        counters.watches.fetch_sub(1, Relaxed);
-        let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
-        watcher.is_live.store(false, Relaxed);
-        let mut entries = lock(&table.entries);
-        let is_remembered = if watcher.interest.is_long_poll {
-            entries.polling.remove(&(fingerprint, started, watcher.id));
-            is_complete || !entries.has_successor(watcher, now)
-        } else {
-            // A stream can end with many watches, which must not displace the long polls.
-            !is_complete
-                && !was_idle
-                && entries.absent_bytes + watcher.bytes() < entries.absent_bytes_max / 2
-        };
-        if is_remembered {
-            entries.remember(watcher, watcher.abandoned().unwrap_or(now));
-        } else {
-            entries.remove(watcher.id);
-        }
     }
 }
 

@@ -58,14 +58,10 @@ fn a_poll_ends_when_its_client_closes_the_connection() {
 }
 
 #[test]
-fn a_periodic_poller_is_present_during_its_usual_pause() {
-    for (pauses, has_response, present_seconds) in [
-        ([3.0, 0.0], true, 10),
-        ([24.5, 0.0], true, 35),
-        ([24.5, 2.0], true, 35), // it takes time to apply a change
-        ([24.5, 11.0], true, 35),
-        ([24.5, 0.0], false, 0),
-    ] {
+fn the_longest_recent_pause_of_a_poller_is_expected_after_a_response() {
+    for (pauses, has_response, expected) in
+        [([24.5, 0.0], true, Some(24)), ([24.5, 11.0], true, Some(24)), ([24.5, 0.0], false, None)]
+    {
         let table = Arc::new(WatcherTable::new(32 << 20));
         poll(&table, "/a", 5).complete();
         for pause in pauses {
@@ -81,13 +77,13 @@ fn a_periodic_poller_is_present_during_its_usual_pause() {
         let closed = Arc::clone(&last.watcher().unwrap().half_closed);
         drop(last);
         closed.set(Instant::now()).unwrap(); // as curl does after each response
-        let (now, mut seconds) = (Instant::now(), Vec::new());
+        let mut seconds = Vec::new();
         table.for_each(|entry| {
-            seconds.extend((0..60).filter(|&at| entry.is_present(now + Duration::from_secs(at))));
-            let much_later = Entry { ended: Some(now + RETENTION), ..entry.clone() };
+            seconds.push(entry.expected_pause().map(|pause| pause.as_secs()));
+            let much_later = Entry { ended: Some(Instant::now() + RETENTION), ..entry.clone() };
             assert_eq!(much_later.expected_pause(), None);
         });
-        assert_eq!(seconds.len(), present_seconds, "{pauses:?} s, {has_response}");
+        assert_eq!(seconds, [expected], "{pauses:?} s, {has_response}");
     }
 }
 

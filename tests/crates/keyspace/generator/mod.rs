@@ -146,8 +146,9 @@ impl Generator {
                 let revision = Revision(self.random.near(state.revision.0));
                 Command::RaiseRevision { caller: self.caller(state), revision }
             };
+            // The simulation of deployments covers trials.
             0, Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
-                unreachable!("the simulation of deployments covers trials")
+                Command::RaiseClusterVersionV0_10
             };
             4 * rare, Command::RaiseClusterVersion => Command::RaiseClusterVersion;
             track_weight, Command::Track { .. } => {

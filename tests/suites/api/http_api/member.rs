@@ -320,6 +320,7 @@ impl Member {
                 clients: Arc::default(),
                 slow_log: callboard::service::load::SlowLog::default(),
                 watchers: Arc::new(callboard::service::watchers::WatcherTable::new(32 << 20)),
+                remembered_names: Arc::default(),
                 audit: None,
                 telemetry: None,
                 start_time: NOW,

@@ -133,7 +133,7 @@ fn a_stale_member_does_not_take_a_command_back_behind_its_cache() {
 fn a_cache_is_renewed_until_access_is_denied() {
     let (station, mut member) = start(22);
     station.ok(&run_cached(PASSWORD));
-    station.fails(&run_cached("--user app:wrong"), "removed the cache");
+    station.fails(&run_cached("--user app:wrong"), "emptied the cache");
 
     let render = format!("./app render app.j2 out --max-stale 5s --cache c/render {CERTIFICATE}");
     let quiet = spawn(&station, "1", &render);
@@ -145,11 +145,11 @@ fn a_cache_is_renewed_until_access_is_denied() {
     wait_for(&render, "wrote");
     station.ok(&run_cached(CERTIFICATE));
     station.ok("callboard user revoke-role app app");
-    wait_for(&render, "removed the cache");
+    wait_for(&render, "emptied the cache");
     station.fails(&run_cached(CERTIFICATE), "permission denied");
     member.kill();
     station.fails(&run_cached(CERTIFICATE), "cannot use the cache");
-    assert_eq!(station.ok("ls -A c"), "");
+    assert_eq!(station.ok("cat c/*"), "");
 }
 
 #[test]
@@ -189,8 +189,8 @@ fn a_revoked_certificate_removes_the_cache_but_other_tls_failures_are_outages() 
     member.kill();
     station.ok("cp saved/prod/n1/* prod/n1/; cp revoked.crl prod/n1/client.crl");
     let _member = station.serve("n1");
-    wait_for(&render, "removed the cache");
-    station.fails(&run, "removed the cache");
+    wait_for(&render, "emptied the cache");
+    station.fails(&run, "emptied the cache");
 }
 
 #[test]

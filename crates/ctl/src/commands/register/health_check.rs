@@ -3,12 +3,9 @@
 use std::{convert::Infallible, time::Duration};
 
 use callboard_client::context::Context;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 
-use super::check_target::{CheckError, CheckTarget};
+use crate::commands::check_target::CheckTarget;
 
 /// The longest interval between checks until the instance is healthy for the first time, so that a
 /// service with a long TTL is still registered soon after it has started.
@@ -34,8 +31,7 @@ impl HealthCheck {
         // The number of consecutive results that contradict the published health.
         let mut streak = 0;
         loop {
-            let result = timeout(self.interval, self.target.check()).await;
-            let result = result.unwrap_or(Err(CheckError::Timeout(self.interval)));
+            let result = self.target.check_within(self.interval).await;
             let failure = result.err().map(|error| error.to_string());
             if let Some(cause) = failure.as_ref().filter(|_| failure != last_failure) {
                 context.note(format_args!("{} failed: {cause}", self.target));

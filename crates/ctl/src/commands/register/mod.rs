@@ -1,6 +1,5 @@
 //! `callboard register`: keeps a service instance registered while it is healthy.
 
-mod check_target;
 mod health_check;
 mod registration;
 
@@ -27,8 +26,11 @@ use callboard_client::{
 use callboard_common::services::{self, DEFAULT_PREFIX, DEFAULT_WEIGHT, Instance};
 use tokio::{sync::watch, time::timeout};
 
-use self::{check_target::CheckTarget, health_check::HealthCheck, registration::Registration};
-use super::services::{check_name, parse_prefix};
+use self::{health_check::HealthCheck, registration::Registration};
+use super::{
+    check_target::CheckTarget,
+    services::{check_name, parse_prefix},
+};
 
 /// Register a service instance for as long as it is healthy
 ///
@@ -124,14 +126,9 @@ impl RegisterArgs {
     }
 
     fn health_check(&self) -> Result<Option<HealthCheck>, CommandError> {
-        let target = match (&self.check, &self.check_command) {
-            (Some(url), _) => CheckTarget::from_url(url, self.check_cacert.clone())?,
-            (_, Some(command)) if command.trim().is_empty() => {
-                return Err(CommandError::input("--check-command must not be empty"));
-            }
-            (_, Some(command)) => CheckTarget::Command(command.clone()),
-            (None, None) => return Ok(None),
-        };
+        let (url, command) = (self.check.as_deref(), self.check_command.as_deref());
+        let target = CheckTarget::from_options("check", url, command, self.check_cacert.clone())?;
+        let Some(target) = target else { return Ok(None) };
         let interval = self.check_interval.unwrap_or(Duration::from_secs(self.ttl as u64) / 3);
         if interval.is_zero() {
             return Err(CommandError::input("--check-interval must be greater than zero"));

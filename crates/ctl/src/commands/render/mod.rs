@@ -2,21 +2,21 @@
 
 mod filters;
 mod functions;
+mod keeper;
 mod reload;
 mod shell;
 mod target;
 mod template;
 
 use std::{
-    future::pending,
     path::{Path, PathBuf},
+    rc::Rc,
     time::Duration,
 };
 
 use callboard_client::{
     context::Context,
     error::CommandError,
-    rpc::api::etcdserverpb::RangeRequest,
     settings::parse_duration,
     system::{
         atomic_file::{self, is_stream},
@@ -25,26 +25,25 @@ use callboard_client::{
 };
 use callboard_common::{named_watchers::parse_watcher_name, services::DEFAULT_PREFIX};
 use rustix::process::Signal;
-use tokio::time::sleep;
 
 use self::{
+    keeper::FileKeeper,
     reload::Reload,
     shell::Shell,
-    target::{NotReplaced, Target, TargetOptions, parse_mode},
+    target::{Target, TargetOptions, parse_mode},
     template::{Rendered, Template},
 };
 use super::services::parse_prefix;
-use crate::keys::{
-    rolling_lock::{RollingArgs, RollingLock, Stage, Step},
-    source::{CacheArgs, KeySource, KeysVersion},
-    stale::{StaleArgs, is_outdated},
-    watched_ranges::WatchedRanges,
+use crate::{
+    instance::{Instance, Prepared, Recipe, RollingArgs, engine::Policy},
+    keys::{
+        source::{CacheArgs, KeySource, RangeReader},
+        stale::StaleArgs,
+    },
 };
 
-/// The retry delay after a failure to read the keys.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often to check whether the user may now read the drains.
-const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The signals that are the regular way to end continuous rendering.
+const USUAL_SIGNALS: [Signal; 2] = [Signal::INT, Signal::TERM];
 
 /// Render a template to a file and keep it up to date
 ///
@@ -147,53 +146,46 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     if args.mode.is_some() && args.is_stream() {
         return Err(CommandError::arguments("--mode needs a regular file"));
     }
-    let mut source = KeySource::new(context, &args.cache)?;
-    let mut ranges = WatchedRanges::new(context, args.watcher.as_deref());
-    let lock = RollingLock::new(context, &args.rolling, args.watcher.as_deref());
-    let task = Box::pin(async {
+    let recipe = TemplateRecipe { context, template };
+    let (source, mut opened) = (KeySource::new(context, &args.cache)?, None);
+    let open = Box::pin(async {
+        let mut instance = Instance::open(context, source, &recipe, &args.rolling).await?;
         if args.is_stream() {
-            return print(context, &mut source, &args.file, &template).await;
+            let text = Rc::clone(instance.content()?);
+            instance.accept();
+            return print(context, &args.file, &text);
         }
+        opened = Some(instance);
+        Ok(())
+    });
+    let mut signal = supervisor::until_signal(&USUAL_SIGNALS, open).await?;
+    if let Some(instance) = opened {
         let shell = Shell::new(args.exec_timeout(), args.watcher.is_some());
         let keeper = FileKeeper {
             context,
             is_once: args.once,
-            template: &template,
-            source,
-            ranges: &mut ranges,
-            lock: &lock,
             shell: &shell,
             target: Target::new(context, args.target_options(), &shell),
             reload: Reload::new(args.reload.as_deref(), &shell, &args.file),
-            is_first: true,
-            revision_min: 0,
+            signal: &mut signal,
         };
-        keeper.run().await
-    });
-    let usual = [Signal::INT, Signal::TERM];
-    let signal = lock.during(supervisor::until_signal(&usual, task)).await?;
-    if signal.is_some() {
-        ranges.report_stop();
-        ranges.flush().await;
+        let policy = Policy {
+            name: args.watcher.clone(),
+            lock: args.rolling.rolling_lock.clone(),
+            applies_rewrites: args.watcher.is_none(),
+            ..Policy::default()
+        };
+        Box::pin(instance.run(policy, !args.once, keeper)).await?;
     }
     match signal {
-        // These signals are the regular way to end continuous rendering.
-        Some(signal) if !args.is_continuous() || !usual.contains(&signal.kind) => {
+        Some(signal) if !args.is_continuous() || !USUAL_SIGNALS.contains(&signal.kind) => {
             signal.terminate_process()
         }
         _ => Ok(()),
     }
 }
 
-async fn print(
-    context: &Context,
-    source: &mut KeySource<'_>,
-    device: &Path,
-    template: &Template,
-) -> Result<(), CommandError> {
-    let rendered = source.read(async |reader| template.render(context, reader).await).await?;
-    let text = rendered.text?;
-    source.accept(rendered.revision);
+fn print(context: &Context, device: &Path, text: &str) -> Result<(), CommandError> {
     if device == Path::new("-") {
         return context.output.write(text.as_bytes());
     }
@@ -201,181 +193,19 @@ async fn print(
         .map_err(|error| CommandError::io(device.display(), &error))
 }
 
-/// Keeps a file up to date, and reports what has become of each state of its keys.
-struct FileKeeper<'a, 'r> {
+struct TemplateRecipe<'a> {
     context: &'a Context,
-    is_once: bool,
-    template: &'r Template,
-    source: KeySource<'a>,
-    ranges: &'r mut WatchedRanges<'a>,
-    lock: &'r RollingLock<'a>,
-    shell: &'r Shell,
-    target: Target<'r>,
-    reload: Reload<'r>,
-    /// Whether this is the first rendering, which needs no lock, and whose failure ends the command.
-    is_first: bool,
-    /// Keys of an earlier revision are ignored if they come from a stale member.
-    revision_min: i64,
+    template: Template,
 }
 
-/// What has become of the file after a rendering.
-enum FileUpdate {
-    /// The file has had this text, now or earlier.
-    Done,
-    WaitsForLock,
-    /// The command has the lock, but its keys are from before that.
-    NeedsNewerKeys,
-    Failed(NotReplaced),
-}
+impl Recipe for TemplateRecipe<'_> {
+    type Content = Rc<str>;
 
-impl FileKeeper<'_, '_> {
-    async fn run(mut self) -> Result<(), CommandError> {
-        loop {
-            let (Rendered { text, requests, revision }, version) = self.render().await?;
-            // The revision of a cache may be from before a restore.
-            let requests = if self.source.is_cached() { Vec::new() } else { requests };
-            if !self.is_once && !self.source.is_cached() {
-                self.ranges.watch(self.context, requests.clone(), revision).await?;
-            }
-            let text = self.lock.check_not_watched(&requests).and(text);
-            let mut delays = Vec::new();
-            // `None` while the stage depends on the reload.
-            let mut stage = match self.update_file(text, revision, version).await {
-                FileUpdate::Done => None,
-                FileUpdate::WaitsForLock => Some(Stage::Due { revision }),
-                FileUpdate::NeedsNewerKeys => continue,
-                FileUpdate::Failed(NotReplaced { error, retry_delay }) => {
-                    self.reject(&requests, revision, &error);
-                    if self.is_first {
-                        self.ranges.flush().await;
-                        return Err(error);
-                    }
-                    // The old file stays.
-                    self.note_failure(error, retry_delay);
-                    delays.extend(retry_delay);
-                    Some(Stage::Rejected)
-                }
-            };
-            self.is_first = false;
-            if let Err(failed) = self.ranges.during(self.target.reload(&mut self.reload)).await {
-                if self.is_once {
-                    let hint = "the next run retries the reload, even if the file is unchanged";
-                    return Err(failed.error.with_hint(hint));
-                }
-                if stage.is_none() && failed.is_rejection {
-                    self.reject(&requests, revision, &failed.error);
-                    stage = Some(Stage::Rejected);
-                }
-                stage.get_or_insert(Stage::Unconfirmed);
-                self.note_failure(failed.error, Some(failed.retry_delay));
-                delays.push(failed.retry_delay);
-            }
-            let is_settled = stage.is_none();
-            let stage = stage.unwrap_or_else(|| self.accept_unless_edited(&requests, revision));
-            if self.is_once {
-                return Ok(());
-            }
-            // If the lock has arrived in the meantime, the wait ends immediately.
-            self.lock.advance(stage, self.ranges);
-            delays.extend(self.template.has_unreadable_drains().then_some(PERMISSION_RETRY_DELAY));
-            self.wait(delays.into_iter().min(), is_settled).await;
-        }
-    }
-
-    /// Renders the template with the newest keys. After startup, it retries until it can read them.
-    async fn render(&mut self) -> Result<(Rendered, KeysVersion), CommandError> {
-        let (context, template) = (self.context, self.template);
-        loop {
-            let rendering = self.source.read(async |reader| {
-                Ok((template.render(context, reader).await?, reader.version()))
-            });
-            match self.ranges.during(rendering).await {
-                Ok((rendered, version)) => {
-                    if self.is_first {
-                        self.check_lock(&rendered.requests).await?;
-                    }
-                    if !is_outdated(context, rendered.revision, self.revision_min).await {
-                        self.revision_min = rendered.revision;
-                        return Ok((rendered, version));
-                    }
-                }
-                Err(error) if self.is_first => return Err(error),
-                Err(error) => context.note_error(&error),
-            }
-            self.ranges.during(sleep(RETRY_DELAY)).await;
-        }
-    }
-
-    async fn check_lock(&self, requests: &[RangeRequest]) -> Result<(), CommandError> {
-        self.lock.check_not_watched(requests)?;
-        if self.source.is_cached() { Ok(()) } else { self.lock.check_access().await }
-    }
-
-    async fn update_file(
-        &mut self,
-        text: Result<String, CommandError>,
-        revision: i64,
-        version: KeysVersion,
-    ) -> FileUpdate {
-        let text = match text {
-            Ok(text) if self.target.is_outdated(&text, version) => text,
-            Ok(_) => return FileUpdate::Done,
-            Err(error) => return FileUpdate::Failed(NotReplaced { error, retry_delay: None }),
-        };
-        if !self.is_first {
-            match self.lock.advance(Stage::Due { revision }, self.ranges) {
-                Step::Apply => {}
-                Step::ReadAgain { revision } => {
-                    self.revision_min = revision;
-                    return FileUpdate::NeedsNewerKeys;
-                }
-                _ => return FileUpdate::WaitsForLock,
-            }
-        }
-        match self.ranges.during(self.target.replace(&text, version, &mut self.reload)).await {
-            Ok(()) => FileUpdate::Done,
-            Err(failure) => FileUpdate::Failed(failure),
-        }
-    }
-
-    fn accept_unless_edited(&mut self, requests: &[RangeRequest], revision: i64) -> Stage {
-        if let Some(edit) = self.target.find_edit() {
-            self.ranges.report_pending(&edit);
-            return Stage::Unconfirmed;
-        }
-        self.source.accept(revision);
-        self.ranges.report(requests, revision, None);
-        Stage::Applied
-    }
-
-    fn reject(&mut self, requests: &[RangeRequest], revision: i64, error: &CommandError) {
-        self.ranges.report(requests, revision, Some(&self.shell.with_errors(&error.message)));
-    }
-
-    fn note_failure(&self, error: CommandError, retry_delay: Option<Duration>) {
-        self.shell.forget_errors();
-        self.context.note_error(&match retry_delay {
-            Some(delay) => error.with_hint(format!("retrying in {delay:?}")),
-            None => error,
-        });
-    }
-
-    /// Waits for a reason to render again. An edit is one if the last rendering `is_settled`.
-    async fn wait(&mut self, retry_delay: Option<Duration>, is_settled: bool) {
-        let retry = async {
-            match retry_delay {
-                Some(delay) => sleep(delay).await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            changed = self.source.changed(self.ranges) => if let Err(error) = changed {
-                self.context.note_error(&error);
-                self.ranges.during(sleep(RETRY_DELAY)).await;
-            },
-            () = self.lock.changed() => {}
-            () = self.target.touched(), if is_settled => {}
-            () = retry => {}
-        }
+    async fn prepare(
+        &self,
+        reader: &mut RangeReader<'_>,
+    ) -> Result<Prepared<Rc<str>>, CommandError> {
+        let Rendered { text, requests, .. } = self.template.render(self.context, reader).await?;
+        Ok(Prepared { content: text.map(Rc::from), ranges: requests })
     }
 }

@@ -12,7 +12,7 @@ use callboard_client::{error::CommandError, system::subprocess::ProgramError};
 use tokio::time::Instant;
 
 use super::shell::{Shell, retry_delay};
-use crate::keys::source::KeysVersion;
+use crate::keys::version::KeysVersion;
 
 /// How long reloads may fail before that counts as a rejection. A program can need a second file,
 /// which another command is about to write, such as the key for a certificate.

@@ -1,21 +1,12 @@
 //! Runs the commands of `--check` and `--reload`.
 
-use std::{
-    cell::RefCell,
-    io::{self, PipeReader, Read as _, Write as _},
-    process::Stdio,
-    sync::{Arc, Mutex, PoisonError},
-    thread,
-    time::Duration,
+use std::{cell::RefCell, process::Stdio, time::Duration};
+
+use callboard_client::system::{
+    error_tail::ErrorTail,
+    subprocess::{self, ProgramError},
 };
 
-use callboard_client::system::subprocess::{self, ProgramError};
-use tokio::{sync::oneshot, time::timeout};
-
-/// How much of the end of a command's error output is kept.
-const ERRORS_BYTES_MAX: usize = 350;
-/// How long the error output may stay open after a failure, as it does if a daemon has inherited it.
-const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The delay after a command's first failure. It doubles up to `RETRY_DELAY_MAX`.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -43,20 +34,11 @@ impl Shell {
         if !self.keeps_errors {
             return subprocess::run_shell(command, self.limit, Stdio::inherit()).await;
         }
-        let not_started = |error: io::Error| ProgramError::NotStarted(error.to_string());
-        let (reader, writer) = io::pipe().map_err(not_started)?;
-        let (tail, (done, closed)) = (Arc::new(Mutex::default()), oneshot::channel());
-        let shared = Arc::clone(&tail);
-        let copy = move || {
-            pass_on(reader, &shared);
-            _ = done.send(());
-        };
-        thread::Builder::new().spawn(copy).map_err(not_started)?;
+        let (tail, writer) =
+            ErrorTail::start().map_err(|error| ProgramError::NotStarted(error.to_string()))?;
         let result = subprocess::run_shell(command, self.limit, writer.into()).await;
         if result.is_err() {
-            _ = timeout(DRAIN_TIME, closed).await;
-            let tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
-            self.errors.replace(String::from_utf8_lossy(&tail).trim().to_owned());
+            self.errors.replace(tail.finish().await);
         }
         result
     }
@@ -67,27 +49,5 @@ impl Shell {
             errors if errors.is_empty() => message.to_owned(),
             errors => format!("{message}: {errors}"),
         }
-    }
-
-    /// Keeps the error output of the last command out of later messages.
-    pub fn forget_errors(&self) {
-        self.errors.take();
-    }
-}
-
-/// Copies a pipe to standard error, and keeps its last bytes in `tail`.
-fn pass_on(mut pipe: PipeReader, tail: &Mutex<Vec<u8>>) {
-    let mut buffer = [0; 4096];
-    loop {
-        let bytes = match pipe.read(&mut buffer) {
-            Ok(len @ 1..) => &buffer[..len],
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            _ => return,
-        };
-        _ = io::stderr().write_all(bytes);
-        let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
-        tail.extend_from_slice(bytes);
-        let excess = tail.len().saturating_sub(ERRORS_BYTES_MAX);
-        tail.drain(..excess);
     }
 }

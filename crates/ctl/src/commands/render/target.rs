@@ -20,7 +20,7 @@ use super::{
     reload::{FailedReload, Reload},
     shell::{Shell, retry_delay},
 };
-use crate::keys::source::KeysVersion;
+use crate::keys::version::KeysVersion;
 
 /// The mode of a new file without `--mode`, before the umask applies.
 const DEFAULT_MODE: u32 = 0o666;
@@ -91,6 +91,11 @@ impl<'a> Target<'a> {
             is_edit_noted: false,
             failed_checks: Default::default(),
         }
+    }
+
+    /// Returns the text that the file has, if it exists.
+    pub fn read(&self) -> Option<String> {
+        fs::read_to_string(self.options.path).ok()
     }
 
     /// Returns whether the file must be replaced with `text`, which the keys of `version` produce.

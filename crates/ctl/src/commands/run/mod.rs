@@ -1,10 +1,10 @@
 //! `callboard run`: runs a program with keys as environment variables.
 
 mod folder;
-mod restarts;
+mod program;
 mod variables;
 
-use std::{ffi::OsString, os::unix::process::CommandExt as _, time::Duration};
+use std::{ffi::OsString, os::unix::process::CommandExt as _, path::PathBuf, time::Duration};
 
 use callboard_client::{
     context::Context, error::CommandError, input::arguments::to_bytes, settings::parse_duration,
@@ -13,13 +13,15 @@ use callboard_client::{
 use callboard_common::named_watchers::parse_watcher_name;
 use rustix::process::getpid;
 
-use self::{folder::Folder, restarts::RestartPolicy};
-use crate::keys::{
-    folders::{folder_prefix, range_of},
-    rolling_lock::{RollingArgs, RollingLock},
-    source::{CacheArgs, KeySource},
-    stale::StaleArgs,
-    watched_ranges::WatchedRanges,
+use self::{folder::Folder, program::ProgramTarget};
+use super::check_target::CheckTarget;
+use crate::{
+    instance::{Instance, RollingArgs, engine::Policy},
+    keys::{
+        folders::{folder_prefix, missing, range_of},
+        source::{CacheArgs, KeySource},
+        stale::StaleArgs,
+    },
 };
 
 /// Run a program with a folder's keys as environment variables
@@ -30,7 +32,7 @@ use crate::keys::{
 #[command(after_help = "Examples:
   callboard run /app/ -- ./server --port 80
   callboard run /app/ --restart -- ./server
-  callboard run /app/ --restart --watcher web-1 -- ./server
+  callboard run /app/ --restart --watcher web-1 --ready http://127.0.0.1:8080/health -- ./server
   callboard run /app/ --restart --watcher web-1 --rolling-lock /locks/web -- ./server
   callboard run /app/ -- env")]
 pub struct RunArgs {
@@ -43,13 +45,27 @@ pub struct RunArgs {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     stop_timeout: Duration,
     /// Confirm or reject each change under this name, for --applied-by. If the program ends within
-    /// --min-uptime, it is started with the last good values
+    /// --min-uptime or does not become ready, it is started with the last good values
     #[arg(long, value_name = "NAME", requires = "restart", value_parser = parse_watcher_name)]
     watcher: Option<String>,
-    /// How long the program must run before --watcher confirms a change
+    /// How long the program must run, or pass its health check, before --watcher confirms a change
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     #[arg(requires = "watcher")]
     min_uptime: Duration,
+    /// The health check: an http or https URL that must respond with 2xx or 3xx, a grpc or grpcs URL
+    /// whose service must be SERVING, or a tcp URL that must accept connections
+    #[arg(long, value_name = "URL", group = "health", requires = "watcher")]
+    ready: Option<String>,
+    /// The health check: a shell command that must exit with status 0
+    #[arg(long, value_name = "COMMAND", group = "health", requires = "watcher")]
+    ready_command: Option<String>,
+    /// Reject a change if the health check does not pass this long after the program's start
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = parse_duration)]
+    #[arg(requires = "health")]
+    ready_timeout: Duration,
+    /// The CA certificates for an https or grpcs health check (PEM) [default: the system's]
+    #[arg(long, value_name = "FILE", requires = "ready", conflicts_with = "ready_command")]
+    ready_cacert: Option<PathBuf>,
     #[command(flatten)]
     rolling: RollingArgs,
     #[command(flatten)]
@@ -62,29 +78,41 @@ pub struct RunArgs {
 }
 
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
-    let prefix = folder_prefix(&to_bytes(&args.folder));
-    let lock = RollingLock::new(context, &args.rolling, args.watcher.as_deref());
-    lock.check_not_watched(&[range_of(&prefix)])?;
-    let source = KeySource::new(context, &args.cache)?;
-    let ranges = WatchedRanges::new(context, args.watcher.as_deref());
-    let (mut folder, variables) = Folder::open(context, prefix, source, ranges).await?;
-    if !folder.is_cached() {
-        lock.check_access().await?;
+    let (url, command) = (args.ready.as_deref(), args.ready_command.as_deref());
+    let check = CheckTarget::from_options("ready", url, command, args.ready_cacert.clone())?;
+    if args.ready_timeout.is_zero() {
+        return Err(CommandError::input("--ready-timeout must be greater than zero"));
     }
-    variables.notes.iter().for_each(|note| context.note(note));
+    let folder = Folder::new(folder_prefix(&to_bytes(&args.folder)), args.watcher.is_some());
+    args.rolling.check_not_watched(&[range_of(&folder.prefix)])?;
+    let source = KeySource::new(context, &args.cache)?;
+    let mut instance = Instance::open(context, source, &folder, &args.rolling).await?;
+    if folder.is_empty.get() {
+        return Err(missing(context, &folder.prefix).await);
+    }
     // PID 1 must reap orphans and is immune to unhandled signals, which few programs expect.
     if !args.restart && !getpid().is_init() {
-        folder.accept();
+        let variables = instance.content()?;
+        variables.notes.iter().for_each(|note| context.note(note));
         // The program replaces this process and keeps its PID, terminal and signals.
         let mut program = variables.command(&args.command);
+        instance.accept();
         let error = callboard_client::system::huge_pages::with_original_setting(|| program.exec());
         return Err(start_failed(&args.command[0], &error));
     }
-    let policy = RestartPolicy {
-        command: &args.command,
-        restarts: args.restart,
-        stop_timeout: args.stop_timeout,
-        min_uptime: args.watcher.is_some().then_some(args.min_uptime),
+    let policy = Policy {
+        name: args.watcher.clone(),
+        lock: args.rolling.rolling_lock.clone(),
+        min_uptime: if args.watcher.is_some() { args.min_uptime } else { Duration::ZERO },
+        ready_timeout: check.is_some().then_some(args.ready_timeout),
+        applies_rewrites: false,
     };
-    lock.during(Box::pin(restarts::supervise(context, policy, folder, &lock, variables))).await
+    let target = ProgramTarget {
+        context,
+        command: &args.command,
+        stop_timeout: args.stop_timeout,
+        check,
+        quotes_errors: args.watcher.is_some(),
+    };
+    Box::pin(instance.run(policy, args.restart, target)).await
 }

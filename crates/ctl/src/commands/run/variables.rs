@@ -12,25 +12,31 @@ use callboard_client::{
     system::subprocess::{is_valid_variable, variable_name},
 };
 
-use crate::keys::{folders::number_of_keys, source::KeysVersion};
+use crate::keys::folders::number_of_keys;
 
 /// A program's environment variables.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Variables {
     /// The names and values.
     pub values: BTreeMap<String, OsString>,
-    pub version: KeysVersion,
     /// Notes for the user about which keys were skipped and why.
     pub notes: Vec<String>,
     /// The values that cannot be passed to a program, by the notes that name their keys.
     unusable: BTreeMap<String, Bytes>,
 }
 
+/// A program notices only the values.
+impl PartialEq for Variables {
+    fn eq(&self, other: &Variables) -> bool {
+        self.values == other.values
+    }
+}
+
 impl Variables {
     /// Returns the variables for the keys in a folder. Fails if two keys with different values map
     /// to the same name.
     pub fn from_keys(folder: &Bytes, keys: &[KeyValue]) -> Result<Variables, CommandError> {
-        let mut variables = Variables { version: KeysVersion::of(keys), ..Variables::default() };
+        let mut variables = Variables::default();
         let mut sources: BTreeMap<String, &KeyValue> = BTreeMap::new();
         for key in keys {
             let key_name = shown(&key.key);

@@ -3,7 +3,10 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
-use callboard_client::error::CommandError;
+use callboard_client::{
+    error::CommandError,
+    rpc::api::callboardpb::{TrialResponse, update_trial_request::Action},
+};
 use callboard_common::{activity::Unavailable, named_watchers::NamedWatchers};
 use serde::Deserialize;
 
@@ -20,18 +23,24 @@ pub enum AppliedBy {
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     pub applied_by: AppliedBy,
+    /// The longest time without progress.
     pub timeout: Duration,
-    /// Whether a failure undoes the change.
+    /// Whether the change is on trial, so that a failure undoes it.
     pub reverts: bool,
+    /// How long the trial stays open after the last confirmation.
+    pub bake: Duration,
 }
 
 /// What to do next.
 #[derive(Debug)]
 pub enum Step {
-    /// Request the report of the watchers. [`Event::Reported`] follows.
-    Report(ReportQuery),
-    /// Compare the store with the wanted values. With `rewrites`, keys that all have those values are
-    /// to be written again. [`Event::Planned`] follows.
+    /// Request the report about the current state. With `is_brief`, do not wait for a member that is
+    /// slow. [`Event::Surveyed`] follows.
+    Survey {
+        is_brief: bool,
+    },
+    /// Compare the store with the wanted values, and list the trials. With `rewrites`, keys that all have
+    /// those values are to be written again. [`Event::Planned`] follows.
     Plan {
         rewrites: bool,
     },
@@ -39,43 +48,49 @@ pub enum Step {
     Review,
     /// Write the plan, unless a key has changed since it was made. [`Event::Written`] follows.
     Write,
+    /// Like `Write`, but open the plan's trial, and renew it from now on. With `is_final`, the trial only
+    /// replaces others. [`Event::Trial`] follows.
+    Open {
+        is_final: bool,
+    },
     /// Tell the user that the change has been written in this revision. [`Event::Announced`] follows.
     Announce(i64),
+    /// Request the report about the change. [`Event::Reported`] follows.
+    Report(ReportQuery),
     /// Read the keys of the plan. [`Event::Inspected`] follows.
     Inspect,
-    /// Restore the previous values, unless a key has changed since it was inspected.
-    /// [`Event::Undone`] follows.
-    Undo,
+    /// Accept or revert the trial. [`Event::Trial`] follows.
+    End(Action),
     Finish(Result<(), CommandError>),
 }
 
-/// The parameters of a report. The default is about the current state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The parameters of a report about a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportQuery {
-    pub revision: Option<i64>,
-    /// The revision before the change in question.
+    pub revision: i64,
+    /// The revision before the change. `None` if the keys were already in that state.
     pub changed_after: Option<i64>,
     /// The time since the write.
-    pub waited: Option<Duration>,
+    pub waited: Duration,
 }
 
 /// The result of a [`Step`].
 #[derive(Debug)]
 pub enum Event {
-    Reported(Result<Report, CommandError>),
+    /// `None` if the report was not awaited.
+    Surveyed(Result<Option<Report>, CommandError>),
     Planned(Result<Plan, CommandError>),
     /// Whether the user was prompted.
     Reviewed(Result<bool, CommandError>),
     /// The revisions of the change. The range is empty if the write may have changed nothing.
     Written(Result<RangeInclusive<i64>, CommandError>),
+    Trial(Result<TrialResponse, CommandError>),
     Announced,
+    Reported(Result<Report, CommandError>),
     Inspected(Result<Inspection, CommandError>),
-    /// The new revision, or `None` if a key had changed.
-    Undone(Result<Option<i64>, CommandError>),
 }
 
-/// The part of `/watchers` that a deployment needs. The response of a member before 0.8.0 does not
-/// match it, so the client tries the next endpoint.
+/// The part of `/watchers` that a deployment needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Report {
     pub revision: i64,
@@ -84,10 +99,15 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the members whose watchers are missing. A watcher repeats its verdict, so a restart
-    /// loses none.
+    /// Returns the members that have not responded.
     pub fn missing_members(&self) -> Vec<Unavailable> {
         self.unavailable.iter().filter(|member| !member.has_restarted()).cloned().collect()
+    }
+
+    /// Returns the members that may have watchers which the report lacks.
+    pub fn unknown_members(&self) -> Vec<String> {
+        let missing = || self.missing_members().into_iter().map(|it| it.member).collect();
+        self.named.unknown_members.clone().unwrap_or_else(missing)
     }
 }
 
@@ -106,13 +126,20 @@ pub enum PlanKind {
 }
 
 /// The result of comparing the store with the wanted values.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub kind: PlanKind,
-    /// The revision of the store.
+    /// The revisions of the store before the keys were read, and afterward.
+    pub began: i64,
     pub revision: i64,
-    /// The last revision in which one of the keys was written.
-    pub newest: i64,
+    /// The keys that it changes, with their mod revisions.
+    pub changed: Vec<(Bytes, i64)>,
+    /// Whether the cluster can hold trials.
+    pub has_trials: bool,
+    /// The revisions of the open trials that it replaces.
+    pub replaced: Vec<i64>,
+    /// The revisions in which the cluster has reverted a trial, since the first plan began.
+    pub reverts: Vec<i64>,
 }
 
 /// The state of a plan's keys.
@@ -122,16 +149,12 @@ pub struct Inspection {
     pub revision: i64,
     /// The last revision in which one of the keys was written.
     pub newest: i64,
-    /// The same, but only of the keys that the plan changes.
-    pub newest_changed: i64,
     /// The keys that lack the wanted value.
     pub differing: Vec<Bytes>,
-    /// Those of them that the plan changes.
-    pub overwritten: Vec<Bytes>,
+    /// Whether all keys that the plan changes have the wanted values.
+    pub has_change: bool,
     /// If a key has been given the wanted value since the plan was made, a revision that has it.
     pub written_at: Option<i64>,
     /// Whether the keys that the plan changes have not been written since it was made.
     pub is_untouched: bool,
-    /// Whether they have their previous values.
-    pub is_restored: bool,
 }

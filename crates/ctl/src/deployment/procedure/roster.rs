@@ -1,47 +1,58 @@
 //! Remembers the watchers across reports, and judges whether enough of them have applied a change.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use callboard_common::named_watchers::{ABSENCE_MAX, LockState, NamedWatcher, Verdict};
+use callboard_common::named_watchers::{
+    ABSENCE_MAX, AbsenceKind, LockState, NamedWatcher, NamedWatchers, Verdict,
+};
 
 use super::contract::{AppliedBy, Report};
 
-/// How long the watchers of a member take to return after its restart.
-const RETURN_TIME: Duration = Duration::from_secs(4);
-/// How long the watchers of a frozen member take to appear in a report. `run` and `render` give up on
-/// a call after 13 seconds, and a report is 3 seconds old if it has waited for that member.
-const MOVE_TIME: Duration = Duration::from_secs(16);
-
-/// What the reports say about a change that nobody rejects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What the reports say about a change that nobody rejects. The later variant prevails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
     Confirmed,
-    /// It will be confirmed within seconds, unless a watcher turns up that may or may not exist.
-    Probable,
+    /// A verdict is missing, and the timeout runs.
     Unconfirmed,
+    /// A watcher is absent but still counts, so the timeout does not run.
+    Paused,
 }
 
-/// A watcher that `--applied-by all` waits for.
+/// A watcher that a deployment waits for.
 #[derive(Debug)]
 struct Awaited {
     /// What the last report with this watcher has said.
     last: NamedWatcher,
-    /// When its last request ended at the latest, in seconds on the procedure's clock.
-    absent_since: Option<f64>,
-    /// A time at which it was still there.
-    seen: f64,
+    /// When it no longer counts, unless it returns. `None` if it has a request open.
+    expires: Option<Duration>,
+    has_applied: bool,
+    /// Whether it may have been running after the write, and so may have crashed on the change.
+    has_met_change: bool,
+    /// Whether one of its processes has vanished since the write, and has been replaced.
+    was_killed: bool,
     is_listed: bool,
 }
 
 impl Awaited {
-    fn new(request: &Range<Duration>, watcher: &NamedWatcher) -> Awaited {
-        let absent_since = watcher.absent_seconds.map(|ago| request.end.as_secs_f64() - ago);
-        let seen = request.start.as_secs_f64() - watcher.absent_seconds.unwrap_or(0.0);
-        Awaited { last: watcher.clone(), absent_since, seen, is_listed: true }
+    fn is_gone(&self, now: Duration) -> bool {
+        self.expires.is_some_and(|expires| now >= expires)
     }
 
-    fn has_applied(&self) -> bool {
-        self.last.state == Verdict::Applied || self.last.had_applied
+    /// Judges the watcher. During a bake, a confirmation counts only while the watcher is there.
+    fn standing(&self, now: Duration, bakes: bool) -> Standing {
+        let is_away = self.last.absence.is_some() && self.last.state != Verdict::Applied;
+        if self.has_applied && !(bakes && is_away && self.has_met_change) {
+            Standing::Confirmed
+        } else if self.is_gone(now) {
+            if self.has_met_change { Standing::Unconfirmed } else { Standing::Confirmed }
+        } else if self.expires.is_some() && (self.last.is_expected() || !self.has_met_change) {
+            Standing::Paused
+        } else {
+            Standing::Unconfirmed
+        }
     }
 }
 
@@ -50,87 +61,43 @@ impl Awaited {
 pub struct Roster {
     /// By name and user.
     awaited: BTreeMap<(String, String), Awaited>,
-    /// Whether the watchers that appear after the write are awaited too. They may have been hidden,
-    /// or replace one that has left without a verdict.
+    /// Whether a report has listed all watchers that were there at the write.
+    is_complete: bool,
+    /// Whether later watchers are awaited too, because they may replace one that has left without a
+    /// verdict.
     awaits_newcomers: bool,
-    /// Until when watchers that were there at the write may be missing from the reports.
-    hidden_until: Option<Duration>,
-    /// For each watcher that was stopped without a verdict, until when its replacement is expected.
-    vacancies: Vec<Duration>,
-    has_survey: bool,
-    has_verdicts: bool,
+    /// Until when such a replacement is expected.
+    vacant_until: Duration,
+    /// The watchers that have been stopped, so that each makes only one vacancy.
+    stopped: BTreeSet<(String, String)>,
 }
 
-/// Whether a watcher is running, for all that is known.
-fn is_there(watcher: &NamedWatcher) -> bool {
-    watcher.absent_seconds.is_none_or(|seconds| seconds < watcher.absent_seconds_max())
-}
-
-/// Whether a watcher has yet to decide on the state of its keys, and is not in a long pause.
+/// Whether a watcher is running, and has yet to decide on the state of its keys.
 pub fn is_undecided(watcher: &NamedWatcher) -> bool {
-    let is_active = watcher.absent_seconds.is_none_or(|ago| ago < ABSENCE_MAX.as_secs_f64());
-    watcher.state == Verdict::Pending && !watcher.had_applied && is_active
+    watcher.state == Verdict::Pending && !watcher.had_applied && watcher.is_there()
 }
 
 fn identity(watcher: &NamedWatcher) -> (String, String) {
     (watcher.name.clone(), watcher.user.clone())
 }
 
+fn duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or_default()
+}
+
 impl Roster {
-    /// Records who is there before the write. The members have made the report during `request`.
-    pub fn survey(&mut self, request: &Range<Duration>, report: &Report) {
-        let now = request.end;
-        let present = report.named.watchers.iter().filter(|watcher| is_there(watcher));
-        let awaited = present.map(|watcher| {
-            let NamedWatcher { name, user, absent_seconds, pause_seconds, .. } = watcher.clone();
-            let pending = NamedWatcher {
-                name,
-                user,
-                absent_seconds,
-                pause_seconds,
-                ..NamedWatcher::default()
-            };
-            (identity(watcher), Awaited::new(request, &pending))
-        });
-        self.awaited = awaited.collect();
-        // The watchers of a failed member move to the others. To wait for that member instead would
-        // revert every change while it is down.
-        let moved = self.hidden_until.unwrap_or(now + MOVE_TIME);
-        self.hidden_until =
-            if report.missing_members().is_empty() { returned(now, report) } else { Some(moved) };
-        self.awaits_newcomers = self.awaited.is_empty() || self.hidden_until.is_some();
-        self.has_survey = true;
-    }
-
-    /// Whether a watcher may be running that the reports lack.
-    pub fn may_lack_watchers(&self, now: Duration) -> bool {
-        self.hidden_until.iter().chain(&self.vacancies).any(|until| now < *until)
-    }
-
-    /// Records a report about the change.
-    pub fn observe(&mut self, request: &Range<Duration>, report: &Report) {
-        if !self.has_survey {
-            self.survey(request, report);
-        }
-        let (now, named) = (request.end, &report.named);
-        // Without the member that a watcher uses, a report has what the others remember of earlier
-        // visits, or of an earlier process with that name.
-        let has_gap = !report.missing_members().is_empty()
-            || named.restarted_seconds.is_some_and(|uptime| uptime < ABSENCE_MAX.as_secs_f64());
-        let is_outdated = |watcher: &NamedWatcher, known: Option<&Awaited>| {
-            let seen = Awaited::new(request, watcher).seen;
-            has_gap && watcher.absent_seconds.is_some() && known.is_some_and(|it| seen < it.seen)
-        };
-        if self.hidden_until.is_some() && report.missing_members().is_empty() {
-            self.hidden_until = returned(now, report);
-        }
-        self.vacancies.retain(|until| now < *until);
+    /// Records a report that has arrived `now`, about a write that began at `written`.
+    pub fn observe(&mut self, now: Duration, written: Duration, report: &Report) {
+        let named = &report.named;
+        let is_after_write = |seconds: f64| duration(seconds) <= now - written;
         for watcher in &named.stopped {
-            if !is_outdated(watcher, self.awaited.get(&identity(watcher)))
-                && let Some(stopped) = self.awaited.remove(&identity(watcher))
-            {
+            let known = self.awaited.remove(&identity(watcher));
+            let has_applied = watcher.had_applied || known.is_some_and(|it| it.has_applied);
+            let ago = watcher.absent_seconds.unwrap_or(0.0);
+            if self.stopped.insert(identity(watcher)) && !has_applied && is_after_write(ago) {
                 self.awaits_newcomers = true;
-                self.vacancies.extend((!stopped.has_applied()).then_some(now + ABSENCE_MAX));
+                let rest = ABSENCE_MAX.saturating_sub(duration(ago));
+                self.vacant_until = self.vacant_until.max(now + rest);
             }
         }
         // The report lists those last that have applied the change.
@@ -138,110 +105,117 @@ impl Roster {
             && named.watchers.len() >= named.pending + named.rejected;
         for awaited in self.awaited.values_mut() {
             awaited.is_listed = false;
-            awaited.last.had_applied |= is_cut_in_applied;
-            self.awaits_newcomers |= !is_there(&awaited.last);
+            awaited.has_applied |= is_cut_in_applied;
+            self.awaits_newcomers |= awaited.is_gone(now) && !awaited.has_applied;
         }
-        let is_open = self.awaits_newcomers || !self.has_verdicts;
+        let is_open = self.awaits_newcomers || !self.is_complete;
         for watcher in &named.watchers {
             let known = self.awaited.get(&identity(watcher));
-            let is_awaited = known.is_some() || (is_open && is_there(watcher));
-            if is_awaited && !is_outdated(watcher, known) {
-                let before = self.awaited.insert(identity(watcher), Awaited::new(request, watcher));
-                if before.is_none() && !self.vacancies.is_empty() {
-                    self.vacancies.remove(0);
-                }
+            if known.is_none()
+                && !(is_open
+                    && (watcher.is_there() || watcher.absent_seconds.is_some_and(is_after_write)))
+            {
+                continue;
             }
+            // The other members remember only the name of such a watcher, and not its verdict.
+            let is_remembered = watcher.absence == Some(AbsenceKind::MemberUnavailable);
+            let rest = |ago: f64| watcher.absence_max().saturating_sub(duration(ago));
+            let awaited = Awaited {
+                expires: watcher.absent_seconds.map(|ago| now + rest(ago)),
+                has_applied: watcher.state == Verdict::Applied
+                    || watcher.had_applied
+                    || known.is_some_and(|it| it.has_applied && is_remembered),
+                has_met_change: watcher.absent_seconds.is_none_or(is_after_write)
+                    || known.is_some_and(|it| it.has_met_change),
+                was_killed: watcher.killed_seconds.is_some_and(is_after_write),
+                last: watcher.clone(),
+                is_listed: true,
+            };
+            self.stopped.remove(&identity(watcher));
+            self.awaited.insert(identity(watcher), awaited);
         }
-        self.has_verdicts = true;
+        self.is_complete |= report.unknown_members().is_empty() && !self.awaited.is_empty();
     }
 
-    /// Judges the last report that was observed, for a write that began at `written`.
+    /// Judges the last report that was observed.
     pub fn standing(
         &self,
         now: Duration,
-        written: Duration,
         applied_by: AppliedBy,
-        applied: usize,
+        bakes: bool,
+        report: &Report,
     ) -> Standing {
-        if let AppliedBy::Count(count) = applied_by {
-            return if applied >= count { Standing::Confirmed } else { Standing::Unconfirmed };
-        }
-        let mut is_certain = !self.may_lack_watchers(now);
-        for awaited in self.awaited.values().filter(|awaited| !awaited.has_applied()) {
-            // One that has disappeared after the write may have crashed on the change.
-            let Some(since) = awaited.absent_since.filter(|since| *since < written.as_secs_f64())
-            else {
-                return Standing::Unconfirmed;
-            };
-            let may_return = now.as_secs_f64() - since < awaited.last.absent_seconds_max();
-            if may_return && awaited.last.pause_seconds.is_some() {
-                return Standing::Unconfirmed;
-            }
-            is_certain &= !may_return;
-        }
-        match (applied, is_certain) {
-            (0, _) => Standing::Unconfirmed,
-            (_, true) => Standing::Confirmed,
-            (_, false) => Standing::Probable,
-        }
+        let named = &report.named;
+        let may_return = |it: &&NamedWatcher| it.state == Verdict::Pending && it.is_expected();
+        let absent = named.watchers.iter().filter(may_return).count();
+        let count = if let AppliedBy::Count(count) = applied_by { count } else { 1 };
+        let of_count = match named.applied {
+            applied if applied >= count => Standing::Confirmed,
+            applied if applied + absent >= count => Standing::Paused,
+            _ => Standing::Unconfirmed,
+        };
+        let is_all = applied_by == AppliedBy::All;
+        let may_lack_some = now < self.vacant_until || !report.unknown_members().is_empty();
+        let awaited = self.awaited.values().filter(|awaited| is_all || awaited.has_applied);
+        let standings = awaited.map(|awaited| awaited.standing(now, bakes));
+        standings
+            .chain((is_all && may_lack_some).then_some(Standing::Paused))
+            .fold(of_count, Ord::max)
     }
 
-    /// Returns the awaited watchers without a confirmation that the last report lacks.
-    pub fn unlisted(&self) -> impl Iterator<Item = &NamedWatcher> {
-        let unlisted = self.awaited.values().filter(|it| !it.is_listed && !it.has_applied());
-        unlisted.map(|awaited| &awaited.last)
+    /// Returns the watchers whose process has ended without notice since the write.
+    pub fn crashed(&self, now: Duration) -> Vec<&NamedWatcher> {
+        let has_crashed = |it: &&Awaited| it.was_killed || (it.has_met_change && it.is_gone(now));
+        self.awaited.values().filter(has_crashed).map(|awaited| &awaited.last).collect()
+    }
+
+    /// Returns how many watchers must apply the change.
+    pub fn expected(&self, applied_by: AppliedBy, report: &Report) -> usize {
+        let AppliedBy::Count(count) = applied_by else {
+            let undecided = report.named.watchers.iter().filter(|it| is_undecided(it));
+            return (report.named.applied + undecided.count()).max(1);
+        };
+        count
+    }
+
+    /// Returns the watchers that hold up the change, although the last report lacks them.
+    pub fn unlisted(&self, now: Duration) -> impl Iterator<Item = &NamedWatcher> {
+        let unlisted = self.awaited.values().filter(|awaited| !awaited.is_listed);
+        let missing = unlisted.filter(move |it| it.standing(now, false) != Standing::Confirmed);
+        missing.map(|awaited| &awaited.last)
     }
 }
 
-/// Returns when the watchers of a member that has just restarted will be back.
-fn returned(now: Duration, report: &Report) -> Option<Duration> {
-    let uptime = Duration::try_from_secs_f64(report.named.restarted_seconds?).ok()?;
-    RETURN_TIME.checked_sub(uptime).map(|rest| now + rest)
-}
-
-/// Notices whether a change is still spreading, as it does in a rolling restart.
+/// Notices when a change advances: when more watchers have applied it, or another has its turn.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// The highest number of confirmations so far, and the last holders of locks. `None` before the
-    /// first report.
-    seen: Option<(usize, Vec<String>)>,
-    /// When either last changed, or else the time of the first report.
+    /// The highest number of confirmations so far.
+    applied: usize,
+    /// The watchers that have held a lock.
+    holders: BTreeSet<(String, String)>,
     last_advance: Duration,
-    /// The longest time between two advances. `None` if there was none.
-    interval_max: Option<Duration>,
 }
 
 impl Pace {
-    /// Records a report. Returns whether other watchers hold the locks than before.
-    pub fn observe(&mut self, now: Duration, report: &Report) -> bool {
-        let holders = report.named.watchers.iter().filter(|it| it.lock == Some(LockState::Holding));
-        let mut holders: Vec<String> = holders.map(|watcher| watcher.name.clone()).collect();
-        holders.sort();
-        let Some((applied, known)) = &mut self.seen else {
-            let has_holders = !holders.is_empty();
-            self.seen = Some((report.named.applied, holders));
+    pub fn new(now: Duration) -> Pace {
+        Pace { last_advance: now, ..Pace::default() }
+    }
+
+    /// Records a report. Returns whether a watcher holds a lock for the first time.
+    pub fn observe(&mut self, now: Duration, named: &NamedWatchers) -> bool {
+        let count = self.holders.len();
+        let holders = named.watchers.iter().filter(|it| it.lock == Some(LockState::Holding));
+        self.holders.extend(holders.map(identity));
+        let has_new_holder = self.holders.len() > count;
+        if has_new_holder || named.applied > self.applied {
             self.last_advance = now;
-            return has_holders;
-        };
-        let has_new_holder = holders.iter().any(|name| !known.contains(name));
-        if has_new_holder || report.named.applied > *applied {
-            let interval = now.saturating_sub(self.last_advance);
-            self.interval_max = self.interval_max.max(Some(interval));
-            self.last_advance = now;
-            *applied = report.named.applied.max(*applied);
-        }
-        if has_new_holder {
-            *known = holders;
+            self.applied = named.applied.max(self.applied);
         }
         has_new_holder
     }
 
+    /// Returns when the change has last advanced, or else when the wait began.
     pub fn last_advance(&self) -> Duration {
         self.last_advance
-    }
-
-    /// Whether the next advance is not yet overdue.
-    pub fn is_advancing(&self, now: Duration) -> bool {
-        self.interval_max.is_some_and(|interval| now <= self.last_advance + 2 * interval)
     }
 }

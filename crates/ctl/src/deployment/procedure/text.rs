@@ -7,12 +7,14 @@ use super::{
     roster::is_undecided,
 };
 use crate::cluster::{
-    activity::{missing_parts, one_line},
+    activity::{lock_obstacles, missing_parts, one_line},
     delivery::{NAMED_MAX, count_watchers},
 };
 
 /// The maximum number of names in one sentence.
 const INLINE_NAMES_MAX: usize = 5;
+/// A shorter absence of a watcher is not worth a note.
+const NOTED_ABSENCE_SECONDS: f64 = 3.0;
 
 /// Returns `heading`, and below it a line for each rejection.
 pub fn rejections(heading: &str, named: &NamedWatchers) -> String {
@@ -51,20 +53,25 @@ pub fn shortfall<'a>(
     lines
 }
 
-/// Returns a line for each member whose part of a report is missing or less exact.
+/// Returns a line for each member that has not responded.
 pub fn gaps(report: &Report) -> Vec<String> {
-    let mut lines = missing_parts(&report.missing_members());
-    let inexact = "it may count a watcher that has left, or wait for it";
-    let Some(outdated) = &report.named.outdated else {
-        lines.push(format!("every endpoint that responds runs 0.8.0: {inexact}"));
-        return lines;
-    };
-    for member in outdated {
-        let effect = if member.before == "0.8.0" { "its watchers cannot confirm" } else { inexact };
-        let (name, before) = (&member.member, &member.before);
-        lines.push(one_line(&format!("{name} runs a release before {before}: {effect}")));
+    missing_parts(&report.missing_members())
+}
+
+/// Says whom the timeout is stopped for, once that is worth saying.
+pub fn long_absences(report: &Report) -> Option<String> {
+    if let members @ [_, ..] = &report.unknown_members()[..] {
+        let members = one_line(&members.join(", "));
+        return Some(format!("waiting for {members}, whose watchers are unknown"));
     }
-    lines
+    let is_absent = |watcher: &&NamedWatcher| {
+        let is_long =
+            watcher.absent_seconds.is_some_and(|seconds| seconds >= NOTED_ABSENCE_SECONDS);
+        is_long && watcher.is_expected() && is_undecided(watcher)
+    };
+    let absent: Vec<_> = report.named.watchers.iter().filter(is_absent).collect();
+    let limit = "an absent watcher counts for three minutes, unless it says that it has stopped";
+    (!absent.is_empty()).then(|| format!("waiting for {} to return; {limit}", names(&absent)))
 }
 
 /// Names the watchers that a successful deployment has not waited for.
@@ -86,10 +93,14 @@ fn lock_summary(named: &NamedWatchers) -> Option<String> {
         let verb = verbs[usize::from(found.len() > 1)];
         (!found.is_empty()).then(|| format!("{} {verb} {object}", names(&found)))
     };
-    let holding = part(LockState::Holding, ["has", "have"], "the rolling lock");
-    let object = if holding.is_some() { "for it" } else { "for the rolling lock" };
-    let waiting = part(LockState::Waiting, ["waits", "wait"], object);
-    holding.into_iter().chain(waiting).reduce(|first, second| format!("{first}; {second}"))
+    let name = named.watchers.iter().find_map(|it| it.queue.as_ref()).map(|it| one_line(&it.lock));
+    let lock = format!("the rolling lock {}", name.unwrap_or_default());
+    let holding = part(LockState::Holding, ["has", "have"], lock.trim_end());
+    let object =
+        if holding.is_some() { "for it".to_owned() } else { format!("for {}", lock.trim_end()) };
+    let waiting = part(LockState::Waiting, ["waits", "wait"], &object);
+    let parts = holding.into_iter().chain(waiting).chain(lock_obstacles(named));
+    parts.reduce(|first, second| format!("{first}; {second}"))
 }
 
 /// Lists some of the names.
@@ -114,10 +125,7 @@ fn describe(named: &NamedWatchers, state: Verdict, count: usize) -> Vec<String> 
             (Verdict::Pending, Some(reason), ..) => format!("pending: {reason}"),
             (_, _, Some(reason), _) => format!("pending, and rejects an earlier state: {reason}"),
             (Verdict::Pending, None, None, Some(seconds)) => {
-                let pause = watcher.pause_seconds.map(|pause| {
-                    format!("; it pauses for up to {pause:.0}s, which --timeout must allow for")
-                });
-                format!("pending, last seen {seconds:.0}s ago{}", pause.unwrap_or_default())
+                format!("pending, last seen {seconds:.0}s ago")
             }
             _ => state.name().to_owned(),
         };

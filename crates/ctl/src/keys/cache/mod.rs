@@ -27,6 +27,8 @@ pub enum CacheError {
     Io(#[from] io::Error),
     #[error("it is not a cache file; remove it, or choose another path")]
     OtherFile,
+    #[error("it is empty, as after a denial")]
+    Empty,
     #[error("another user can write to it")]
     NotPrivate,
     #[error("it is corrupt, or from a later release")]
@@ -63,6 +65,9 @@ impl CacheFile {
 
     /// Returns the keys and their age, if this command may use them.
     pub fn load(&self) -> Result<(CachedKeys, Duration), CacheError> {
+        if self.is_empty() {
+            return Err(CacheError::Empty);
+        }
         self.check_contents()?;
         // A file that cannot be written could have outlived a denial.
         let mut file = File::options().read(true).write(true).open(&self.path)?;
@@ -103,26 +108,32 @@ impl CacheFile {
         if self.is_newer_than(keys) {
             return Ok(());
         }
+        Ok(self.replace(&keys.to_file())?)
+    }
+
+    fn replace(&self, contents: &[u8]) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(self.directory())?;
         // Unlike `AtomicFile`, this never keeps wider permissions, and never writes in place.
         let mut file = NamedTempFile::new_in(self.directory())?;
-        file.write_all(&keys.to_file())?;
+        file.write_all(contents)?;
         file.as_file().sync_all()?;
-        file.persist(&self.path).map_err(|failure| failure.error)?;
-        Ok(File::open(self.directory())?.sync_all()?)
+        file.persist(&self.path)?;
+        File::open(self.directory())?.sync_all()
     }
 
-    /// Removes the file durably, or empties it if its directory is read-only. Returns whether it
-    /// had contents.
+    /// Leaves an empty file, which records a denial. Returns whether the file had contents.
     pub fn discard(&self) -> Result<bool, CacheError> {
-        if !self.check_contents()? {
-            return Ok(false);
+        let had_contents = self.check_contents()?;
+        // The directory may be read-only.
+        if !self.is_empty() && self.replace(&[]).is_err() {
+            File::create(&self.path)?.sync_all()?;
         }
-        match fs::remove_file(&self.path) {
-            Ok(()) => File::open(self.directory())?.sync_all()?,
-            Err(_) => File::create(&self.path)?.sync_all()?,
-        }
-        Ok(true)
+        Ok(had_contents)
+    }
+
+    /// Whether the file exists without contents, as it does after a denial.
+    pub fn is_empty(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0)
     }
 
     /// Returns whether the file has contents. Fails if they are not those of a cache, so that a

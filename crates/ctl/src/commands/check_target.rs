@@ -25,7 +25,7 @@ use http::{Request, StatusCode, Uri, header};
 use http_body_util::Empty;
 use percent_encoding::percent_decode_str;
 use prost::Message as _;
-use tokio::{io::AsyncReadExt as _, net::unix::pipe};
+use tokio::{io::AsyncReadExt as _, net::unix::pipe, time::timeout};
 
 /// How much of a command's output is shown when it fails.
 const OUTPUT_BYTES_MAX: u64 = 200;
@@ -81,14 +81,35 @@ struct HealthCheckResponse {
 }
 
 impl CheckTarget {
+    /// Parses the options `--OPTION` and `--OPTION-command`. Returns `None` if neither is given.
+    pub fn from_options(
+        option: &str,
+        url: Option<&str>,
+        command: Option<&str>,
+        ca_file: Option<PathBuf>,
+    ) -> Result<Option<CheckTarget>, CommandError> {
+        match (url, command) {
+            (Some(url), _) => CheckTarget::from_url(option, url, ca_file).map(Some),
+            (_, Some(command)) if command.trim().is_empty() => {
+                Err(CommandError::input(format!("--{option}-command must not be empty")))
+            }
+            (_, command) => Ok(command.map(|command| CheckTarget::Command(command.to_owned()))),
+        }
+    }
+
     /// Parses an `http`, `https`, `grpc`, `grpcs` or `tcp` URL.
-    pub fn from_url(url: &str, ca_file: Option<PathBuf>) -> Result<CheckTarget, CommandError> {
+    fn from_url(
+        option: &str,
+        url: &str,
+        ca_file: Option<PathBuf>,
+    ) -> Result<CheckTarget, CommandError> {
         let Some((address, protocol)) = parse_url(url.trim()) else {
-            return Err(CommandError::input("invalid --check URL").with_hint(
+            return Err(CommandError::input(format!("invalid --{option} URL")).with_hint(
                 "expected http[s]://HOST:PORT/PATH, grpc[s]://HOST:PORT/SERVICE or tcp://HOST:PORT",
             ));
         };
-        let ca_file = ca_file.map(|path| FileSetting { name: "check-cacert", path });
+        let name = if option == "check" { "check-cacert" } else { "ready-cacert" };
+        let ca_file = ca_file.map(|path| FileSetting { name, path });
         let tls = TlsConfig { ca_file, ..TlsConfig::default() };
         let dialer = match protocol {
             Protocol::Grpc(..) => Dialer::for_http2(tls),
@@ -98,8 +119,12 @@ impl CheckTarget {
         Ok(CheckTarget::Server(dialer, address, Box::new(protocol)))
     }
 
-    /// Runs the check once. Dropping the future ends it.
-    pub async fn check(&self) -> Result<(), CheckError> {
+    /// Runs the check once, for at most `limit`. Dropping the future ends it.
+    pub async fn check_within(&self, limit: Duration) -> Result<(), CheckError> {
+        timeout(limit, self.check()).await.unwrap_or(Err(CheckError::Timeout(limit)))
+    }
+
+    async fn check(&self) -> Result<(), CheckError> {
         let (stream, protocol) = match self {
             CheckTarget::Server(dialer, address, protocol) => {
                 (dialer.dial_peer(address).await?, protocol)
