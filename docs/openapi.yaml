@@ -167,6 +167,7 @@ paths:
       summary: Deletes a key, or all keys with a prefix.
       parameters: &deleteParameters
         - { $ref: "#/components/parameters/prefix" }
+        - { name: unchanged_since, in: query, description: "With `prefix`, fails with 412 if any of the keys was written after this revision. Needs read permission too.", schema: { type: integer, format: int64 } }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - { name: If-None-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
       responses: &deleteResponses

@@ -196,7 +196,7 @@ impl RestRequest {
         Ok(response)
     }
 
-    async fn propose(&self, op: V3Op) -> Result<(Revision, V3Outcome), RpcError> {
+    pub(super) async fn propose(&self, op: V3Op) -> Result<(Revision, V3Outcome), RpcError> {
         Ok(self.api.write(&self.caller, self.api.connection(), op).await?)
     }
 

@@ -9,14 +9,19 @@ use callboard_common::activity::encode_key;
 
 use super::{RestError, RestRequest, keys::set_revision, params::ValueFormat};
 use crate::{
-    command::{V3DeleteRange, V3Range},
+    command::{
+        CompareResult, CompareTarget, V3Compare, V3DeleteRange, V3Op, V3Range, V3RequestOp, V3Txn,
+    },
     http::{
         json,
         response::{self, ApiResponse},
-        v3::pb::Fields,
+        v3::{error::RpcError, pb::Fields},
     },
     service::{keys::Deletion, sizes},
-    storage::mvcc::record::KeyRecord,
+    storage::{
+        mvcc::record::KeyRecord,
+        v3::{OpOutcome, V3Outcome},
+    },
 };
 
 /// A page ends once it reaches this size, even if the client's limit allows more keys.
@@ -124,15 +129,43 @@ impl RestRequest {
 
     /// Deletes all keys with the prefix and returns the number deleted.
     pub(super) async fn delete_all(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix"])?;
+        self.params.allow_only(&["prefix", "unchanged_since"])?;
         self.reject_conditions()?;
         let delete = V3DeleteRange { keys: self.key_range(), prev_kv: false };
-        let Deletion { revision, count, .. } =
-            self.api.delete_range(&self.caller, self.api.connection(), delete).await?;
+        let Deletion { revision, count, .. } = match self.params.unchanged_since {
+            Some(since) => self.delete_if_unchanged(delete, since).await?,
+            None => self.api.delete_range(&self.caller, self.api.connection(), delete).await?,
+        };
         let body = format!("{{\"revision\":{revision},\"deleted\":{count}}}\n");
         let mut response = response::json(StatusCode::OK, body);
         set_revision(&mut response, revision);
         Ok(response)
+    }
+
+    /// Deletes a range, unless one of its keys was written after the revision `since`.
+    async fn delete_if_unchanged(
+        &self,
+        delete: V3DeleteRange,
+        since: i64,
+    ) -> Result<Deletion, RestError> {
+        // The transaction names the range twice.
+        let range_bytes = sizes::bytes(&delete.keys.key) + sizes::bytes(&delete.keys.range_end);
+        self.api.check_size(2 * range_bytes).map_err(RpcError::from)?;
+        let is_unchanged = V3Compare {
+            keys: delete.keys.clone(),
+            result: CompareResult::Less,
+            target: CompareTarget::Mod(since.saturating_add(1)),
+        };
+        let success = vec![V3RequestOp::DeleteRange(delete)];
+        let txn = V3Txn { compare: vec![is_unchanged], success, failure: Vec::new() };
+        self.api.monitoring.metrics.mvcc_txns.inc();
+        let (revision, outcome) = self.propose(V3Op::Txn(txn)).await?;
+        let V3Outcome::Txn(mut txn) = outcome else { unreachable!("the outcome of a transaction") };
+        let Some(OpOutcome::DeleteRange(_, count, previous)) = txn.responses.pop() else {
+            let text = format!("a key with this prefix was written after revision {since}");
+            return Err(RestError::new(StatusCode::PRECONDITION_FAILED, text));
+        };
+        Ok(Deletion { revision, count, previous })
     }
 
     /// Returns an error if the request has conditions, which apply to a single key only.

@@ -37,6 +37,7 @@ pub const PARAMETER_NAMES: [&str; 25] = [
     "tag",
     "timeout",
     "ttl",
+    "unchanged_since",
     "values",
     "wait",
     "watcher",
@@ -104,6 +105,8 @@ pub struct Params {
     pub history: bool,
     /// `before`: that list starts before this position of this revision.
     pub before: Option<(i64, i64)>,
+    /// `unchanged_since`: a prefix is deleted only if none of its keys is newer than this revision.
+    pub unchanged_since: Option<i64>,
     given_names: Vec<&'static str>,
 }
 
@@ -135,6 +138,7 @@ impl Default for Params {
             contains: None,
             history: false,
             before: None,
+            unchanged_since: None,
             given_names: Vec::new(),
         }
     }
@@ -178,6 +182,7 @@ impl Params {
             "limit" => self.limit = number(name, value, 1)?.min(LIMIT_MAX),
             "rev" => self.rev = number(name, value, 0)?,
             "since" => self.since = Some(number(name, value, 0)?),
+            "unchanged_since" => self.unchanged_since = Some(number(name, value, 0)?),
             "lease" => (self.lease, self.hex_lease) = lease_id(&value.unwrap_or_default())?,
             "ttl" => self.ttl = Some(value.unwrap_or_default()),
             "timeout" => {

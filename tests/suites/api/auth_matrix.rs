@@ -263,7 +263,7 @@ fn every_rpc_over_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 71] = [
+const ROUTES: [(&str, &str, &str, Access); 72] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),
@@ -334,6 +334,7 @@ const ROUTES: [(&str, &str, &str, Access); 71] = [
     ("GET", "/kv?prefix", "", Access::Root),
     ("GET", "/kv?prefix&wait&since=1", "", Access::Root),
     ("DELETE", "/kv/out", "", Access::Root),
+    ("DELETE", "/kv?prefix&unchanged_since=999999", "", Access::Root),
     ("DELETE", "/kv?prefix", "", Access::Root),
 ];
 

@@ -177,7 +177,10 @@ fn many_keys_are_listed_in_pages_and_deleted() {
         rest.check(&format!("GET {next}"), (200, None, r#"{"revision":5,"keys":[{"key":"/p/3","#));
     assert!(!second.text().contains("next"), "{}", second.text());
     rest.check("GET /kv/none?prefix", (200, None, "{\"revision\":6,\"keys\":[]}\n"));
-    rest.check("DELETE /kv/p/?prefix", (200, None, "{\"revision\":7,\"deleted\":4}\n"));
+    rest.check("DELETE /kv/p/?prefix&unchanged_since=5", (412, None, "a key with this prefix"));
+    rest.check("DELETE /kv/p/1?unchanged_since=6", (400, None, "parameter unchanged_since"));
+    let deleted = "{\"revision\":7,\"deleted\":4}\n";
+    rest.check("DELETE /kv/p/?prefix&unchanged_since=6", (200, None, deleted));
     rest.check("DELETE /kv/p/?prefix", (200, None, "{\"revision\":7,\"deleted\":0}\n"));
     rest.check("GET /kv?prefix&keys_only", (200, None,
         "{\"revision\":7,\"keys\":[{\"key\":\"/q\",\"create_revision\":5,\"mod_revision\":5,\"version\":1}]}\n"));
