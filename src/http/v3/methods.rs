@@ -155,20 +155,19 @@ impl Unary {
 
     /// Returns a number for the request's type, and its name in `etcd_server_request_duration_seconds`.
     fn request_type(self, only_reads: bool) -> Option<(usize, &'static str)> {
-        let name = match self {
-            Unary::Txn if only_reads => return Some((Unary::ALL.len(), "ReadonlyTxn")),
-            Unary::Compact => "Compaction",
-            Unary::Range
-            | Unary::Put
-            | Unary::DeleteRange
-            | Unary::Txn
-            | Unary::LeaseGrant
-            | Unary::LeaseRevoke
-            | Unary::Alarm
-            | Unary::Authenticate => self.grpc_path().rsplit('/').next()?,
+        Some(match self {
+            Unary::Range => (0, "Range"),
+            Unary::Put => (1, "Put"),
+            Unary::DeleteRange => (2, "DeleteRange"),
+            Unary::Txn if only_reads => (3, "ReadonlyTxn"),
+            Unary::Txn => (4, "Txn"),
+            Unary::Compact => (5, "Compaction"),
+            Unary::LeaseGrant => (6, "LeaseGrant"),
+            Unary::LeaseRevoke => (7, "LeaseRevoke"),
+            Unary::Alarm => (8, "Alarm"),
+            Unary::Authenticate => (9, "Authenticate"),
             _ => return None,
-        };
-        Some((self as usize, name))
+        })
     }
 
     /// Returns how many operations, or other items of lists, an encoded request has. Fails if a list
