@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -33,6 +33,7 @@ const FILES: [&str; 16] = [
     "replicas.proto",
     "watchers.proto",
     "trials.proto",
+    "tokens.proto",
     "health.proto",
     "reflection.proto",
 ];
@@ -44,9 +45,10 @@ const HANDWRITTEN: [(&str, &str); 2] = [
 ];
 
 /// Messages that contain passwords or tokens. Their `Debug` implementations are handwritten.
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 7] = [
     ".authpb.User",
     ".callboardpb.ImportUserRequest",
+    ".callboardpb.RevokeTokenRequest",
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",
     ".etcdserverpb.AuthUserAddRequest",

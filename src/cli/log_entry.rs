@@ -117,6 +117,7 @@ fn request(command: Command) -> Value {
         Command::DiscardFromLargest { .. } => {
             json!({ "track": { "action": "DISCARD_FROM_LARGEST" } })
         }
+        Command::RevokeToken { .. } => json!({ "revoke_token": {} }),
         Command::Checkpoint => json!({ "checkpoint": {} }),
         Command::Alarm { member, kind, raised } => json!({
             "alarm": {

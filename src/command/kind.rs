@@ -36,6 +36,7 @@ impl Command {
             Command::Compact { .. } => "automatic compaction",
             Command::PublishMember { .. } => "member startup",
             Command::Members(_) => "membership change",
+            Command::RevokeToken { .. } => "token revocation",
             Command::Checkpoint => "corruption check",
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
@@ -60,6 +61,7 @@ impl Command {
                 | Command::PublishMember { .. }
                 | Command::Members(_)
                 | Command::Checkpoint
+                | Command::RevokeToken { .. }
                 | Command::RaiseClusterVersion
                 | Command::RaiseClusterVersionV0_10
                 | Command::Trial(TrialCommand { op: TrialOp::Renew | TrialOp::Accept, .. })

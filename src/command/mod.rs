@@ -236,6 +236,10 @@ pub enum Command {
     /// Opens, renews or ends a trial. Requires cluster version 0.10.
     #[serde(rename = "Trial@0.10.0")]
     Trial(TrialCommand),
+    /// Makes the members reject a simple token. The state has no tokens, so it does not change.
+    /// Requires cluster version 0.10.
+    #[serde(rename = "RevokeToken@0.10.0")]
+    RevokeToken { token: TokenHash },
 }
 
 impl Command {

@@ -9,7 +9,7 @@ use super::{proposer_and_rest, unsigned};
 use crate::types::{Index, Version};
 
 /// The commands that are proposed only at a cluster version which shows that all members have them.
-const BEHIND_CLUSTER_VERSION: [&str; 1] = ["Trial"];
+const BEHIND_CLUSTER_VERSION: [&str; 2] = ["RevokeToken", "Trial"];
 
 /// Returns the minimum version required to apply an encoded proposal, or `None` if any version can
 /// apply it.

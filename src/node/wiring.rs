@@ -47,6 +47,7 @@ use crate::{
     published::{PublishedState, TokenSession},
     service::{RaftNodeHandle, StoreHandle},
     storage::{
+        logins::TokenEvent,
         recovery::Recovered,
         snapshot::SnapshotDir,
         v2_tree::stats::V2Stats,
@@ -124,10 +125,14 @@ impl Wiring<'_> {
         status.snapshot_index.store(snapshot_index.0, Ordering::Release);
 
         published.sessions.snapshot_loaded(snapshot_index, &published.state.load());
-        for login in recovered.logins.drain(..) {
-            let session =
-                TokenSession { user: login.user.into(), auth_revision: login.auth_revision };
-            published.sessions.add(login.token, session, login.time);
+        for event in recovered.logins.drain(..) {
+            match event {
+                TokenEvent::Login { token, user, auth_revision, time } => {
+                    let session = TokenSession { user: user.into(), auth_revision };
+                    published.sessions.add(token, session, time);
+                }
+                TokenEvent::Revocation(token) => published.sessions.revoke(token),
+            }
         }
         let store_driver = drivers::store_driver(config, published, self.stats, metrics);
         let freshness = freshness::start(config, self.locked, published);

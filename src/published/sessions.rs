@@ -5,11 +5,14 @@
 //! the token's time to live on the others. A member that has loaded a snapshot has a *gap*: it has not
 //! applied the logins before it, and fetches them from its peers.
 //!
+//! A revoked token is remembered, because its login may still arrive again: in the log, from a member
+//! that had not applied the revocation, or from a peer's table.
+//!
 //! A token may stay here after it became invalid, because its user was deleted or has another
 //! password. Callers must compare its auth revision with the current users.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -24,6 +27,8 @@ use crate::{
 
 /// The number of tokens, at most. When it is reached, the least recently used quarter is removed.
 const SESSIONS_MAX: usize = 1 << 16;
+/// The number of revoked tokens that are remembered. The oldest is forgotten first.
+const REVOCATIONS_MAX: usize = 1 << 14;
 /// Uses this soon after a login are not replicated, because most tokens serve one short command.
 const FIRST_USE: Duration = Duration::from_secs(1);
 /// A token in use is replicated this many times within its time to live.
@@ -40,11 +45,19 @@ pub struct TokenSession {
 #[derive(Debug, Default)]
 pub struct Sessions {
     entries: Mutex<BTreeMap<TokenHash, SessionEntry>>,
+    /// Locked after `entries`, if both are needed.
+    revocations: Mutex<Revocations>,
     /// The index of the snapshot whose logins have yet to be fetched. Also wakes its subscribers
     /// whenever tokens have been fetched.
     pub gap: watch::Sender<Option<Index>>,
     /// Notified when a request cannot wait until this member has applied its login.
     pub wanted: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Revocations {
+    tokens: BTreeSet<TokenHash>,
+    oldest_first: VecDeque<TokenHash>,
 }
 
 #[derive(Debug)]
@@ -119,6 +132,9 @@ impl Sessions {
 
     fn insert(&self, token: TokenHash, mut entry: SessionEntry) {
         let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.revocations.lock().unwrap_or_else(PoisonError::into_inner).tokens.contains(&token) {
+            return;
+        }
         entry.used = entry.used.or(known.remove(&token).and_then(|earlier| earlier.used));
         if known.len() >= SESSIONS_MAX {
             let mut order: Vec<_> =
@@ -133,6 +149,27 @@ impl Sessions {
 
     pub fn remove(&self, token: &TokenHash) {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).remove(token);
+    }
+
+    /// Removes a token, and ignores its later logins.
+    pub fn revoke(&self, token: TokenHash) {
+        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        known.remove(&token);
+        let mut revocations = self.revocations.lock().unwrap_or_else(PoisonError::into_inner);
+        if revocations.tokens.insert(token) {
+            revocations.oldest_first.push_back(token);
+        }
+        if revocations.tokens.len() > REVOCATIONS_MAX
+            && let Some(oldest) = revocations.oldest_first.pop_front()
+        {
+            revocations.tokens.remove(&oldest);
+        }
+    }
+
+    /// Returns the revoked tokens that are remembered, oldest first.
+    pub fn revoked(&self) -> Vec<TokenHash> {
+        let revocations = self.revocations.lock().unwrap_or_else(PoisonError::into_inner);
+        revocations.oldest_first.iter().copied().collect()
     }
 
     /// Returns the user of a token, and marks it as used. `None` if it is unknown or was not used for `ttl`.
@@ -248,6 +285,20 @@ mod tests {
         sessions.merge(token(1), ann(), UnixNanos(0));
         assert!(sessions.sweep(now, wall, TTL).is_empty());
         assert_eq!(sessions.list()[0], (token(1), ann(), wall));
+    }
+
+    #[test]
+    fn no_later_login_brings_a_revoked_token_back() {
+        let (sessions, now, wall) = (Sessions::default(), start(), UnixNanos(0));
+        (0..=1).for_each(|number| sessions.add(token(number), ann(), wall));
+        sessions.revoke(token(0));
+        sessions.add(token(0), ann(), wall);
+        sessions.merge(token(0), ann(), wall);
+        assert_eq!(sessions.touch(&token(0), now, wall, TTL), None);
+        assert_eq!(sessions.touch(&token(1), now, wall, TTL), Some(ann()));
+        (0..=REVOCATIONS_MAX).for_each(|number| sessions.revoke(token(number)));
+        let revoked = sessions.revoked();
+        assert_eq!((revoked.len(), revoked[0]), (REVOCATIONS_MAX, token(1)));
     }
 
     #[test]

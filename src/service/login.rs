@@ -1,5 +1,5 @@
-//! Issues simple tokens, which reach the other members through the log. The login of a token in
-//! use is replicated again from time to time, so that the token does not expire on the others.
+//! Issues and revokes simple tokens, which reach the other members through the log. The login of a
+//! token in use is replicated again from time to time, so that it does not expire on the others.
 //!
 //! Operators need a token most when the log is unavailable: without a quorum, or on a full disk. So
 //! if the login of a user with the role `root` cannot be committed promptly, the member accepts the
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     ApiContext,
-    auth::{SimpleToken, Tokens, now},
+    auth::{Credential, SimpleToken, Tokens, now},
     caller::RequestContext,
     error::RequestError,
 };
@@ -29,7 +29,7 @@ use crate::{
         apply::Applied,
         v3::{V3Applied, V3Error},
     },
-    types::Index,
+    types::{ClusterVersion, Index},
 };
 
 /// How long an operator's login waits for the log. etcdctl gives up after two seconds.
@@ -93,6 +93,23 @@ pub async fn issue_token(
     // With index 0, other members reject the token without waiting for a quorum, and the client logs
     // in there.
     Ok(SimpleToken::with_index(&secret, Index(0)))
+}
+
+/// Revokes a simple token on all members. Returns `false`, and does nothing, if the token is unknown
+/// or some member may not support the command.
+pub async fn revoke_token(api: &ApiContext, token: &str) -> Result<bool, RequestError> {
+    let credential = Credential::new(token.as_bytes());
+    let Some(&(token, _)) = credential.simple_token() else { return Ok(false) };
+    if api.authenticator.may_have_missed(&api.published, &credential) {
+        api.wait_for_login(&credential).await;
+    }
+    // Made-up tokens would displace the revocations that the members remember.
+    let is_known = api.authenticator.identify(&api.published, &credential).is_some();
+    if !is_known || api.published.state.load().cluster_version() < ClusterVersion::V0_10 {
+        return Ok(false);
+    }
+    api.propose(Command::RevokeToken { token }).await?;
+    Ok(true)
 }
 
 fn is_log_unavailable(error: RequestError) -> bool {

@@ -3,6 +3,7 @@
 //! No snapshot has tokens, so a member that loads one misses the logins before it. A member whose Store
 //! is behind misses the latest ones. A fetched token is checked against the member's own users like
 //! any other, and keeps the time of its login, so it neither outlasts a password nor expires later.
+//! The revocations that the member has missed come with the tokens.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,6 +45,9 @@ struct TokenTable {
     complete_until: u64,
     /// The hash, the user, the auth revision, and the time of the latest login.
     logins: Vec<(TokenHash, String, u64, UnixNanos)>,
+    /// The revoked tokens, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<TokenHash>,
 }
 
 /// Returns the response to [`TOKENS_PATH`].
@@ -53,7 +57,8 @@ pub fn encode_table(published: &PublishedState) -> Vec<u8> {
     let logins = published.sessions.list().into_iter();
     let logins =
         logins.map(|(token, it, time)| (token, it.user.to_string(), it.auth_revision, time));
-    let table = TokenTable { complete_until, logins: logins.collect() };
+    let revoked = published.sessions.revoked();
+    let table = TokenTable { complete_until, logins: logins.collect(), revoked };
     rmp_serde::to_vec(&table).expect("the table is plain data")
 }
 
@@ -180,10 +185,12 @@ async fn fetch(published: &PublishedState, client: &HttpClient, peer: &Member) -
     None
 }
 
-/// Adds the valid tokens of an encoded table. Returns the index up to which the table is complete.
+/// Adds the valid tokens and the revocations of an encoded table. Returns the index up to which the
+/// table is complete.
 fn merge(published: &PublishedState, body: &[u8]) -> Index {
     let table: TokenTable = rmp_serde::from_slice(body).unwrap_or_default();
     let state = published.state.load();
+    table.revoked.into_iter().for_each(|token| published.sessions.revoke(token));
     for (token, user, auth_revision, time) in table.logins {
         // After a later change, the name may belong to another user than it does here.
         if auth_revision <= state.auth().revision()

@@ -10,7 +10,7 @@ use crate::{
         current_entry::CurrentEntry,
         mvcc::{CompactError, LeaseChange, MemberError, State, record::RevisionRecord},
         v2_tree::{self, V2StoreError, permissions},
-        v3::{self, RangeResults, V3Applied, V3ApplyOutcome},
+        v3::{self, RangeResults, V3Applied, V3ApplyOutcome, V3Outcome},
     },
     types::{ClusterVersion, Index, Revision, Term},
 };
@@ -137,6 +137,9 @@ impl State {
                 let removed = self.raise_cluster_version(version);
                 outcome.leases.extend(removed.into_iter().map(LeaseChange::Revoked));
                 Applied::Published
+            }
+            Command::RevokeToken { .. } => {
+                Applied::V3(V3Applied { revision: self.revision, result: Ok(V3Outcome::Done) })
             }
             Command::Checkpoint => Applied::Checkpoint,
             Command::Alarm { member, kind, raised } => {

@@ -16,7 +16,7 @@ use super::{
     apply::Applied,
     cutoff::Cutoff,
     disk::{Disk, DiskError, read_ahead},
-    logins::{self, ReplayedLogin},
+    logins::{self, TokenEvent},
     mvcc::{Member, State},
     snapshot::{InvalidSnapshot, SnapshotDir, SnapshotError, SnapshotMeta},
     state_file::{self, StateFileError},
@@ -133,8 +133,8 @@ pub struct Recovered {
     pub report: RecoveryReport,
     /// Number of entries that were applied from the log.
     pub replayed: u64,
-    /// The most recent logins in the log, oldest first. The state holds no tokens.
-    pub logins: Vec<ReplayedLogin>,
+    /// The most recent logins and revocations in the log, oldest first. The state holds no tokens.
+    pub logins: Vec<TokenEvent>,
 }
 
 impl Recovered {
@@ -363,7 +363,7 @@ struct Applier<'a> {
     base_term: Term,
     pending: VecDeque<(Entry, DecodedProposal)>,
     recent: RecentLog,
-    logins: VecDeque<ReplayedLogin>,
+    logins: VecDeque<TokenEvent>,
     /// True while reading records that an installed snapshot has superseded.
     in_replaced_log: bool,
     /// The most memory that the state has had since it was last defragmented.

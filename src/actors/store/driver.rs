@@ -273,6 +273,7 @@ impl StoreDriver {
                     time,
                 );
             }
+            StoreEffect::RevokeToken(token) => self.published.sessions.revoke(token),
             StoreEffect::Count(event) => self.count(event),
             StoreEffect::Resume(entries) => self.unapplied = Some(entries),
             StoreEffect::Halt(error) => output.halt(&error),

@@ -8,6 +8,7 @@ use super::{
     error::{Code, RpcError},
     pb::{
         authpb,
+        callboardpb::{RevokeTokenRequest, RevokeTokenResponse},
         etcdserverpb::{
             AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
             AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
@@ -130,6 +131,17 @@ impl RpcHandlers {
             return Ok(AuthenticateResponse { header: self.header_now(), token });
         }
         Err(RpcError::AuthOldRevision)
+    }
+
+    /// Revokes a simple token. Knowing the token is the only permission that a user needs.
+    pub async fn revoke_token(
+        &self,
+        caller: &RequestContext,
+        request: RevokeTokenRequest,
+    ) -> Result<RevokeTokenResponse, RpcError> {
+        self.api.require_user(caller, Confirm::Always).await?;
+        let revoked = login::revoke_token(&self.api, &request.token).await?;
+        Ok(RevokeTokenResponse { header: self.header_now(), revoked })
     }
 
     pub async fn user_add(

@@ -275,6 +275,7 @@ unary! {
     StoreCopy "/callboardpb.Backup/StoreCopy" ["/v3/backup/storecopy"] store_copy;
     RaiseRevision "/callboardpb.Migration/RaiseRevision" ["/v3/migration/raiserevision"] raise_revision;
     ImportUser "/callboardpb.Migration/ImportUser" ["/v3/migration/importuser"] import_user;
+    RevokeToken "/callboardpb.Tokens/RevokeToken" ["/v3/tokens/revoke"] revoke_token;
     GetClusterVersion "/callboardpb.ClusterVersion/GetClusterVersion" ["/v3/clusterversion/get"] get_cluster_version;
     RaiseClusterVersion "/callboardpb.ClusterVersion/RaiseClusterVersion" ["/v3/clusterversion/raise"] raise_cluster_version;
     AddReplica "/callboardpb.Replicas/AddReplica" ["/v3/replicas/add"] add_replica;

@@ -103,6 +103,7 @@ impl RequestClass {
             | Command::PublishMember { .. }
             | Command::Members(_)
             | Command::Checkpoint
+            | Command::RevokeToken { .. }
             | Command::RaiseClusterVersion
             | Command::RaiseRevision { .. }
             | Command::Track { .. }

@@ -12,8 +12,8 @@ use callboard::http::v3::{
             ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
             ImportUserRequest, KeyWrite, ListTrackedRequest, ListTrialsRequest, OpenTrialRequest,
             PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest, TrackRequest, UpdateTrialRequest, WatchedRange,
-            WriteKeysRequest,
+            RevisionTimesRequest, RevokeTokenRequest, StoreCopyRequest, TrackRequest,
+            UpdateTrialRequest, WatchedRange, WriteKeysRequest,
         },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
@@ -114,6 +114,7 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
         }),
         Unary::UpdateTrial => of!(AnyUser UpdateTrialRequest::default()),
         Unary::ListTrials => of!(Bob ListTrialsRequest { key: key(), ..Default::default() }),
+        Unary::RevokeToken => of!(AnyUser RevokeTokenRequest::default()),
         Unary::PurgedKeys => of!(Bob PurgedKeysRequest { keys: vec![key()], revision: 0 }),
         Unary::Confirm => of!(Bob ConfirmRequest {
             watcher: "web-1".into(),

@@ -12,7 +12,7 @@ use test_support::{
     cluster::{Cluster, SETTLE},
     commands::expect,
     http::{Client, Request, Response},
-    process::Process,
+    process::{Process, WAIT},
     server::Server,
 };
 
@@ -65,6 +65,12 @@ fn assert_only_first_is_valid(server: &Server, tokens: &[String; 4]) {
     assert_eq!(tokens.each_ref().map(status), [200, 401, 401, 401]);
 }
 
+/// Raises the cluster version, as soon as the leader has met all members.
+fn raise_cluster_version(server: &Server) {
+    let status = || call(server, ROOT, "clusterversion/raise", &json!({})).status();
+    poll(WAIT, || (status() == 200).then_some(())).expect("the version is raised");
+}
+
 fn take_snapshot(server: &Server) {
     let before = server.log().matches("saved snapshot").count();
     server.signal(Signal::USR1);
@@ -100,6 +106,53 @@ fn a_member_that_has_received_a_snapshot_accepts_the_tokens_from_before_it() {
     let request = Request::new("GET", "/raft/tokens");
     let stranger = Client::new(cluster[leader].peer_addr()).send(&request);
     assert_eq!(stranger.unwrap().status(), 400, "the route needs a member's handshake");
+}
+
+#[test]
+fn a_revoked_token_stays_invalid_on_every_member() {
+    let mut cluster = Cluster::start(3, &["--snapshot-catchup-entries=10", FAST_BCRYPT]);
+    let leader = cluster.leader();
+    let (follower, laggard) = ((leader + 1) % 3, (leader + 2) % 3);
+    enable_auth(&cluster[leader], &["ann"]);
+    let [revoked, other] = [(); 2].map(|()| log_in(&cluster[laggard], "ann"));
+    raise_cluster_version(&cluster[leader]);
+    cluster.member(laggard).kill();
+    let response = call(&cluster[leader], &revoked, "tokens/revoke", &json!({"token": revoked}));
+    assert!(response.text().contains(r#""revoked":true"#), "{}", response.text());
+    let statuses = |server: &Server| {
+        [&revoked, &other]
+            .map(|token| call(server, token, "cluster/member/list", &json!({})).status())
+    };
+    assert_eq!(statuses(&cluster[leader]), [401, 200]);
+
+    // The laggard's log has the login, and a snapshot replaces the revocation.
+    for _ in 0..100 {
+        as_root(&cluster[leader], "kv/put", &json!({"key": "YQ=="}));
+    }
+    cluster.member(laggard).restart();
+    cluster[laggard].wait_for_log("received snapshot");
+    for member in [follower, laggard] {
+        let is_revoked = || (statuses(&cluster[member]) == [401, 200]).then_some(());
+        assert!(poll(WAIT, is_revoked).is_some(), "n{member} accepts the token");
+    }
+}
+
+#[test]
+fn a_revocation_survives_restarts() {
+    let mut server = Server::start(&[FAST_BCRYPT]);
+    enable_auth(&server, &["ann"]);
+    raise_cluster_version(&server);
+    let tokens = [(); 2].map(|()| log_in(&server, "ann"));
+    as_root(&server, "tokens/revoke", &json!({"token": tokens[0]}));
+    for has_snapshot in [false, true] {
+        if has_snapshot {
+            take_snapshot(&server);
+        }
+        server.restart();
+        let status =
+            |token: &String| call(&server, token, "cluster/member/list", &json!({})).status();
+        assert_eq!(tokens.each_ref().map(status), [401, 200], "snapshot: {has_snapshot}");
+    }
 }
 
 #[test]

@@ -25,7 +25,7 @@ const UNAVAILABLE: u32 = 14;
 
 /// RPCs whose [`sample_request`] a member serves or rejects from its local state. All other RPCs,
 /// including new ones, must fail without a quorum.
-const LOCAL: [Unary; 16] = [
+const LOCAL: [Unary; 17] = [
     Unary::GetWriteLimits,
     Unary::MemberAdd,
     Unary::AddReplica,
@@ -41,6 +41,7 @@ const LOCAL: [Unary; 16] = [
     Unary::StoreCopy,
     Unary::ImportUser,
     Unary::Authenticate,
+    Unary::RevokeToken,
     Unary::RoleGrantPermission,
 ];
 

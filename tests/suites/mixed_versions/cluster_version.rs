@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use serde_json::{Value, json};
 use test_support::commands::{expect, run, upgrade, wait_for};
 use test_support::{cluster::Cluster, http::Request, server::Server};
 
@@ -77,6 +78,36 @@ fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
         expect(&server, "cluster-version status", "is 0.5");
         expect(&server, "get /web", "owner");
     }
+}
+
+#[test]
+fn a_token_is_not_revoked_while_the_cluster_can_go_back() {
+    let mut server = Server::prepare(&["--bcrypt-cost=4"]);
+    server.set_binary(&previous_release());
+    server.restart();
+    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        run(&server, line);
+    }
+    upgrade(&mut server);
+    let login =
+        Request::new("POST", "/v3/auth/authenticate").body(r#"{"name":"root","password":"pw"}"#);
+    let login: Value = serde_json::from_slice(&server.client().send(&login).unwrap().body).unwrap();
+    let token = login["token"].as_str().expect("a token");
+    let revoke = Request::new("POST", "/v3/tokens/revoke").header("Authorization", token);
+    let revoke = revoke.body(json!({ "token": token }).to_string());
+    // The second request shows that the token is still valid.
+    for _ in 0..2 {
+        let response = server.client().send(&revoke).unwrap();
+        assert!(
+            response.status() == 200 && !response.text().contains("revoked"),
+            "{}",
+            response.text()
+        );
+    }
+    assert!(server.terminate().success());
+    server.set_binary(&previous_release());
+    server.restart();
+    expect(&server, "--user=root:pw put /web owner", "OK");
 }
 
 #[test]

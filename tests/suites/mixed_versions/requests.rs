@@ -43,6 +43,7 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
         | Command::PublishMember { .. }
         | Command::Members(_)
         | Command::Checkpoint
+        | Command::RevokeToken { .. }
         | Command::Alarm { .. } => return None,
     })
 }

@@ -105,6 +105,8 @@ pub enum StoreEffect {
         /// The time of the login, by the proposer's clock.
         time: UnixNanos,
     },
+    /// Reject a token from now on.
+    RevokeToken(TokenHash),
     Count(StatEvent),
     /// Pass the rest of a batch to [`StoreInput::Apply`], before any other input.
     Resume(Vec<Committed>),
@@ -307,6 +309,9 @@ impl StoreEngine {
                 ) => {
                     let time = proposal.time;
                     effects.push(StoreEffect::Login { user, token, auth_revision, time });
+                }
+                (Command::RevokeToken { token }, _) => {
+                    effects.push(StoreEffect::RevokeToken(token));
                 }
                 (Command::Expire { .. }, Applied::Expired(count)) => {
                     effects.push(StoreEffect::Count(StatEvent::Expired(*count)));

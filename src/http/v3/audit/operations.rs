@@ -12,8 +12,8 @@ use crate::{
             ExpiringDirectoriesRequest, GetClusterVersionRequest, GetWriteLimitsRequest,
             ImportUserRequest, KeyWrite, ListTrackedRequest, ListTrialsRequest, OpenTrialRequest,
             PurgedKeysRequest, RaiseClusterVersionRequest, RaiseRevisionRequest,
-            RevisionTimesRequest, StoreCopyRequest, TrackRequest, UpdateTrialRequest,
-            WriteKeysRequest, track_request, update_trial_request,
+            RevisionTimesRequest, RevokeTokenRequest, StoreCopyRequest, TrackRequest,
+            UpdateTrialRequest, WriteKeysRequest, track_request, update_trial_request,
         },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
@@ -105,6 +105,7 @@ operations! {
     AuthEnableRequest |_| AuditedOperation::of("auth-enable");
     AuthDisableRequest |_| AuditedOperation::of("auth-disable");
     AuthStatusRequest |_| AuditedOperation::rejections_only("auth-status");
+    RevokeTokenRequest |_| AuditedOperation::of("revoke-token");
     AuthenticateRequest |r| AuditedOperation::of("authenticate").details("name", &r.name);
     AuthUserAddRequest |r| AuditedOperation::of("user-add").details("name", &r.name);
     AuthUserGetRequest |r| AuditedOperation::rejections_only("user-get").details("name", &r.name);

@@ -25,6 +25,7 @@ macro_rules! secret {
 secret!(
     authpb::User,
     callboardpb::ImportUserRequest,
+    callboardpb::RevokeTokenRequest,
     etcdserverpb::AuthenticateRequest,
     etcdserverpb::AuthenticateResponse,
     etcdserverpb::AuthUserAddRequest,

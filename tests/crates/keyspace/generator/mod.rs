@@ -32,7 +32,7 @@ mod v3;
 
 use bytes::Bytes;
 use callboard::command::{
-    AlarmKind, AuthChange, Command, MemberChange, TrackingChange, V3Command, V3Op,
+    AlarmKind, AuthChange, Command, MemberChange, TokenHash, TrackingChange, V3Command, V3Op,
 };
 use callboard::storage::mvcc::State;
 use callboard::types::{LeaseId, MemberId, Revision};
@@ -150,6 +150,8 @@ impl Generator {
             0, Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
                 Command::RaiseClusterVersionV0_10
             };
+            // This changes no state.
+            0, Command::RevokeToken { .. } => Command::RevokeToken { token: TokenHash([1; 32]) };
             4 * rare, Command::RaiseClusterVersion => Command::RaiseClusterVersion;
             track_weight, Command::Track { .. } => {
                 Command::Track { caller: self.caller(state), change: self.tracking_change() }

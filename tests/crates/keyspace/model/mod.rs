@@ -145,6 +145,7 @@ impl Model {
                 self.versions.discards_from_largest |= admitted.is_ok();
                 return Response::V3(self.revision, admitted.map(|()| Outcome::Done));
             }
+            Command::RevokeToken { .. } => return Response::V3(self.revision, Ok(Outcome::Done)),
             Command::RaiseClusterVersion => self.raise_version(),
             Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
                 unreachable!("the simulation of deployments covers trials")

@@ -235,6 +235,7 @@ impl StoreRunner {
                 let end = op.find(|c: char| !c.is_alphabetic()).unwrap_or(op.len());
                 format!("count {} {}", &op[..end], if *succeeded { "done" } else { "refused" })
             }
+            StoreEffect::RevokeToken(_) => "revoke a token".to_owned(),
             StoreEffect::Login { user, auth_revision, .. } => {
                 format!("login of {user} at auth revision {auth_revision}")
             }

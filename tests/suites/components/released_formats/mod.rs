@@ -61,6 +61,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::RaiseClusterVersion => "raise-cluster-version",
         Command::RaiseClusterVersionV0_10 => "raise-cluster-version-0.10",
         Command::Trial(_) => "trial-open",
+        Command::RevokeToken { .. } => "revoke-token",
         Command::Track { .. } => "track-start",
         Command::DiscardFromLargest { .. } => "discard-from-largest",
         Command::Checkpoint => "checkpoint",

@@ -235,7 +235,7 @@ fn a_long_record_is_read_in_parts_and_verified() {
 #[test]
 fn commands_version_1_stay_readable() {
     use callboard::command::{
-        AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Proposal, ProposalId,
+        AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Proposal, ProposalId, TokenHash,
         TrackingChange, TrialChange, TrialCommand, TrialOp, TrialWrite, V2AuthChange, V2AuthInfo,
         V2Command, V2Op, V2Permissions, V2RolePut, V2UserPut, V2Write, V3Command, V3Op, V3Put,
     };
@@ -282,6 +282,7 @@ fn commands_version_1_stay_readable() {
         ("trial-accept", trial(TrialOp::Accept)),
         ("trial-revert", trial(TrialOp::Revert)),
         ("trial-expire", trial(TrialOp::Expire { renewals: 3, term: Term(2) })),
+        ("revoke-token", Command::RevokeToken { token: TokenHash([7; 32]) }),
         ("track-start", track(TrackingChange::Start { prefix: "/a/".into(), versions: 20 })),
         ("track-stop", track(TrackingChange::Stop { prefix: "/a/".into() })),
         ("track-purge", track(TrackingChange::Purge { key: "/a/b".into() })),
